@@ -1,12 +1,12 @@
-# A real HTTP service with three replicas. `dunlin hello` is a small server that the binary carries, so that nothing
-# else is needed. No `image`: the exec driver runs it as a process of the host.
+# An HTTP service with three replicas. `dunlin hello` is a small server built into the binary, so the example needs
+# nothing else. The service has no `image`, so it runs as a host process.
 name: shop
 
 services:
   web:
     command: ${DUNLIN:-dunlin} hello
     environment:
-      GREETING: "hello from the flock"
+      GREETING: "hello from the cluster"
     ports:
       - target: 8080
         name: http

@@ -1,5 +1,5 @@
-//! Makes a failing seed small and tells it: `shrink SCENARIO NODES SEED [BUDGET]`. In a build with planted bugs,
-//! `DUNLIN_CANARY=NAME` plants one, and SEED is the first of as many seeds as it takes to find it.
+//! Shrinks a failing seed and prints it as a story: `shrink SCENARIO NODES SEED [BUDGET]`. In a build with planted
+//! bugs, `DUNLIN_CANARY=NAME` plants one, and seeds are tried from SEED upwards until one fails.
 
 use dunlin_sim::cli::{RunOptions, run, shrink, tell, trace};
 

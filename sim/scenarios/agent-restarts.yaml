@@ -1,5 +1,5 @@
 name: agent-restarts
-about: agents die and are back within the restart window; no workload may notice
+about: agents crash and restart within the restart window; no workload may be affected
 hosts: 20
 services:
   - {name: web, replicas: 2/host, cpu-milli: 200, memory: 64MiB}

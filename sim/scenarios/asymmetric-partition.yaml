@@ -1,8 +1,8 @@
 name: asymmetric-partition
-about: some hosts are not heard, then some do not hear, then single pairs lose each other while all others reach both
+about: some hosts cannot send, then some cannot receive, then single pairs cannot reach each other
 hosts: 20
 start: running
-# Who is deaf takes the scaling to itself until it hears again: then the last deploy replaces all 40, not 20.
+# A deaf node keeps the scaling to itself until the heal. The last deploy then replaces all 40 replicas, not 20.
 services:
   - {name: web, replicas: 40, cpu-milli: 100, memory: 64MiB, rollout: {parallelism: 2}}
 timeline:

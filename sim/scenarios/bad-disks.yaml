@@ -1,5 +1,5 @@
 name: bad-disks
-about: disks answer late, lose what they were to make safe, and are full; nothing acknowledged is lost, and freed hosts return
+about: disks are slow, fail an fsync or fill up; no acknowledged write is lost, and freed hosts recover
 hosts: 20
 start: running
 services:

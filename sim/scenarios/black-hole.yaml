@@ -1,5 +1,5 @@
 name: black-hole
-about: pairs of healthy hosts lose each other, for long and then in turns; all others reach both, so that nobody is given up
+about: pairs of healthy hosts cannot reach each other, for a minute and then repeatedly; no node is marked down
 hosts: 20
 start: running
 services:

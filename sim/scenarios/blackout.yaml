@@ -1,5 +1,5 @@
 name: blackout
-about: all hosts lose power at once and come back with what was on their disks; nothing acknowledged may be lost
+about: all hosts lose power at once and restart from their disks; no acknowledged write may be lost
 hosts: 20
 services:
   - {name: web, replicas: 2/host, cpu-milli: 200, memory: 64MiB}

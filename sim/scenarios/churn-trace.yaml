@@ -1,5 +1,5 @@
 name: churn-trace
-about: hosts die and return all the time, after times drawn with a heavy tail; `churn.file` takes a recording instead
+about: hosts keep crashing and restarting, with heavy-tailed random times; `churn.file` replays a recording instead
 hosts: 20
 start: running
 services:

@@ -1,5 +1,5 @@
 name: clock-skew
-about: clocks run one in a hundred fast or slow and jump both ways; who is ten minutes off accepts no write, and says so
+about: clocks drift by 1 % and jump both ways; a node that is ten minutes off rejects writes and reports why
 hosts: 20
 skew: 2s
 drift-ppm: 10000

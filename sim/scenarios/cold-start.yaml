@@ -1,5 +1,5 @@
 name: cold-start
-about: one node begins, all others are admitted by it within seconds, then a stack is deployed
+about: one node starts and admits all others within seconds, then a stack is deployed
 hosts: 20
 start:
   cold: {within: 3s}

@@ -1,5 +1,5 @@
 name: conflicting-writes
-about: operators write the same stack at different nodes at the same moment while agents crash and return
+about: operators write the same stack at different nodes at the same time while agents crash and restart
 hosts: 20
 skew: 500ms
 network: {latency: metro, loss: 1%}

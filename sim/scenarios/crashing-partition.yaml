@@ -1,5 +1,5 @@
 name: crashing-partition
-about: processes are killed while a flock that was cut in two comes together; of two claims one gives way, never both
+about: processes are killed while a partition heals; one of two competing claims yields, never both
 hosts: 20
 network: {latency: wan}
 services:

@@ -1,5 +1,5 @@
 name: cron-partition
-about: runs come due on both sides of a partition, and both may do them; once it is over all know what is done, nothing is done again, and what comes due is done once
+about: cron runs are due during a partition and may run on both sides; after the heal, each runs only once
 hosts: 10
 skew: 400ms
 services:

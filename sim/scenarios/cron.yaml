@@ -1,5 +1,5 @@
 name: cron
-about: runs come due while hosts and agents die in the middle of them, hosts are drained and clocks differ; each is done, none twice, none beside another that forbids it
+about: cron runs are due during crashes, drains and clock skew; each completes once, without forbidden overlaps
 hosts: 10
 skew: 400ms
 services:

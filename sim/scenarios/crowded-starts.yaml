@@ -1,8 +1,8 @@
 name: crowded-starts
-about: one start in three fails and each host has room for one replica; refusals end, and every replica finds a host
+about: one start in three fails and each host fits one replica; refusals expire and every replica finds a host
 hosts: 20
 capacity: {cpu-milli: 1000, memory: 4GiB}
-# The last that waits has one host to try, and chance may have it fail there again and again: time for ten tries.
+# The last replica has only one host left, where it may fail repeatedly by chance. `settle` allows ten attempts.
 services:
   - {name: web, replicas: 1/host, cpu-milli: 900, memory: 64MiB, fail-one-in: 3}
 timeline:

@@ -1,5 +1,5 @@
 name: deploy-in-waves
-about: three nodes act on each deploy first, and the others once these have been well for 5 s, through loss and a cut
+about: three nodes get each deploy first and the rest follow after 5 healthy seconds, despite loss and a partition
 hosts: 20
 start: running
 network: {latency: lan, loss: 2%}

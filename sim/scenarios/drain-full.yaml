@@ -1,5 +1,5 @@
 name: drain-full
-about: hosts are drained though none has room for what they run; it stays until the deadline, and waits from then on
+about: hosts are drained while no other host has room; their replicas stay until the deadline and then wait
 hosts: 20
 start: running
 capacity: {cpu-milli: 4000, memory: 8192MiB}

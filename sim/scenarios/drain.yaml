@@ -1,5 +1,5 @@
 name: drain
-about: a fifth of the hosts is drained, one of them with a deadline; all that runs there is ready elsewhere before it stops, and moves once
+about: a fifth of the hosts is drained, one with a deadline; each replica moves once and is ready before it stops
 hosts: 20
 start: running
 services:
@@ -10,6 +10,6 @@ timeline:
   - {at: 30s, drain: {hosts: 1, deadline: 60s}}
   - {at: 80s, undrain: 1}
 settle: 5s
-# Nodes hear of three drains one after the other: two may claim a replica at the same moment, and one of them yields.
+# Nodes hear of the three drains one by one, so two may claim a replica at the same time. One of them yields.
 limits: {early-signals: 0, surplus-moves: 2, abandoned: 0, outages: 0, drain-losses: 0, false-positives: 0, duplicate: 2s}
 end: 100s

@@ -1,5 +1,5 @@
 name: flapping-joiner
-about: a host dies and returns again and again; it takes nothing for its share that it would lose with the next death
+about: a host crashes and restarts repeatedly; it does not rebalance replicas that its next crash would lose
 hosts: 20
 start: running
 rebalance: 60

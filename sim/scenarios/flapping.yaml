@@ -1,5 +1,5 @@
 name: flapping
-about: hosts vanish and return every twenty seconds, then every three, then twice a second; in the end all is where it belongs
+about: hosts are cut off and return every 20 s, then every 3 s, then twice a second; the cluster still converges
 hosts: 20
 start: running
 services:

@@ -1,5 +1,5 @@
 name: flip-flop
-about: two hosts vanish and return every twenty seconds; whatever they believe meanwhile, nobody else is given up or has to renew itself
+about: two hosts are cut off and return every 20 s; no other node is marked down or has to renew its identity
 hosts: 20
 start: running
 services:

@@ -1,5 +1,5 @@
 name: flipping-host
-about: one host is cut off and back every 20 seconds, for ten minutes; its work moves once, and nobody else's does
+about: one host is cut off and returns every 20 s for ten minutes; its replicas move once, and no others move
 hosts: 20
 start: running
 services:

@@ -1,5 +1,5 @@
 name: half-return
-about: all hosts lose power at once and some never come back; what they ran is taken over by those that do
+about: all hosts lose power at once and some never return; the others take over their replicas
 hosts: 20
 services:
   - {name: web, replicas: 2/host, cpu-milli: 200, memory: 64MiB}

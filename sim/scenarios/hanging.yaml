@@ -1,5 +1,5 @@
 name: hanging
-about: processes live on without answering, and drivers lose what they are asked; all of it is noticed and done again
+about: processes hang and drivers lose commands; both are detected and retried
 hosts: 20
 services:
   - {name: web, replicas: 2/host, cpu-milli: 200, memory: 64MiB}

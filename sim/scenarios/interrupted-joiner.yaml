@@ -1,5 +1,5 @@
 name: interrupted-joiner
-about: the agent of a new host dies while that takes its share, its workloads do not; the next agent goes on where it was
+about: a new host's agent crashes during rebalancing while its workloads keep running; the next agent resumes
 hosts: 20
 start: running
 rebalance: 20
@@ -12,7 +12,7 @@ timeline:
   - {at: 62s, crash-agents: [3]}
   - {at: 62500ms, restart: {disk: kept-disk, hosts: [3]}}
 settle: 130s
-# Where it has just taken a replica, the one before ends while its agent is away; its process runs on.
-# Two hosts that take over at the same moment may both claim a replica; one of them yields. Seldom twice in a run.
+# If the agent crashes just after taking a replica, the old instance stops while it is down. The new process runs on.
+# Two hosts that take over at the same time may both claim a replica, and one yields. That is rare twice in one run.
 limits: {surplus-moves: 2, abandoned: 1, hurried: 0, unshared: 0, gaps: 0, false-positives: 0, duplicate: 4s}
 end: 240s

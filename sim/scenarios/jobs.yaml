@@ -1,5 +1,5 @@
 name: jobs
-about: jobs are worked off while hosts and agents die in the middle of them; when they are done hosts go for good and are forgotten, and nothing is done again
+about: hosts and agents crash during jobs, and later hosts fail for good and are forgotten; no slot runs again
 hosts: 12
 forget: 600s
 services:

@@ -1,5 +1,5 @@
 name: kill-10pct
-about: every tenth host dies at the same moment; the others take over all that ran there, and nothing else moves
+about: a tenth of the hosts crashes at once; the others take over their replicas, and nothing else moves
 hosts: 20
 start: running
 services:
@@ -9,6 +9,6 @@ timeline:
   - {at: 25s, crash-hosts: 10%}
   - {at: 60s, restart: kept-disk}
 settle: 30s
-# Two hosts that take over at the same moment may both claim a replica; one of them yields.
+# Two hosts that take over at the same time may both claim a replica. One of them yields.
 limits: {surplus-moves: 2, failover: 15s, abandoned: 0}
 end: 100s

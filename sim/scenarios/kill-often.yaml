@@ -1,5 +1,5 @@
 name: kill-often
-about: one host after another dies with everything on it and comes back; many detections and failovers for one flock's time
+about: one host after another crashes and restarts; measures many detections and failovers in one run
 hosts: 20
 start: running
 services:

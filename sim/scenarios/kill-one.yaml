@@ -1,5 +1,5 @@
 name: kill-one
-about: one host dies with everything on it; its replicas start elsewhere, its names go, it comes back empty-handed
+about: one host crashes; its replicas start elsewhere, DNS drops its instances, and it returns without replicas
 hosts: 20
 start: running
 services:

@@ -1,5 +1,5 @@
 name: late-joiners
-about: nodes join a flock that is at work, first a few, then a crowd; they take nothing that somebody else has
+about: nodes join a busy cluster, first a few and then many; they claim no replica that already has an owner
 hosts: 20
 start: joined
 services:

@@ -1,5 +1,5 @@
 name: lone-return
-about: one host is cut off and holds all others for dead; when it is back, nobody takes its word for it
+about: one host is cut off and marks all others down; when it returns, no node believes those reports
 hosts: 20
 services:
   - {name: web, replicas: 2/host, cpu-milli: 100, memory: 64MiB}

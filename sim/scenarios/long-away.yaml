@@ -1,5 +1,5 @@
 name: long-away
-about: a host is away for longer than it takes to be forgotten, while a stack is removed and that is forgotten too; it comes back with its old disk
+about: a host is down until it and a stack's removal are both forgotten; it then returns with its stale disk
 hosts: 6
 forget: 1200s
 services:

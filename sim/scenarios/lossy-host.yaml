@@ -1,5 +1,5 @@
 name: lossy-host
-about: four of five packets of one host are lost; it gives up nobody
+about: one host loses 80 % of its packets; it marks no other node down
 hosts: 20
 start: running
 network: {latency: metro}

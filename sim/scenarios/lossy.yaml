@@ -1,5 +1,5 @@
 name: lossy
-about: every tenth packet is lost, some come twice or late; nobody healthy may be given up
+about: 10 % of all packets are lost, and some are duplicated or reordered; no healthy node may be marked down
 hosts: 20
 network: {latency: metro, jitter: 2ms, loss: 10%, duplicate: 1%, reorder: 5%}
 services:

@@ -1,5 +1,5 @@
 name: majority-boots
-about: agents of owners die, and right after them most voters are started again, who do not know any more to whom they granted; of each replica one at most runs
+about: lease owners crash, then most voters restart and forget their grants; no replica runs twice
 hosts: 9
 start: joined
 drift-ppm: 9900

@@ -1,5 +1,5 @@
 name: majority-stalls
-about: owners stand still with answers about their leases on the way to them, and nothing leaves them when they go on; of each replica one at most runs
+about: lease owners pause with replies in flight and cannot send when they resume; no replica runs twice
 hosts: 7
 start: joined
 network: {latency: [400ms, 450ms]}

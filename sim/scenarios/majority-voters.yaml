@@ -1,5 +1,5 @@
 name: majority-voters
-about: voters are drained, cut off, removed by those who cannot reach them, lost for good and replaced while a flock falls apart; of each replica one at most runs
+about: voters are drained, cut off, removed across a partition, lost and replaced; no replica runs twice
 hosts: 9
 network: {latency: lan, loss: 2%}
 drift-ppm: 9900
@@ -15,7 +15,7 @@ timeline:
   - {at: 240s, heal: }
   - {at: 260s, undrain: [0, 1]}
   - {at: 300s, partition: [3, 4, 5, 6]}
-  # Both by the word of host 7, on the other side: who left them out of the count would find two majorities.
+  # Host 7, on the other side, removes both. If they no longer counted as voters, both sides would have a majority.
   - {at: 320s, remove-nodes: [6, 5]}
   - {at: 400s, heal: }
   - {at: 420s, roll: {hosts: 100%, within: 60s, down: 500ms}}

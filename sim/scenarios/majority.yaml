@@ -1,5 +1,5 @@
 name: majority
-about: of each replica one at most may run, through splits, stalled and killed agents, and clocks that differ by as much as is promised
+about: no leased replica runs twice, despite partitions, paused and crashed agents, and maximum clock drift
 hosts: 7
 network: {latency: metro}
 skew: 500ms

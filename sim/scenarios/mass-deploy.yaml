@@ -1,5 +1,5 @@
 name: mass-deploy
-about: many replicas are deployed at once to a flock that joined long ago; each must start, once
+about: many replicas are deployed at once to an established cluster; each must start exactly once
 hosts: 20
 start: joined
 services:

@@ -1,5 +1,5 @@
 name: migration
-about: web servers go after a database and its migration; they are updated while hosts die, and nobody waits for ever
+about: web servers depend on a database and its migration; they are updated while hosts crash, and none waits forever
 hosts: 12
 start: joined
 compose:

@@ -1,5 +1,5 @@
 name: mixed-hosts
-about: hosts that differ run a Compose file that says which of them; one of three zones is lost, and at no moment is a service without a replica
+about: mixed hosts run a Compose file with constraints; one of three zones fails, and every service stays available
 hosts: 21
 start: joined
 zones: {count: 3, latency: metro}

@@ -1,5 +1,5 @@
 name: newcomer
-about: a new host joins a flock that is three quarters full, and later one takes work again; each gets its share of what runs, slowly, and nobody notices
+about: a host joins a cluster that is 75 % full, and later one is undrained; each gets its share without an outage
 hosts: 20
 start: running
 rebalance: 20
@@ -12,6 +12,6 @@ timeline:
   - {at: 120s, drain: [1]}
   - {at: 150s, undrain: [1]}
 settle: 100s
-# Two hosts that take over at the same moment may both claim a replica; one of them yields. Seldom twice in a run.
+# Two hosts that take over at the same time may both claim a replica, and one yields. That is rare twice in one run.
 limits: {early-signals: 0, surplus-moves: 2, abandoned: 0, outages: 0, drain-losses: 0, hurried: 0, unshared: 0, gaps: 0, false-positives: 0, duplicate: 8s}
 end: 260s

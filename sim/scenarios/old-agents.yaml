@@ -1,5 +1,5 @@
 name: old-agents
-about: agents come back with a disk from before the last deploy, while what they started since runs on
+about: agents restart with a disk from before the last deploy, while the processes that they started keep running
 hosts: 20
 services:
   - {name: web, replicas: 40, cpu-milli: 200, memory: 64MiB}

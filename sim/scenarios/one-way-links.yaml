@@ -1,5 +1,5 @@
 name: one-way-links
-about: of pairs of healthy hosts one does not hear the other, for long and then in turns; all others hear both, so that nobody is given up
+about: links between healthy hosts fail in one direction, for a minute and then repeatedly; no node is marked down
 hosts: 20
 start: running
 services:

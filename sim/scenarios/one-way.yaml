@@ -1,5 +1,5 @@
 name: one-way
-about: some hosts are not heard, then others hear nothing; they are the only ones that are given up
+about: some hosts cannot send, then others cannot receive; only those hosts are marked down
 hosts: 20
 start: running
 services:
@@ -10,6 +10,6 @@ timeline:
   - {at: 90s, deafen: 10%}
   - {at: 130s, heal: }
 settle: 60s
-# Who was given up comes back under a new identity: each time one host in ten, and at least one.
+# A node that was marked down renews its identity. Each fault affects a tenth of the hosts, and at least one.
 limits: {false-positives: 0, renewals: 40%}
 end: 200s

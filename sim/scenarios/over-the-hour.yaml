@@ -1,5 +1,5 @@
 name: over-the-hour
-about: hosts are cut off while a stack is removed and its hour ends; the removal is not forgotten before they have heard of it
+about: hosts are cut off while a stack is removed and the hour ends; the tombstone is kept until they have it
 hosts: 20
 services:
   - {name: web, replicas: 1/host, cpu-milli: 100, memory: 64MiB}

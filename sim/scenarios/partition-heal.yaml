@@ -1,5 +1,5 @@
 name: partition-heal
-about: a third of the hosts is cut off for a while, both sides take over and take writes, then the cut heals
+about: a third of the hosts is partitioned; both sides take over and accept writes, then the partition heals
 hosts: 20
 services:
   - {name: web, replicas: 2/host, cpu-milli: 100, memory: 64MiB, rollout: {parallelism: 10%}}

@@ -1,5 +1,5 @@
 name: poison
-about: a deploy over which agents panic goes to two nodes first; these leave its meaning out, and nobody else touches it
+about: a deploy that makes agents panic reaches two nodes first; they ignore it, and no other node acts on it
 hosts: 20
 services:
   - {name: web, replicas: 1/host, cpu-milli: 200, memory: 64MiB}

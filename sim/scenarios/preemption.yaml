@@ -1,5 +1,5 @@
 name: preemption
-about: more of what matters is wanted than free room holds; what matters less makes way, goes where it fits, and waits for the rest
+about: high-priority replicas exceed the free capacity; they preempt others, which move where they fit or wait
 hosts: 20
 start: running
 capacity: {cpu-milli: 4000, memory: 8192MiB}

@@ -1,5 +1,5 @@
 name: rolling-deploys
-about: one revision follows the other without a fault; some of each service always answers, and nothing moves
+about: revisions roll out one after another without faults; every service stays available, and nothing moves
 hosts: 20
 services:
   - {name: web, replicas: 20, cpu-milli: 200, memory: 64MiB, ready: 200ms, stop: 200ms}

@@ -1,5 +1,5 @@
 name: rolling-restart
-about: every agent is restarted in turn, as by an upgrade of the package; no workload moves, stops or runs twice
+about: every agent is restarted in turn, as in a package upgrade; no workload moves, stops or runs twice
 hosts: 20
 start: running
 services:

@@ -1,5 +1,5 @@
 name: rolling-upgrade
-about: every agent goes to the next version of the wire and back, one after the other, while deploys and faults go on
+about: every agent is upgraded to the next wire version and downgraded again, during deploys and faults
 hosts: 20
 start: running
 skew: 200ms
@@ -11,9 +11,9 @@ timeline:
   - {at: 10s, roll: {hosts: [0, 1, 2, 3, 4, 5, 6, 7, 8, 9], within: 20s, down: 500ms, version: next}}
   - {at: 12s, deploy: {at: [15]}}
   - {at: 25s, deploy: {at: [0]}}
-  # Refused: this one does not know all of the service any more.
+  # Rejected: this node does not understand all fields of the service.
   - {at: 30s, scale: {service: db, replicas: 4, at: [15]}}
-  # All that understand what was written are lost for good; only old ones are left, and come back from their disks.
+  # All upgraded hosts fail permanently. Only nodes of the current version remain, and they restart from their disks.
   - {at: 40s, crash-hosts: [0, 1, 2, 3, 4, 5, 6, 7, 8, 9]}
   - {at: 46s, crash-agents: [10, 11, 12, 13, 14, 15, 16, 17, 18, 19]}
   - {at: 47s, restart: {disk: kept-disk, hosts: [10, 11, 12, 13, 14, 15, 16, 17, 18, 19]}}
@@ -25,7 +25,7 @@ timeline:
   - {at: 100s, deploy: }
   - {at: 101s, scale: {service: db, replicas: 5}}
   - {at: 105s, crash-hosts: 2}
-  # And back: the stack is held by nodes that do not know all of it, and goes on.
+  # Downgrade: the stack keeps running on nodes that do not understand all of its fields.
   - {at: 110s, roll: {hosts: 100%, within: 30s, down: 500ms, version: current}}
   - {at: 120s, lossy: {hosts: 20%, loss: 50%}}
   - {at: 135s, heal: }

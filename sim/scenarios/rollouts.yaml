@@ -1,5 +1,5 @@
 name: rollouts
-about: of three services one goes back from a version that never runs, one waits with its canary, one starts the new version beside the old one
+about: one service rolls back from a broken version, one waits with its canary, and one updates start-first
 hosts: 20
 start: joined
 services:

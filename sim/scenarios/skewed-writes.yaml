@@ -1,5 +1,5 @@
 name: skewed-writes
-about: clocks are off by up to a minute, and each write comes seconds after the one before, at another node; the last one counts
+about: clocks are off by up to a minute, and writes come seconds apart at different nodes; the last write wins
 hosts: 20
 skew: 60s
 network: {latency: metro}

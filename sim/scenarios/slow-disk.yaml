@@ -1,5 +1,5 @@
 name: slow-disk
-about: the disks of three hosts take most of a minute; what they would claim first is claimed by the next ones in time
+about: three hosts' disks take 45 s per fsync; the next nodes on the ladder claim their replicas in time
 hosts: 20
 services:
   - {name: web, replicas: 3/host, cpu-milli: 100, memory: 64MiB}

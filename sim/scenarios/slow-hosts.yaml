@@ -1,5 +1,5 @@
 name: slow-hosts
-about: some hosts compute slowly, stand still for seconds or have drivers that hang; what they hold up is done in the end, once
+about: some hosts are slow, pause for seconds or have hanging drivers; the delayed work is done exactly once
 hosts: 20
 start: running
 services:

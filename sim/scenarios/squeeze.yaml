@@ -1,5 +1,5 @@
 name: squeeze
-about: what waits for room takes it once it is free, and not while that which is to leave is still there
+about: waiting replicas start once capacity is free, and not while the replicas that held it are still stopping
 hosts: 20
 capacity: {cpu-milli: 1300, memory: 4GiB}
 services:

@@ -1,5 +1,5 @@
 name: stale-disk
-about: hosts come back with a disk from before the last writes; nothing acknowledged may be lost or return from the dead
+about: hosts restart with a disk from before the last writes; no acknowledged write is lost or reverted
 hosts: 20
 skew: 200ms
 drift-ppm: 100

@@ -1,5 +1,5 @@
 name: stalled-accusers
-about: hosts stand still for ten seconds, some just when they suspect others; when they go on they give up nobody for what lies unread
+about: hosts pause for 10 s, some while they suspect others; they mark no node down because of unread replies
 hosts: 20
 start: running
 network: {latency: metro, loss: 5%}

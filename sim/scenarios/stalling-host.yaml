@@ -1,5 +1,5 @@
 name: stalling-host
-about: one host stalls for 20 of every 40 seconds for an hour, while others die and come back; it loses its work and gets little more to lose
+about: one host pauses for 20 s of every 40 for an hour while others crash; it loses its work and gets little more
 hosts: 20
 start: running
 services:

@@ -1,5 +1,5 @@
 name: steady
-about: a stack was deployed long ago and nothing happens; measures what idleness costs
+about: a stack is running and nothing happens; measures the cost of an idle cluster
 hosts: 100
 start: running
 services:

@@ -1,5 +1,5 @@
 name: tight
-about: a flock that is full to the brim loses hosts and changes revisions; nobody takes more than it has room for
+about: a completely full cluster loses hosts and rolls out a new revision; no node exceeds its capacity
 hosts: 20
 capacity: {cpu-milli: 1300, memory: 4GiB}
 services:

@@ -1,5 +1,5 @@
 name: writer-in-a-loop
-about: a program writes 32 KiB at one node 50 times a second; the others' deploys, failovers and names stay as fast as ever
+about: a program writes 32 KiB to one node 50 times a second; deploys, failovers and DNS stay as fast as usual
 hosts: 20
 start: running
 network: {bandwidth: 4MiB/s}

@@ -1,5 +1,5 @@
 name: year-of-churn
-about: stacks come and go with jobs that are done, hosts are set up anew again and again, and what is held follows what exists
+about: stacks and jobs come and go and hosts are reinstalled repeatedly; no records of deleted things remain
 hosts: 8
 forget: 1200s
 services:

@@ -1,5 +1,5 @@
 name: year-off
-about: a flock is switched off for a year, and the host that boots first has a disk from before a removal that all others have forgotten
+about: a cluster is off for a year; the first host to boot has a disk from before a removal that all others forgot
 hosts: 6
 services:
   - {name: web, replicas: 2/host, cpu-milli: 100, memory: 64MiB}

@@ -1,5 +1,5 @@
 name: zone-outage
-about: one of three zones loses power and comes back, then another is cut off from the rest; the other two take over
+about: one of three zones loses power and returns, then another is partitioned; the other two take over each time
 hosts: 20
 start: running
 zones: {count: 3, latency: metro}

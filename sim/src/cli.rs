@@ -1,4 +1,4 @@
-//! What `dunlin sim` does, without a terminal: list, show, run.
+//! The operations behind `dunlin sim`, without terminal I/O: list, show, run, replay and shrink.
 
 use std::ops::RangeInclusive;
 use std::path::Path;
@@ -10,10 +10,10 @@ use dunlin_gossip::rng::Seed;
 
 pub use crate::check::state::Violation;
 pub use crate::report::Report;
-pub use crate::report::json::{Outcome, Timed};
+pub use crate::report::json::{DurationSamples, Outcome};
 pub use crate::search::shrink::{Progress, Shrunk};
 pub use crate::search::story::tell;
-pub use crate::trace::progress::Watch;
+pub use crate::trace::progress::ProgressCounters;
 
 use crate::report;
 use crate::scenario::{MAX_HOSTS, Recorded, Scenario, ServiceLine, names, parse, parse_with, text};
@@ -23,9 +23,9 @@ use crate::trace::recording::Recording;
 use crate::world::World;
 use crate::world::queue::SECOND;
 
-/// The scenario that every seed draws anew.
+/// The name of the scenario that is generated from each seed.
 const SWARM: &str = "swarm";
-/// It has at most so many hosts, unless told otherwise.
+/// The default upper limit on the hosts of a swarm scenario.
 const SWARM_HOSTS: u32 = 20;
 
 /// Where a run's scenario comes from.
@@ -50,16 +50,16 @@ impl Source {
     }
 }
 
-/// What to run.
+/// The options of `dunlin sim run`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RunOptions {
     /// The name of a built-in scenario, or a file.
     pub scenario: String,
-    /// So many hosts instead of the scenario's.
+    /// Overrides the scenario's number of hosts.
     pub nodes: Option<u32>,
-    /// One run for each.
+    /// The seeds, with one run for each.
     pub seeds: RangeInclusive<u64>,
-    /// Runs at a time.
+    /// How many runs execute in parallel.
     pub jobs: usize,
     /// Whether the caller will print JSON (runs are the same either way).
     pub json: bool,
@@ -74,7 +74,7 @@ impl RunOptions {
     }
 }
 
-/// The built-in scenarios: name, and what each tries.
+/// The name and description of each built-in scenario.
 #[must_use]
 pub fn list() -> Vec<(String, String)> {
     let about = |name: &str| parse(name, text(name).unwrap_or_default()).map_or_else(|e| e, |s| s.about);
@@ -82,7 +82,7 @@ pub fn list() -> Vec<(String, String)> {
     fixed.chain([(SWARM.to_owned(), swarm::ABOUT.to_owned())]).collect()
 }
 
-/// The text of a built-in scenario; of the one that is drawn, as that seed draws it.
+/// The text of a built-in scenario. For `swarm`, it is the scenario that `seed` generates.
 #[must_use]
 pub fn show(name: &str, seed: u64, nodes: Option<u32>) -> Option<String> {
     if name == SWARM {
@@ -94,7 +94,7 @@ pub fn show(name: &str, seed: u64, nodes: Option<u32>) -> Option<String> {
 /// Reads a scenario by name or from a file.
 ///
 /// # Errors
-/// What is wrong, where, and what to do.
+/// The scenario cannot be read or is invalid.
 pub fn load(name: &str) -> Result<Scenario, String> {
     if let Some(text) = text(name) {
         return parse(name, text);
@@ -106,10 +106,10 @@ pub fn load(name: &str) -> Result<Scenario, String> {
     parse_file(name, &text)
 }
 
-/// Reads the text of a scenario file. What it names is looked for beside it.
+/// Parses a scenario file. Files that it refers to are resolved relative to its folder.
 ///
 /// # Errors
-/// What is wrong, where, and what to do.
+/// The scenario is invalid, or a file that it refers to cannot be read.
 pub fn parse_file(name: &str, text: &str) -> Result<Scenario, String> {
     let folder = Path::new(name).parent().unwrap_or_else(|| Path::new(""));
     parse_with(name, text, &|file| {
@@ -121,30 +121,30 @@ pub fn parse_file(name: &str, text: &str) -> Result<Scenario, String> {
     })
 }
 
-/// Runs a scenario once for each seed, in parallel; outcomes come in the order of the seeds and do not depend on `jobs`.
+/// Runs a scenario once for each seed, in parallel. Outcomes are in seed order and do not depend on `jobs`.
 ///
 /// # Errors
-/// The scenario cannot be read, or the options make no sense; nothing has run then.
+/// The scenario cannot be read, or the options are invalid. Nothing has run in that case.
 pub fn run(options: &RunOptions) -> Result<Vec<Outcome>, String> {
-    run_watched(options, &Watch::default())
+    run_watched(options, &ProgressCounters::default())
 }
 
-/// The same, telling how far it has come.
+/// Like [`run`], but reports its progress to `watch`.
 ///
 /// # Errors
 /// As [`run`].
-pub fn run_watched(options: &RunOptions, watch: &Watch) -> Result<Vec<Outcome>, String> {
+pub fn run_watched(options: &RunOptions, watch: &ProgressCounters) -> Result<Vec<Outcome>, String> {
     let runs = run_source(&Source::of(&options.scenario)?, options, false, watch)?;
     Ok(runs.into_iter().map(|(outcome, _)| outcome).collect())
 }
 
-/// Runs as [`run_watched`] does, and makes a report of it. One seed is recorded while it runs; of many, the one that is worth
-/// looking at runs a second time to be recorded, and the one with the slowest failover if it is another. If it broke promises, it
-/// runs once more for what led to them.
+/// Like [`run_watched`], but also builds a report. A single seed is recorded as it runs. With several seeds, the worst
+/// one is run again to record it, and so is the one with the slowest failover. If the worst one has violations, it runs
+/// once more to trace their causes.
 ///
 /// # Errors
-/// As [`run`]; or a seed took two courses.
-pub fn run_reported(options: &RunOptions, watch: &Watch) -> Result<(Vec<Outcome>, Report), String> {
+/// As [`run`], or two runs of one seed differed.
+pub fn run_reported(options: &RunOptions, watch: &ProgressCounters) -> Result<(Vec<Outcome>, Report), String> {
     let source = Source::of(&options.scenario)?;
     let is_one = options.seeds.start() == options.seeds.end();
     let runs = run_source(&source, options, is_one, watch)?;
@@ -153,52 +153,57 @@ pub fn run_reported(options: &RunOptions, watch: &Watch) -> Result<(Vec<Outcome>
     let slower = report::slower(&outcomes, shown);
     let again = |outcome| run_again(&source, options, outcome, watch);
     let mut recording = recordings.pop().flatten().map_or_else(|| again(shown), Ok)?;
-    let concerns = std::mem::take(&mut recording.chronicle.concerns);
+    let scopes = std::mem::take(&mut recording.run_log.scopes);
     let scenario = source.scenario(shown.seed, options.nodes);
-    recording.chronicle.pasts = causes::look_back(scenario, Seed(shown.seed), concerns, watch);
+    recording.run_log.pasts = causes::find_causes(scenario, Seed(shown.seed), scopes, watch);
     let slowest = slower.map(|outcome| Ok::<_, String>((outcome, again(outcome)?))).transpose()?;
     let slowest = slowest.as_ref().map(|(outcome, recording)| (*outcome, recording));
     let report = Report::new(options, &outcomes, (shown, &recording), slowest)?;
     Ok((outcomes, report))
 }
 
-/// What is recorded of a run that is over, by having it a second time.
-fn run_again(source: &Source, options: &RunOptions, of: &Outcome, watch: &Watch) -> Result<Recording, String> {
+/// Records a finished run by running its seed again.
+fn run_again(
+    source: &Source,
+    options: &RunOptions,
+    of: &Outcome,
+    watch: &ProgressCounters,
+) -> Result<Recording, String> {
     let again = RunOptions { seeds: of.seed..=of.seed, ..options.clone() };
     let (outcome, recording) = run_source(source, &again, true, watch)?.pop().ok_or("nothing has run")?;
     if outcome.trace_hash != of.trace_hash {
         return Err(format!(
-            "seed {} took two courses, with the traces {} and {}: the simulator has a fault; please report it",
+            "seed {} ran differently twice (traces {} and {}): this is a bug in the simulator; please report it",
             of.seed, of.trace_hash, outcome.trace_hash
         ));
     }
     recording.ok_or_else(|| "nothing was recorded".to_owned())
 }
 
-/// The same with a scenario that the caller has read or made; what `options` say of which is not looked at.
+/// Like [`run`], but with a scenario that the caller provides. `options.scenario` is not loaded.
 ///
 /// # Errors
-/// The options make no sense; nothing has run then.
+/// The options are invalid. Nothing has run in that case.
 pub fn run_scenario(scenario: Scenario, options: &RunOptions) -> Result<Vec<Outcome>, String> {
-    let runs = run_source(&Source::Fixed(Arc::new(scenario)), options, false, &Watch::default())?;
+    let runs = run_source(&Source::Fixed(Arc::new(scenario)), options, false, &ProgressCounters::default())?;
     Ok(runs.into_iter().map(|(outcome, _)| outcome).collect())
 }
 
-/// One run of a scenario that was made, with as many hosts as it says.
+/// Runs a generated scenario once, with its own number of hosts.
 ///
 /// # Errors
-/// It has more hosts than a world may have.
-pub(crate) fn run_made(scenario: Scenario, seed: u64, watch: &Watch) -> Result<Outcome, String> {
+/// The scenario has more hosts than the simulator allows.
+pub(crate) fn run_generated(scenario: Scenario, seed: u64, watch: &ProgressCounters) -> Result<Outcome, String> {
     let nodes = Some(scenario.hosts);
     let options = RunOptions { scenario: scenario.name.clone(), nodes, seeds: seed..=seed, jobs: 1, json: false };
     let mut runs = run_source(&Source::Fixed(Arc::new(scenario)), &options, false, watch)?;
     runs.pop().map(|(outcome, _)| outcome).ok_or_else(|| "nothing has run".to_owned())
 }
 
-/// A run and, if it was asked for, what was recorded of it.
+/// The outcome of a run, and its recording if one was requested.
 type Run = (Outcome, Option<Recording>);
 
-/// Whether such runs can begin: for whoever has several to do one after the other, and would lose the first ones to the last.
+/// Validates options without running anything, so that a series of runs does not fail only at its last entry.
 ///
 /// # Errors
 /// As [`run`].
@@ -215,31 +220,36 @@ fn check_source(source: &Source, options: &RunOptions) -> Result<(), String> {
     fits(&source.scenario(first, options.nodes))
 }
 
-/// Refuses a number of nodes that no world has.
+/// Rejects a number of nodes that the simulator does not support.
 pub(crate) fn check_nodes(nodes: u32) -> Result<(), String> {
     let is_some = (1..=MAX_HOSTS).contains(&nodes);
     is_some.then_some(()).ok_or_else(|| format!("--nodes {nodes}: a world has 1 to {MAX_HOSTS} nodes"))
 }
 
-/// Refuses a world whose deploy its nodes would refuse: it would stay empty without a word.
+/// Rejects a scenario whose deploy the nodes would refuse. The cluster would otherwise stay empty without an error.
 pub(crate) fn fits(scenario: &Scenario) -> Result<(), String> {
     let services = scenario.services.len();
     if services > MAX_SERVICES {
         return Err(format!(
-            "{services} services, and a stack has {MAX_SERVICES} at most: `take` fewer tasks of the list"
+            "{services} services, but a stack allows at most {MAX_SERVICES}: `take` fewer tasks from the list"
         ));
     }
     let count = |line: &ServiceLine| line.replicas.among(scenario.hosts);
     let Some(line) = scenario.services.iter().find(|line| count(line) > MAX_REPLICAS) else { return Ok(()) };
     Err(format!(
-        "{} replicas of {} on {} nodes, and a service has {MAX_REPLICAS} at most: take fewer nodes, or a file with more services",
+        "{} replicas of {} on {} nodes, but a service allows at most {MAX_REPLICAS}: use fewer nodes or more services",
         count(line),
         line.name,
         scenario.hosts
     ))
 }
 
-fn run_source(source: &Source, options: &RunOptions, is_recorded: bool, watch: &Watch) -> Result<Vec<Run>, String> {
+fn run_source(
+    source: &Source,
+    options: &RunOptions,
+    is_recorded: bool,
+    watch: &ProgressCounters,
+) -> Result<Vec<Run>, String> {
     check_source(source, options)?;
     let (first, last) = (*options.seeds.start(), *options.seeds.end());
     let next = AtomicU64::new(first);
@@ -272,13 +282,13 @@ fn run_source(source: &Source, options: &RunOptions, is_recorded: bool, watch: &
     Ok(runs)
 }
 
-/// The file that replays a run which broke a promise: the scenario with its seed and what came of it.
+/// The trace file that replays a failed run: the scenario with its seed and its result.
 ///
 /// # Errors
 /// As for [`run`].
 pub fn trace(options: &RunOptions, outcome: &Outcome) -> Result<String, String> {
     let scenario =
-        Source::of(&options.scenario)?.scenario(outcome.seed, options.nodes).with_churn_of(Seed(outcome.seed));
+        Source::of(&options.scenario)?.scenario(outcome.seed, options.nodes).expand_churn(Seed(outcome.seed));
     let mut breaks: Vec<String> = outcome.violations.iter().map(|v| v.invariant.clone()).collect();
     breaks.sort();
     breaks.dedup();
@@ -286,31 +296,31 @@ pub fn trace(options: &RunOptions, outcome: &Outcome) -> Result<String, String> 
     Ok(Scenario { recorded, ..scenario }.text())
 }
 
-/// A run that was recorded, once more.
+/// The result of replaying a trace file.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Replayed {
-    /// What came of it now.
+    /// The outcome of the replay.
     pub outcome: Outcome,
-    /// Whether it is the same run to the last event.
+    /// Whether the replay had exactly the same events as the recorded run.
     pub is_same: bool,
-    /// The promises that it broke when it was recorded.
+    /// The invariants that the recorded run broke.
     pub recorded: Vec<String>,
 }
 
-/// Runs again what a file has recorded, telling how far it has come.
+/// Replays a trace file, and reports its progress to `watch`.
 ///
 /// # Errors
-/// The file cannot be read, or has recorded nothing.
-pub fn replay(file: &str, watch: &Watch) -> Result<Replayed, String> {
+/// The file cannot be read or is not a trace file.
+pub fn replay(file: &str, watch: &ProgressCounters) -> Result<Replayed, String> {
     let (scenario, recorded) = load_trace(file)?;
     let (outcome, _) = run_one(Arc::new(scenario), recorded.seed, false, watch);
     Ok(Replayed { is_same: outcome.trace_hash == recorded.trace_hash, outcome, recorded: recorded.breaks })
 }
 
-/// Makes small what a file has recorded.
+/// Shrinks the failing run in a trace file.
 ///
 /// # Errors
-/// The file cannot be read, has recorded nothing, or breaks no promise any more.
+/// The file cannot be read, is not a trace file, or no longer breaks an invariant.
 pub fn shrink(file: &str, budget: u64, progress: &mut dyn FnMut(Progress)) -> Result<Shrunk, String> {
     let (scenario, recorded) = load_trace(file)?;
     crate::search::shrink::shrink(&scenario, recorded.seed, budget, progress)
@@ -326,23 +336,23 @@ fn load_trace(file: &str) -> Result<(Scenario, Recorded), String> {
     Ok((scenario, recorded))
 }
 
-/// The real clock serves the report's `wall_s` alone; nothing that happens in the world can see it.
+/// Runs one seed. The real clock is read only for the report's `wall_s`; the simulated world cannot see it.
 #[allow(clippy::disallowed_methods, reason = "measures the simulator, not the simulated")]
-fn run_one(scenario: Arc<Scenario>, seed: u64, is_recorded: bool, watch: &Watch) -> Run {
+fn run_one(scenario: Arc<Scenario>, seed: u64, is_recorded: bool, watch: &ProgressCounters) -> Run {
     let begin = std::time::Instant::now();
-    watch.begins(scenario.end);
+    watch.start_seed(scenario.end);
     let mut world = World::new(scenario, Seed(seed));
     if is_recorded {
         world.start_recording();
     }
     let mut before = world.now;
     while world.advance(SECOND) {
-        watch.reaches(before, world.now);
+        watch.advance(before, world.now);
         before = world.now;
     }
     let recording = world.take_recording();
     let outcome = Outcome::of(world, begin.elapsed().as_secs_f64());
-    watch.ends(!outcome.violations.is_empty());
+    watch.finish_seed(!outcome.violations.is_empty());
     (outcome, recording)
 }
 
@@ -351,7 +361,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bad_options_are_refused_with_the_remedy() {
+    fn invalid_options_are_rejected_with_remedy() {
         let options = RunOptions { scenario: "nonsense".to_owned(), nodes: None, seeds: 1..=1, jobs: 1, json: false };
         let error = run(&options).expect_err("no such scenario");
         assert!(error.contains("kill-one"), "{error}");
@@ -360,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn what_happens_at_rest_and_after_a_death_runs_in_flocks_larger_than_a_service() {
+    fn scalable_scenarios_accept_up_to_twice_max_replicas_nodes() {
         for scenario in ["steady", "kill-one", "kill-often"] {
             let of = |nodes| RunOptions {
                 scenario: scenario.to_owned(),
@@ -375,12 +385,12 @@ mod tests {
     }
 
     #[test]
-    fn a_replay_tells_how_far_it_has_come() -> Result<(), String> {
+    fn replay_is_identical_and_reports_progress() -> Result<(), String> {
         let options = RunOptions { scenario: "steady".to_owned(), nodes: Some(3), seeds: 4..=4, jobs: 1, json: false };
         let outcome = run(&options)?.pop().ok_or("it has run")?;
         let file = std::env::temp_dir().join(format!("dunlin-replay-{}.yaml", std::process::id()));
         std::fs::write(&file, trace(&options, &outcome)?).map_err(|e| e.to_string())?;
-        let watch = Watch::default();
+        let watch = ProgressCounters::default();
         let replayed = replay(&file.display().to_string(), &watch);
         std::fs::remove_file(&file).map_err(|e| e.to_string())?;
         assert!(replayed?.is_same);
@@ -389,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn every_scenario_is_listed_with_a_line() {
+    fn every_scenario_is_listed_with_description() {
         assert_eq!(list().len(), names().count() + 1);
         assert!(list().iter().all(|(name, about)| show(name, 1, None).is_some() && about.len() > 20));
     }

@@ -1,15 +1,15 @@
 //! The simulator: virtual time, network, disks, hosts and workloads around the real core of dunlin's nodes.
 //!
-//! What is real: [`dunlin_core::Node`], the very type that the agent drives, with everything inside it (membership, state,
-//! placement, allocations, names). What is simulated: everything that the core reaches only through its inputs and outputs.
-//! What is absent: trust (all hosts are honest and admitted), keys and seals (only their bytes are counted). Each smaller
-//! divergence stands where it is made, and what real agents were measured to do otherwise in the book's page on the simulator.
+//! The core is real: the simulator drives [`dunlin_core::Node`], the same type that the agent drives, with its
+//! membership, state, placement, allocations and names. Everything behind the core's inputs and outputs is simulated.
+//! Trust is not: all hosts are honest and admitted, and keys and seals count only as bytes. Smaller simplifications are
+//! noted where they are made. The book's page on the simulator lists the measured differences from real agents.
 //!
-//! One seed decides a run: all randomness is split from it by purpose, all numbers are integers, no map has an unspecified
-//! order, and no clock is read. Two processes that run one seed arrive at one `trace_hash`.
+//! The seed determines a run. All randomness is split from it by purpose, all numbers are integers, every map is
+//! ordered, and no real clock is read. Two processes that run the same seed get the same `trace_hash`.
 //!
-//! Reading order: `world` (begin at `queue`, `event` and `deliver`), [`scenario`], `operators`, `fault`, `check`, [`search`],
-//! `trace`, `report`, [`mod@bench`], [`cli`].
+//! Reading order: `world` (start with `queue`, `event` and `deliver`), [`scenario`], `operators`, `fault`, `check`,
+//! [`search`], `trace`, `report`, [`mod@bench`], [`cli`].
 #![forbid(unsafe_code)]
 
 pub mod bench;

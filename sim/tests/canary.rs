@@ -1,11 +1,11 @@
-//! The canary suite: plants one bug after the other in the core and runs the gate's sweep on it, which must find each of
-//! them. What survives is a hole in the simulator, not a harmless bug: see docs/decisions/0013-planted-bugs.md.
+//! The canary suite plants one bug at a time in the core and checks that the gate's sweep finds it. A bug that survives
+//! shows a gap in the simulator; it is not harmless. See docs/decisions/0013-planted-bugs.md.
 //!
-//! `canary.txt` says which run found each bug last. That run is tried first, the sweep only if it finds nothing any more.
+//! `canary.txt` lists the run that last found each bug. That run is tried first, and the sweep runs only if it passes.
 //!
-//! `cargo test --release -p dunlin-sim --features canary --test canary -- --nocapture` prints a line a bug. In the environment
-//! `DUNLIN_CANARY=both-yield,room-off-by-one` tries only these, and `DUNLIN_CANARY_SWEEP=1` sweeps for each and writes the
-//! list anew.
+//! `cargo test --release -p dunlin-sim --features canary --test canary -- --nocapture` prints one line per bug.
+//! `DUNLIN_CANARY=both-yield,room-off-by-one` tries only the named bugs. `DUNLIN_CANARY_SWEEP=1` sweeps for each bug
+//! and rewrites the list.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -14,18 +14,18 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use dunlin_gossip::canary::{Bug, plant};
 use dunlin_sim::cli::{RunOptions, Violation, list, load, run};
 
-/// The gate's sweep: every built-in scenario, so many hosts, these seeds.
+/// The gate's sweep runs every built-in scenario with this many hosts and seeds.
 const HOSTS: u32 = 20;
 const SEEDS: u64 = 10;
 const THREADS: usize = 2;
 
-/// Lines of bug, scenario and seed.
+/// Each line holds a bug, a scenario and a seed.
 const LIST: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/canary.txt");
 
 /// One run of the sweep: a scenario and its seed.
 type Run = (String, u64);
 
-/// The first violation of a run. A panic inside counts as one.
+/// Returns the first violation of a run. A panic counts as a violation.
 fn first_violation((scenario, seed): &Run) -> Option<Violation> {
     let options =
         RunOptions { scenario: scenario.clone(), nodes: Some(HOSTS), seeds: *seed..=*seed, jobs: 1, json: true };
@@ -35,7 +35,7 @@ fn first_violation((scenario, seed): &Run) -> Option<Violation> {
     }
 }
 
-/// These runs, several at a time: the first that breaks a promise. Their order decides which, not the threads.
+/// Executes runs in parallel and returns the first in list order that breaks a promise, regardless of thread timing.
 fn first_broken(runs: &[Run]) -> Option<(Run, Violation)> {
     let next = AtomicUsize::new(0);
     let found: Mutex<Option<(usize, Violation)>> = Mutex::new(None);
@@ -44,7 +44,7 @@ fn first_broken(runs: &[Run]) -> Option<(Run, Violation)> {
             let index = next.fetch_add(1, Ordering::Relaxed);
             let Some(run) = runs.get(index) else { return };
             let Some(violation) = first_violation(run) else { continue };
-            // What comes later in the order need not begin any more.
+            // Later runs need not start.
             next.fetch_max(runs.len(), Ordering::Relaxed);
             let mut found = found.lock().expect("no thread panics with it");
             if found.as_ref().is_none_or(|(earlier, _)| index < *earlier) {
@@ -57,7 +57,7 @@ fn first_broken(runs: &[Run]) -> Option<(Run, Violation)> {
     Some((runs.get(index)?.clone(), violation))
 }
 
-/// Sweeps until something is found, seed by seed through all scenarios.
+/// Runs all scenarios, seed by seed, until one breaks a promise.
 fn sweep(scenarios: &[String]) -> Option<(Run, Violation)> {
     (1..=SEEDS).find_map(|seed| {
         let runs: Vec<Run> = scenarios.iter().map(|scenario| (scenario.clone(), seed)).collect();
@@ -65,7 +65,7 @@ fn sweep(scenarios: &[String]) -> Option<(Run, Violation)> {
     })
 }
 
-/// Which run found each bug last.
+/// Reads from `canary.txt` which run last found each bug.
 fn listed() -> BTreeMap<String, Run> {
     let text = std::fs::read_to_string(LIST).expect("canary.txt beside this file");
     let read = |line: &str| {
@@ -73,11 +73,11 @@ fn listed() -> BTreeMap<String, Run> {
         Some((words.next()?, (words.next()?, words.next()?.parse().ok()?)))
     };
     text.lines()
-        .map(|line| read(line).unwrap_or_else(|| panic!("{LIST}: {line:?} is no bug, scenario and seed")))
+        .map(|line| read(line).unwrap_or_else(|| panic!("{LIST}: {line:?} is not a bug, a scenario and a seed")))
         .collect()
 }
 
-/// Writes what was found over what was listed of the same bugs.
+/// Updates the entries of `canary.txt` for the bugs that were found.
 fn write_list(found: BTreeMap<String, Run>) {
     let mut all = listed();
     all.retain(|bug, _| Bug::named(bug).is_some());
@@ -86,15 +86,18 @@ fn write_list(found: BTreeMap<String, Run>) {
     std::fs::write(LIST, lines.collect::<String>()).expect("canary.txt can be written");
 }
 
-/// Left to the stories about them. With the one claims are made and given up without end, and one run of a drain takes minutes; the other
-/// needs all agents to end while something old does. The third needs a suspended host, and the sweep has none. The fourth
-/// shows where a push is missed that nothing else makes good: the story has two hosts and a seed for that.
-const TOLD: [Bug; 4] = [Bug::DrainedStays, Bug::ReplacedForgotten, Bug::LossUnheeded, Bug::SyncSkipped];
+/// The bugs that only their stories test:
+///
+/// - `DrainedStays` makes nodes claim and release replicas endlessly, so one run with a drain takes minutes.
+/// - `ReplacedForgotten` needs all agents to exit while a replaced process is stopping.
+/// - `LossUnheeded` needs a suspended host, and the sweep has none.
+/// - `SyncSkipped` needs a missed push that nothing else repairs. Its story has two hosts and a seed for that.
+const STORY_ONLY: [Bug; 4] = [Bug::DrainedStays, Bug::ReplacedForgotten, Bug::LossUnheeded, Bug::SyncSkipped];
 
-/// The bugs to try: all, or those that the environment names.
+/// Returns the bugs that `DUNLIN_CANARY` names, or else all that the sweep covers.
 fn chosen() -> Vec<Bug> {
     let Ok(names) = std::env::var("DUNLIN_CANARY") else {
-        return Bug::ALL.iter().copied().filter(|bug| !TOLD.contains(bug)).collect();
+        return Bug::ALL.iter().copied().filter(|bug| !STORY_ONLY.contains(bug)).collect();
     };
     let named = |name: &str| Bug::named(name).unwrap_or_else(|| panic!("DUNLIN_CANARY: no bug is called {name:?}"));
     names.split(',').map(named).collect()
@@ -104,7 +107,7 @@ fn chosen() -> Vec<Bug> {
 #[allow(clippy::disallowed_methods, reason = "tells how long a search took; nothing is judged by it")]
 fn the_sweep_finds_every_planted_bug() {
     let mut scenarios: Vec<String> = list().into_iter().map(|(name, _)| name).collect();
-    // What takes little time comes first. What is drawn is no file, and short.
+    // Run short scenarios first. The generated scenario has no file and is short.
     scenarios.sort_by_cached_key(|name| load(name).map_or(0, |scenario| scenario.end));
     let sweeps_all = std::env::var_os("DUNLIN_CANARY_SWEEP").is_some();
     let listed = if sweeps_all { BTreeMap::new() } else { listed() };
@@ -131,7 +134,7 @@ fn the_sweep_finds_every_planted_bug() {
         found.insert(name.to_owned(), run);
     }
     plant(None);
-    // Only a run that is clean without the bug has found it.
+    // A run has found a bug only if it passes without the bug.
     let runs: Vec<Run> = found.values().cloned().collect::<BTreeSet<_>>().into_iter().collect();
     let innocent = first_broken(&runs);
     assert!(innocent.is_none(), "no bug planted: {innocent:?}");
@@ -140,7 +143,7 @@ fn the_sweep_finds_every_planted_bug() {
         write_list(found);
     } else if !moved.is_empty() {
         println!(
-            "not found where canary.txt says; `DUNLIN_CANARY={} DUNLIN_CANARY_SWEEP=1` writes it anew",
+            "not found where canary.txt says; `DUNLIN_CANARY={} DUNLIN_CANARY_SWEEP=1` rewrites it",
             moved.join(",")
         );
     }

@@ -1,4 +1,4 @@
-//! A scenario holds a Compose file: what it says of places is kept in the simulator as in a flock.
+//! Tests scenarios that embed a Compose file. The simulator must follow its placement rules as a real cluster does.
 
 use std::collections::BTreeMap;
 
@@ -61,19 +61,19 @@ fn run(scenario: Scenario) -> Result<Outcome, String> {
 }
 
 #[test]
-fn a_compose_file_runs_in_a_flock_and_keeps_its_promises() -> Result<(), String> {
+fn compose_file_runs_and_keeps_all_promises() -> Result<(), String> {
     for (start, timeline) in [("joined", DEPLOYED), ("running", &DEPLOYED.replace("  - {at: 3s, deploy: }\n", ""))] {
         let outcome = run(read(&scenario(start, BY_FILE, timeline))?)?;
         assert_eq!(outcome.violations, [], "{start}");
-        // Five of the web, four workers, one log on each of nine nodes, two slots of the import, one with data.
+        // Five web replicas, four workers, one logs replica on each of nine nodes, two import slots and one db.
         assert_eq!((outcome.nodes, outcome.replicas), (9, 21), "{start}");
-        assert!(outcome.failover_s.max.is_some(), "{start}: a third of the flock was gone");
+        assert!(outcome.failover_s.max.is_some(), "{start}: a third of the cluster was down");
     }
     Ok(())
 }
 
 #[test]
-fn what_is_written_of_it_is_whole_and_names_no_file() -> Result<(), String> {
+fn written_scenario_is_self_contained_and_omits_secrets() -> Result<(), String> {
     let read = read(&scenario("joined", BY_FILE, DEPLOYED))?;
     let text = read.text();
     assert_eq!(parse("shop.yaml", &text)?, read, "{text}");
@@ -82,7 +82,7 @@ fn what_is_written_of_it_is_whole_and_names_no_file() -> Result<(), String> {
 }
 
 #[test]
-fn service_with_a_folder_stays_with_it_and_one_with_a_file_does_not() -> Result<(), String> {
+fn folder_mount_pins_a_service_and_file_mount_does_not() -> Result<(), String> {
     let inline = "compose:\n  text: |\n    services:\n      db: {image: x, volumes: ['./data:/data']}\n      \
                   web: {image: x, volumes: ['./compose.yaml:/app.yaml']}\n";
     let read = read(&scenario("running", inline, ""))?;
@@ -94,7 +94,7 @@ fn service_with_a_folder_stays_with_it_and_one_with_a_file_does_not() -> Result<
 }
 
 #[test]
-fn a_file_that_cannot_be_deployed_is_refused_with_both_places() {
+fn invalid_compose_file_is_rejected_with_both_locations() {
     let inline = "compose:\n  text: |\n    services:\n      web: {image: x, deploy: {replica: 3}}\n";
     let refusal = read(&scenario("joined", inline, "")).expect_err("no such key");
     assert!(refusal.starts_with("shop.yaml:10: compose.text: ") && refusal.contains("\ncompose:2:"), "{refusal}");
@@ -102,13 +102,13 @@ fn a_file_that_cannot_be_deployed_is_refused_with_both_places() {
     assert!(missing.starts_with("shop.yaml:8: compose.file: no such file"), "{missing}");
     let stranger = BY_FILE.replace("import:", "impart:");
     let refusal = read(&scenario("joined", &stranger, "")).expect_err("no such service");
-    assert!(refusal.contains("compose.processes.impart: is no service"), "{refusal}");
+    assert!(refusal.contains("compose.processes.impart: is not a service"), "{refusal}");
     let unchecked = BY_FILE.replace("import: {finish-after", "worker: {ready");
     let refusal = read(&scenario("joined", &unchecked, "")).expect_err("no health check");
-    assert!(refusal.contains("compose.processes.worker.ready: means nothing"), "{refusal}");
+    assert!(refusal.contains("compose.processes.worker.ready: has no effect"), "{refusal}");
 }
 
-/// Where each replica ran when nothing had happened yet.
+/// Returns the initial host of each replica.
 fn places(text: &str) -> Result<BTreeMap<String, u64>, Box<dyn std::error::Error>> {
     let file = std::path::PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("places.yaml");
     std::fs::write(&file, text)?;
@@ -120,7 +120,7 @@ fn places(text: &str) -> Result<BTreeMap<String, u64>, Box<dyn std::error::Error
 }
 
 #[test]
-fn replicas_run_where_a_scenario_says() -> Result<(), Box<dyn std::error::Error>> {
+fn replicas_start_on_the_hosts_listed_in_on() -> Result<(), Box<dyn std::error::Error>> {
     let text = "name: on\nabout: as it is\nhosts: 5\nstart: running\nservices:\n  \
                 - {name: web, replicas: 3, on: [4, 1, 4], spec: {}}\nsettle: 1s\nend: 5s\n";
     let places = places(text)?;

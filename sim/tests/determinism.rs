@@ -1,4 +1,4 @@
-//! One seed, one trace: in another process, and with another number of threads.
+//! Tests that a seed gives the same trace in another process and with another number of threads.
 
 use std::process::Command;
 
@@ -26,10 +26,10 @@ fn a_seed_gives_the_same_trace_in_two_processes_and_with_two_threads() -> Result
         .args(["--exact", "a_seed_gives_the_same_trace_in_two_processes_and_with_two_threads", "--nocapture"])
         .env(CHILD, "1")
         .output()?;
-    let said = String::from_utf8(child.stdout)?;
-    let theirs = said.lines().find_map(|line| line.split_once("hashes=").map(|(_, rest)| rest.to_owned()));
+    let output = String::from_utf8(child.stdout)?;
+    let theirs = output.lines().find_map(|line| line.split_once("hashes=").map(|(_, rest)| rest.to_owned()));
     let ours = hashes(2)?;
-    assert_eq!(theirs, Some(ours.join(",")), "the child said: {said}");
+    assert_eq!(theirs, Some(ours.join(",")), "the child printed: {output}");
     let mut distinct = ours.clone();
     distinct.sort();
     distinct.dedup();

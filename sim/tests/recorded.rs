@@ -1,21 +1,21 @@
-//! Recordings of real machines, networks and tasks, where they are at hand (`DUNLIN_DATA` names their folder): each is read, and what it
-//! says happens in a world.
+//! Replays recordings of real machines, networks and tasks. Tests that need a recording are skipped unless
+//! `DUNLIN_DATA` names the folder that holds them.
 
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
 use dunlin_gossip::model::Strategy;
-use dunlin_sim::bench::placing::{Contest, PlaceOptions, Placed, place};
+use dunlin_sim::bench::placing::{PlaceOptions, PlacementResult, Ranking, place};
 use dunlin_sim::cli::{Outcome, RunOptions, run_scenario};
 use dunlin_sim::scenario::{Scenario, Source, parse_with};
 
-const REST: &str = "name: recorded\nabout: a flock lives through what was recorded elsewhere\nhosts: 6\nstart: running\n\
+const REST: &str = "name: recorded\nabout: a cluster replays a recording\nhosts: 6\nstart: running\n\
                     services: [{name: web, replicas: 2/host}]\nsettle: 60s\nend: 150s\n";
 
 fn data(test: &str) -> Option<PathBuf> {
     let folder = std::env::var_os("DUNLIN_DATA").map(PathBuf::from);
     if folder.is_none() {
-        dunlin_test_host::left_out(test, "DUNLIN_DATA names no folder with recordings");
+        dunlin_test_host::skip_test(test, "DUNLIN_DATA names no folder with recordings");
     }
     folder
 }
@@ -61,7 +61,7 @@ fn recorded_latencies_hold_between_hosts() -> Result<(), String> {
     let Some(folder) = data("recorded_latencies_hold_between_hosts") else { return Ok(()) };
     let seattle = (1..=24).map(|slice| (format!("seattle/SeattleData_{slice}"), "s", 99, 0..1));
     let named = [
-        // 0.175 ms there and back between the first two machines.
+        // The round trip between the first two machines takes 0.175 ms.
         ("planetlab_490x490_slice01.txt", "ms", 490, 87_500..87_501),
         ("planetlab_490x490_slice09.txt", "ms", 490, 1..1_000_000_000),
         ("ibm_cloud_regions_2024-08-25.csv", "ms", 10, 17_000_000..17_000_001),
@@ -87,7 +87,7 @@ fn recorded_latencies_hold_between_hosts() -> Result<(), String> {
     Ok(())
 }
 
-/// Hosts of different kinds, one of which dies, and what ran on them.
+/// Returns scenario keys that run a list of tasks on a list of nodes, one of which crashes and restarts.
 fn workload(nodes: &str, tasks: &str) -> String {
     format!(
         "nodes: {{{nodes}}}\ntasks: {{{tasks}}}\ntimeline: [{{at: 10s, crash-hosts: 1}}, {{at: 50s, restart: kept-disk}}]"
@@ -105,7 +105,7 @@ fn recorded_tasks_run_on_recorded_nodes() -> Result<(), String> {
         let text =
             workload(&format!("file: placement/{nodes}, take: 6"), &format!("file: placement/{tasks}, take: 30"));
         let outcome = outcome(scenario(&folder, &text)?).map_err(|e| format!("{tasks}: {e}"))?;
-        // Two of `web` on each of six hosts beside the tasks.
+        // There are 30 tasks, and two `web` replicas for each of six hosts.
         assert_eq!((outcome.nodes, outcome.replicas), (6, 42), "{tasks}");
         assert!(outcome.failover_s.max.is_some() && outcome.unready < 15, "{tasks}: {outcome:?}");
     }
@@ -115,7 +115,7 @@ fn recorded_tasks_run_on_recorded_nodes() -> Result<(), String> {
 #[test]
 fn recorded_tasks_come_and_go() -> Result<(), String> {
     let Some(folder) = data("recorded_tasks_come_and_go") else { return Ok(()) };
-    // The busiest eighty minutes of five months: half of 119 tasks.
+    // Replay the busiest eighty minutes of five months, with half of their 119 tasks.
     let text = "nodes: {file: placement/openb_node_list_gpu_node.csv, take: 6}\n\
                 tasks: {file: placement/openb_pod_list_default.csv, take: 60, from: 10s, to: 90s, faster: 60, skip: 12844800s}";
     let scenario = scenario(&folder, text)?;
@@ -130,7 +130,7 @@ fn recorded_tasks_come_and_go() -> Result<(), String> {
 }
 
 #[test]
-fn tasks_of_a_list_run_where_their_devices_are() -> Result<(), String> {
+fn listed_tasks_run_on_nodes_with_their_devices() -> Result<(), String> {
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR"));
     let files = [
         (
@@ -146,18 +146,18 @@ fn tasks_of_a_list_run_where_their_devices_are() -> Result<(), String> {
         std::fs::write(folder.join(name), text).map_err(|e| e.to_string())?;
     }
     let outcome = outcome(scenario(folder, &workload("file: nodes.csv", "file: tasks.csv"))?)?;
-    // Nobody has an A10.
+    // No node has an A10.
     assert_eq!((outcome.nodes, outcome.replicas, outcome.unready), (6, 12 + 4, 1));
     Ok(())
 }
 
-/// What of the GPU trace finds a place, by the code that nodes run: one of its lists of tasks at this demand, in percent.
+/// Places one task list of the GPU trace with the real placement code. `demand` is in percent of all GPUs.
 fn placed(
     folder: &Path,
     (tasks, demand): (&str, u32),
     (in_flight, departures): (usize, u32),
     seeds: RangeInclusive<u64>,
-) -> Result<Vec<Placed>, String> {
+) -> Result<Vec<PlacementResult>, String> {
     let list = |name: &str| {
         let text = std::fs::read_to_string(folder.join("placement").join(name)).map_err(|e| format!("{name}: {e}"))?;
         Ok::<_, String>((name.to_owned(), text))
@@ -167,7 +167,7 @@ fn placed(
         tasks: list(&format!("openb_pod_list_{tasks}.csv"))?,
         demand: Some(demand),
         strategy: Strategy::Apart,
-        contest: Contest::default(),
+        ranking: Ranking::default(),
         in_flight,
         departures,
     };
@@ -176,13 +176,13 @@ fn placed(
     Ok(runs)
 }
 
-/// The share of all GPUs that is allocated, in the mean of seeds 1 to 5.
+/// Returns the allocated percentage of all GPUs, averaged over seeds 1 to 5.
 fn allocated(folder: &Path, in_flight: usize) -> Result<f64, String> {
     let runs = placed(folder, ("default", 130), (in_flight, 0), 1..=5)?;
     Ok(runs.iter().map(|run| run.gpu_allocated_pct).sum::<f64>() / runs.len() as f64)
 }
 
-// The figures of docs/src/design/placement.md, each by its goal.
+// These tests check the figures in docs/src/design/placement-figures.md against their goals.
 
 #[test]
 fn the_gpu_trace_is_packed_nearly_as_by_a_central_scheduler() -> Result<(), String> {
@@ -197,7 +197,7 @@ fn the_other_lists_are_packed_no_worse_than_by_the_published_best_fit() -> Resul
     let test = "the_other_lists_are_packed_no_worse_than_by_the_published_best_fit";
     let Some(folder) = data(test) else { return Ok(()) };
     for (tasks, best_fit) in [("gpushare40", 91.7), ("gpuspec10", 93.3), ("multigpu30", 94.7)] {
-        // One seed is enough: from one to the next it is some tenths, and a whole percent and more lies between.
+        // One seed is enough: seeds differ by tenths of a percent, and the margin is over one percent.
         for run in placed(&folder, (tasks, 130), (1, 0), 1..=1)? {
             assert!(run.gpu_allocated_pct >= best_fit, "{tasks}: {run:#?}");
         }
@@ -222,7 +222,7 @@ fn the_gpu_trace_finds_its_places_and_keeps_them_while_nodes_come_and_go() -> Re
     }
     for run in placed(&folder, ("default", 95), (1, 600), 1..=2)? {
         assert!(run.gpu_allocated_pct >= run.allocated_before_departures_pct, "{run:#?}");
-        // At so high a demand something that lost its node may find no other.
+        // At this demand, a task that lost its node may find no other.
         let homeless = (run.tasks_offered - run.tasks_placed) as u64;
         assert!(run.moves <= run.moves_minimum && run.moves + homeless >= run.moves_minimum, "{run:#?}");
     }

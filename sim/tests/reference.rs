@@ -1,4 +1,4 @@
-//! The reference of scenario files, held against the reader: every example is read, and every key and action has one.
+//! Checks the scenario reference against the parser: every example parses, and every key and action has an example.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,7 @@ use dunlin_sim::cli::list;
 use dunlin_sim::scenario::{parse, parse_with};
 
 const PAGE: &str = include_str!("../../docs/src/reference/scenario.md");
-/// What an example needs besides, by key.
+/// Default lines for the keys that an example omits.
 const REST: &[(&str, &str)] = &[
     ("name", "name: example"),
     ("about", "about: an example of the page"),
@@ -16,7 +16,7 @@ const REST: &[(&str, &str)] = &[
     ("services", "services: [{name: web, replicas: 1}]"),
 ];
 
-/// The blocks of YAML, each with the line at which it begins.
+/// Returns the page's YAML blocks, each with its line number.
 fn examples() -> Vec<(usize, String)> {
     let (mut blocks, mut open): (Vec<(usize, String)>, bool) = (Vec::new(), false);
     for (line, text) in (1..).zip(PAGE.lines()) {
@@ -33,7 +33,7 @@ fn examples() -> Vec<(usize, String)> {
     blocks
 }
 
-/// Whole scenarios of a block: lines of a timeline stand for themselves, keys are put among the others.
+/// Completes a block into scenarios. Each timeline line becomes its own scenario. Any other block becomes one.
 fn scenarios(block: &str) -> Vec<String> {
     let with_rest = |text: &str| {
         let has = |key: &str| text.lines().any(|line| line.starts_with(&format!("{key}:")));
@@ -46,7 +46,7 @@ fn scenarios(block: &str) -> Vec<String> {
     vec![with_rest(block)]
 }
 
-/// The files that examples name.
+/// Provides the files that the examples refer to.
 fn file(name: &str) -> Result<(String, String), String> {
     let text = match name {
         "planetlab.txt" => "0\t30\n30\t0\n",
@@ -64,7 +64,7 @@ fn file(name: &str) -> Result<(String, String), String> {
 }
 
 #[test]
-fn every_example_is_read_and_written_so_that_it_reads_the_same() -> Result<(), String> {
+fn every_example_parses_and_round_trips() -> Result<(), String> {
     let blocks = examples();
     assert!(blocks.len() > 10, "found only {}", blocks.len());
     for (line, block) in blocks {
@@ -78,7 +78,7 @@ fn every_example_is_read_and_written_so_that_it_reads_the_same() -> Result<(), S
     Ok(())
 }
 
-/// The words that a refusal lists after these.
+/// Parses an invalid scenario and returns the words that its error message lists after `after`.
 fn listed(text: &str, after: &str) -> BTreeSet<String> {
     let refusal = parse("x", text).expect_err("one key of it is unknown");
     let list = refusal.split_once(after).map(|(_, list)| list.to_owned());
@@ -89,7 +89,7 @@ fn listed(text: &str, after: &str) -> BTreeSet<String> {
 fn every_key_and_action_has_an_example() {
     let rest: String = REST.iter().map(|(_, line)| format!("{line}\n")).collect();
     let all: String = examples().into_iter().map(|(_, block)| block).collect();
-    let actions = listed(&format!("{rest}timeline: [{{at: 1s, no-such: 1}}]\n"), "what can happen is ");
+    let actions = listed(&format!("{rest}timeline: [{{at: 1s, no-such: 1}}]\n"), "the actions are ");
     let keys = listed(&format!("{rest}no-such: 1\n"), "keys here are ");
     let conditions = listed(&format!("{rest}network: {{no-such: 1}}\n"), "keys here are ");
     let limits = listed(&format!("{rest}limits: {{no-such: 1}}\n"), "keys here are ");
@@ -100,7 +100,7 @@ fn every_key_and_action_has_an_example() {
 }
 
 #[test]
-fn every_built_in_scenario_stands_in_the_table() {
+fn every_built_in_scenario_is_listed_in_the_docs() {
     let page = include_str!("../../docs/src/design/simulator.md");
     for (name, _) in list() {
         assert!(page.contains(&format!("`{name}`")), "`{name}` is not in docs/src/design/simulator.md");

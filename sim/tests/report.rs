@@ -1,11 +1,11 @@
-//! The report: recording changes nothing, the page is whole, bounded and holds what a reader needs, and no text becomes markup.
+//! Tests the report: recording does not change a run, the page is well-formed and complete, and all text is escaped.
 
 use std::path::PathBuf;
 
-use dunlin_sim::cli::{Report, RunOptions, Watch, run, run_reported};
+use dunlin_sim::cli::{ProgressCounters, Report, RunOptions, run, run_reported};
 use serde_json::Value;
 
-/// A scenario that cannot keep its promises: the host it kills runs nothing to be missed, and one fault cannot bite.
+/// A scenario that always fails, because `kill-processes` runs before any process exists. Its texts contain markup.
 const BROKEN: &str = r#"
 name: "<script>alert('x')</script> & \"co\""
 about: "</style><img src=x onerror=alert(1)>"
@@ -26,7 +26,7 @@ fn options(scenario: &str, seeds: std::ops::RangeInclusive<u64>) -> RunOptions {
 }
 
 fn reported(options: &RunOptions) -> Report {
-    run_reported(options, &Watch::default()).expect("it runs").1
+    run_reported(options, &ProgressCounters::default()).expect("it runs").1
 }
 
 fn broken_file() -> String {
@@ -35,7 +35,7 @@ fn broken_file() -> String {
     path.display().to_string()
 }
 
-/// Reads markup strictly: quoted attributes, known entities, and every tag closed in order. Gives the tags' names.
+/// Parses markup strictly and returns the tag names. It requires balanced quotes, known entities and nested tags.
 fn tags(page: &str) -> Result<Vec<String>, String> {
     let (mut open, mut seen): (Vec<String>, Vec<String>) = (Vec::new(), Vec::new());
     let mut rest = page.strip_prefix("<!doctype html>").ok_or("no document type")?;
@@ -73,11 +73,11 @@ fn tags(page: &str) -> Result<Vec<String>, String> {
 }
 
 #[test]
-fn a_run_takes_the_same_course_whether_or_not_it_is_recorded() -> Result<(), String> {
+fn recording_does_not_change_a_run() -> Result<(), String> {
     for scenario in ["kill-one", "partition-heal", "conflicting-writes"] {
         let options = RunOptions { nodes: Some(5), ..options(scenario, 3..=3) };
         let plain = run(&options)?;
-        let (recorded, _) = run_reported(&options, &Watch::default())?;
+        let (recorded, _) = run_reported(&options, &ProgressCounters::default())?;
         assert_eq!(plain[0].trace_hash, recorded[0].trace_hash, "{scenario}");
         assert_eq!(plain[0].events, recorded[0].events, "{scenario}");
     }
@@ -85,7 +85,7 @@ fn a_run_takes_the_same_course_whether_or_not_it_is_recorded() -> Result<(), Str
 }
 
 #[test]
-fn the_page_is_well_formed_and_asks_nobody_for_anything() -> Result<(), String> {
+fn page_is_well_formed_and_loads_no_resources() -> Result<(), String> {
     for seeds in [1..=1, 1..=3] {
         let page = reported(&RunOptions { nodes: Some(6), ..options("kill-one", seeds) }).html;
         let tags = tags(&page)?;
@@ -100,7 +100,7 @@ fn the_page_is_well_formed_and_asks_nobody_for_anything() -> Result<(), String> 
 }
 
 #[test]
-fn broken_promises_are_told_with_the_command_that_shows_them_again() -> Result<(), String> {
+fn broken_promise_is_shown_with_its_reproduction_command() -> Result<(), String> {
     let file = broken_file();
     let page = reported(&options(&file, 1..=2)).html;
     let tags = tags(&page)?;
@@ -115,12 +115,12 @@ fn broken_promises_are_told_with_the_command_that_shows_them_again() -> Result<(
     Ok(())
 }
 
-/// A flock that has no time to put right what it breaks.
+/// A scenario that ends before the cluster can recover from a crash.
 const TOO_SHORT: &str = "name: short\nabout: too little time\nhosts: 5\nstart: running\nservices:\n  - {name: web, replicas: 3/host}\n\
                          timeline:\n  - {at: 3s, crash-hosts: 1}\nsettle: 1s\nend: 4s\n";
 
 #[test]
-fn of_a_broken_promise_the_messages_are_drawn_that_led_to_it() -> Result<(), Box<dyn std::error::Error>> {
+fn broken_promise_shows_the_messages_that_led_to_it() -> Result<(), Box<dyn std::error::Error>> {
     let path = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("short.yaml");
     std::fs::write(&path, TOO_SHORT)?;
     let report = reported(&options(&path.display().to_string(), 1..=1));
@@ -139,7 +139,7 @@ fn of_a_broken_promise_the_messages_are_drawn_that_led_to_it() -> Result<(), Box
 }
 
 #[test]
-fn hosts_are_called_by_their_names() -> Result<(), Box<dyn std::error::Error>> {
+fn report_uses_host_names() -> Result<(), Box<dyn std::error::Error>> {
     let nodes = "nodes: [{name: a1}, {name: a2}, {name: a3}, {name: a4}, {name: a5}]";
     let scenario = TOO_SHORT.replace("hosts: 5", nodes).replace("crash-hosts: 1", "crash-hosts: [0]");
     let path = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("named.yaml");
@@ -155,7 +155,7 @@ fn hosts_are_called_by_their_names() -> Result<(), Box<dyn std::error::Error>> {
 }
 
 #[test]
-fn a_failover_is_told_step_by_step() -> Result<(), Box<dyn std::error::Error>> {
+fn report_lists_each_step_of_a_failover() -> Result<(), Box<dyn std::error::Error>> {
     let report = reported(&RunOptions { nodes: Some(8), ..options("kill-one", 2..=2) });
     let document: Value = serde_json::from_str(&report.json)?;
     let all = document["failovers"].as_array().ok_or("failovers")?;
@@ -167,8 +167,8 @@ fn a_failover_is_told_step_by_step() -> Result<(), Box<dyn std::error::Error>> {
         assert!(of["from"] != of["to"], "{of}");
     }
     let longest = all.iter().filter_map(|of| of["ready_s"].as_f64()).fold(0.0, f64::max);
-    assert_eq!(Some(longest), document["runs"][0]["failover_s"]["max"].as_f64(), "the figure and the steps are one");
-    assert!(report.html.contains("Why failovers took as long as they did"));
+    assert_eq!(Some(longest), document["runs"][0]["failover_s"]["max"].as_f64(), "the figure matches the steps");
+    assert!(report.html.contains("Where failovers spent their time"));
     let letters = document["states"]["letters"].as_array().ok_or("letters")?;
     let samples = document["series"]["at_s"].as_array().map_or(0, Vec::len);
     assert_eq!(letters.len(), 8);
@@ -180,8 +180,8 @@ fn a_failover_is_told_step_by_step() -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-/// A report of a scenario that is written here; its failovers are in the document.
-fn told(name: &str, scenario: &str) -> Result<(String, Value), Box<dyn std::error::Error>> {
+/// Runs an inline scenario and returns its page and its JSON report.
+fn run_inline(name: &str, scenario: &str) -> Result<(String, Value), Box<dyn std::error::Error>> {
     let path = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("{name}.yaml"));
     std::fs::write(&path, format!("name: {name}\nabout: a slow failover\nstart: running\n{scenario}"))?;
     let report = reported(&options(&path.display().to_string(), 1..=1));
@@ -190,9 +190,8 @@ fn told(name: &str, scenario: &str) -> Result<(String, Value), Box<dyn std::erro
 }
 
 #[test]
-fn what_led_to_a_figure_beyond_its_limit_is_told_though_it_is_judged_a_minute_later()
--> Result<(), Box<dyn std::error::Error>> {
-    let (_, document) = told(
+fn exceeded_limit_shows_its_causes_although_checked_a_minute_later() -> Result<(), Box<dyn std::error::Error>> {
+    let (_, document) = run_inline(
         "judged-late",
         "hosts: 60\nservices: [{name: web, replicas: 1/host}]\ntimeline: [{at: 5s, crash-hosts: 1}]\n\
          limits: {failover: 100ms, dns-stale: 1ms}\nsettle: 60s\nend: 70s\n",
@@ -212,13 +211,13 @@ fn what_led_to_a_figure_beyond_its_limit_is_told_though_it_is_judged_a_minute_la
     let of = failovers.iter().find(is_meant).ok_or_else(|| format!("{text}: {failovers:?}"))?;
     let hosts = list(&slow["hosts"]);
     assert!(hosts.contains(&of["from"]) && hosts.contains(&of["to"]) && hosts.len() <= 8, "{of}: {slow}");
-    // From the death until it was ready again, and nothing of the minute after that.
+    // The messages span the time until the replica was ready again, and not the minute after it.
     let ready = 5.0 + of["ready_s"].as_f64().ok_or("it came back")?;
     let messages = list(&slow["messages"]);
     let times: Vec<f64> = messages.iter().filter_map(|message| message["sent_s"].as_f64()).collect();
     assert!(!times.is_empty() && times.iter().all(|at| (2.0..=ready).contains(at)), "{ready}: {slow}");
     let told_or_asked = |message: &Value| message["to"] == of["to"] || message["from"] == of["to"];
-    assert!(messages.iter().any(told_or_asked), "who took over learnt of the death: {slow}");
+    assert!(messages.iter().any(told_or_asked), "the new owner learned of the crash: {slow}");
     let is_to_the_dead = |message: &&Value| message["to"] == of["from"] && message["sent_s"].as_f64() > Some(5.0);
     let in_vain: Vec<&Value> = messages.iter().filter(is_to_the_dead).collect();
     assert!(!in_vain.is_empty() && in_vain.iter().all(|message| message["arrives_s"].is_null()), "{slow}");
@@ -230,28 +229,28 @@ fn what_led_to_a_figure_beyond_its_limit_is_told_though_it_is_judged_a_minute_la
     };
     assert!(said(&slow, "claimed", Some(&of["to"])) && said(&slow, "crash-hosts", Some(&of["from"])), "{slow}");
     let (_, stale) = past("dns-stale: ")?;
-    assert!(said(&stale, "answers no more with sim/web.", None), "{stale}");
+    assert!(said(&stale, "no longer answers with sim/web.", None), "{stale}");
     Ok(())
 }
 
-/// What was said on the way of each failover.
+/// Returns the texts of a failover's notes.
 fn notes(of: &Value) -> Vec<&str> {
     of["notes"].as_array().into_iter().flatten().filter_map(|note| note["text"].as_str()).collect()
 }
 
 #[test]
-fn who_lost_most_of_the_flock_says_that_it_waits() -> Result<(), Box<dyn std::error::Error>> {
-    let (page, document) = told(
+fn takeover_pause_after_losing_most_nodes_is_reported() -> Result<(), Box<dyn std::error::Error>> {
+    let (page, document) = run_inline(
         "most",
         "hosts: 20\nservices: [{name: web, replicas: 2/host}]\ntimeline: [{at: 5s, crash-hosts: 60%}]\nsettle: 60s\nend: 70s\n",
     )?;
-    let wait = "nothing is taken over for 30 s";
+    let wait = "takeovers are paused for 30 s";
     let all = document["failovers"].as_array().ok_or("failovers")?;
-    // The first deaths are not most of the flock yet.
+    // The first crashes are detected before most of the cluster is down, so their failovers are fast.
     let slow: Vec<&Value> = all.iter().filter(|of| of["ready_s"].as_f64().is_none_or(|s| s > 30.0)).collect();
     assert!(all.len() > 12 && !slow.is_empty(), "{all:?}");
     for of in slow {
-        // Who held back is who took over.
+        // The note about the pause comes from the node that took over.
         let said = of["notes"].as_array().into_iter().flatten().find(|note| note["host"] == of["to"]);
         assert!(said.and_then(|note| note["text"].as_str()).is_some_and(|text| text.contains(wait)), "{of}");
     }
@@ -260,8 +259,8 @@ fn who_lost_most_of_the_flock_says_that_it_waits() -> Result<(), Box<dyn std::er
 }
 
 #[test]
-fn a_replica_without_room_comes_first_with_its_reason() -> Result<(), Box<dyn std::error::Error>> {
-    let (page, document) = told(
+fn replica_without_room_is_listed_first_with_its_reason() -> Result<(), Box<dyn std::error::Error>> {
+    let (page, document) = run_inline(
         "full",
         "hosts: 4\ncapacity: {cpu-milli: 4000, memory: 8GiB}\nservices:\n  - {name: web, replicas: 2/host}\n  \
          - {name: big, replicas: 4, memory: 6GiB}\ntimeline: [{at: 5s, crash-hosts: 1}]\nsettle: 30s\nend: 40s\n",
@@ -281,8 +280,8 @@ fn a_replica_without_room_comes_first_with_its_reason() -> Result<(), Box<dyn st
 }
 
 #[test]
-fn what_waited_for_its_host_is_told_so() -> Result<(), Box<dyn std::error::Error>> {
-    let (page, document) = told(
+fn replica_that_waited_for_its_host_shows_a_host_back_step() -> Result<(), Box<dyn std::error::Error>> {
+    let (page, document) = run_inline(
         "returns",
         "hosts: 4\ncapacity: {cpu-milli: 4000, memory: 8GiB}\nservices:\n  - {name: web, replicas: 2/host}\n  \
          - {name: big, replicas: 4, memory: 6GiB}\n\
@@ -294,19 +293,18 @@ fn what_waited_for_its_host_is_told_so() -> Result<(), Box<dyn std::error::Error
     assert!(big["to"] == big["from"] && big["claimed_s"].is_null(), "{big}");
     let [back, started] = ["back_s", "started_s"].map(|key| big[key].as_f64().unwrap_or_default());
     assert!((30.0..31.0).contains(&back) && (back..31.0).contains(&started), "{big}");
-    assert!(page.contains("what took longest: host back, 30."), "{big}");
+    assert!(page.contains("longest step: host back, 30."), "{big}");
     Ok(())
 }
 
 #[test]
-fn what_is_taken_over_from_behind_a_cut_or_a_stall_is_told_from_its_beginning() -> Result<(), Box<dyn std::error::Error>>
-{
+fn takeover_after_cut_or_stall_counts_from_the_start_of_the_fault() -> Result<(), Box<dyn std::error::Error>> {
     for (fault, word) in [
         ("clog: [3]", "cut off"),
         ("partition: [0, 1, 2, 4, 5]", "cut off"),
         ("pause: {hosts: [3], time: 30s}", "stood still"),
     ] {
-        let (_, document) = told(
+        let (_, document) = run_inline(
             "away",
             &format!(
                 "hosts: 6\nservices: [{{name: web, replicas: 2/host}}]\ntimeline:\n  - {{at: 5s, {fault}}}\n  - {{at: 40s, heal: }}\n\
@@ -326,7 +324,7 @@ fn what_is_taken_over_from_behind_a_cut_or_a_stall_is_told_from_its_beginning() 
 }
 
 #[test]
-fn what_is_sent_is_told_by_kind() -> Result<(), Box<dyn std::error::Error>> {
+fn traffic_is_split_by_kind() -> Result<(), Box<dyn std::error::Error>> {
     let document: Value = serde_json::from_str(&reported(&options("conflicting-writes", 1..=1)).json)?;
     let column = |name: &str| -> Vec<u64> {
         document["series"][name].as_array().into_iter().flatten().filter_map(Value::as_u64).collect()
@@ -334,7 +332,7 @@ fn what_is_sent_is_told_by_kind() -> Result<(), Box<dyn std::error::Error>> {
     let kinds = ["probe", "control", "push", "sync", "link"].map(|kind| column(&format!("{kind}_bytes_per_s")));
     for (at, all) in column("bytes_per_s").iter().enumerate() {
         let sum: u64 = kinds.iter().filter_map(|kind| kind.get(at)).sum();
-        // Each is rounded down to whole bytes a second.
+        // Each kind is rounded down to whole bytes per second.
         assert!(*all >= sum && *all <= sum + 5, "{all} and {sum}");
     }
     assert!(kinds.iter().all(|kind| kind.iter().sum::<u64>() > 0), "writes of all kinds travel");
@@ -342,9 +340,9 @@ fn what_is_sent_is_told_by_kind() -> Result<(), Box<dyn std::error::Error>> {
 }
 
 #[test]
-fn the_document_holds_the_runs_and_what_was_recorded() -> Result<(), Box<dyn std::error::Error>> {
+fn json_report_holds_runs_and_recording() -> Result<(), Box<dyn std::error::Error>> {
     let options = RunOptions { nodes: Some(6), ..options("kill-one", 1..=2) };
-    let (outcomes, report) = run_reported(&options, &Watch::default())?;
+    let (outcomes, report) = run_reported(&options, &ProgressCounters::default())?;
     let document: Value = serde_json::from_str(&report.json)?;
     assert_eq!(document["runs"][1]["trace_hash"], outcomes[1].trace_hash.as_str());
     let actions: Vec<&str> =
@@ -360,7 +358,7 @@ fn the_document_holds_the_runs_and_what_was_recorded() -> Result<(), Box<dyn std
     for (name, values) in series.iter().filter(|(name, _)| *name != "at_s") {
         assert_eq!(values.as_array().map(Vec::len), Some(samples), "{name}");
     }
-    // What the figures say, seen in the series: one host was gone for a while and its replicas were not ready for a while.
+    // The series must show that one host was down for a while, and that its replicas were not ready meanwhile.
     assert_eq!(column("nodes_up").iter().skip(10).min(), Some(&5));
     assert_eq!(column("nodes_up").last(), Some(&6));
     let wanted = column("wanted");
@@ -369,12 +367,12 @@ fn the_document_holds_the_runs_and_what_was_recorded() -> Result<(), Box<dyn std
     let lacking = column("ready").iter().zip(&wanted).filter(|(ready, wanted)| ready < wanted).count();
     assert!(lacking > 0, "a failover leaves a gap");
     assert_eq!((column("states").last(), column("agree").last()), (Some(&1), Some(&6)));
-    assert!(column("stale").iter().any(|stale| *stale > 0), "names of the dead are answered for a moment");
+    assert!(column("stale").iter().any(|stale| *stale > 0), "DNS briefly answers with dead instances");
     assert_eq!((column("stale").last(), column("missing").last()), (Some(&0), Some(&0)));
 
     let placements = document["placements"].as_array().ok_or("placements")?;
     assert_eq!(placements.len() as u64, wanted.last().copied().unwrap_or(0).min(64));
     let moved = placements.iter().filter(|of| of["stays"].as_array().is_some_and(|stays| stays.len() > 1)).count();
-    assert!(moved > 0, "some replica came to run elsewhere");
+    assert!(moved > 0, "some replica moved");
     Ok(())
 }

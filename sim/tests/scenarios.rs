@@ -1,4 +1,5 @@
-//! A few seeds of every built-in scenario, small: no promise may be broken. Long sweeps run in release.
+//! Runs a few seeds of every built-in scenario on small clusters. None may break a promise. Long sweeps run in release
+//! builds.
 
 use dunlin_sim::cli::{RunOptions, list, load, run, run_scenario};
 use dunlin_sim::scenario::{Start, parse};
@@ -7,13 +8,15 @@ use dunlin_sim::scenario::{Start, parse};
 fn no_scenario_breaks_a_promise() -> Result<(), String> {
     for (scenario, _) in list() {
         let nodes = match scenario.as_str() {
-            // They name up to ten hosts, and some others must be left.
+            // These scenarios name up to ten hosts and need a few more.
             "rolling-upgrade" | "majority-voters" | "majority-boots" => 12,
-            // As many links as hosts: among few, one host could lose half of its peers, and be given up rightly.
+            // It cuts as many links as there are hosts. In a small cluster, one host could lose half of its peers and
+            // rightly be marked down.
             "one-way-links" => 12,
-            // Of two hosts that go for good at once one is, among few, often the only one that has heard of the other's end.
+            // Two hosts fail permanently at once. In a small cluster, one is often the only node that heard of the
+            // other's completed slots.
             "jobs" => 12,
-            // As many as its list, so that what asks for a label finds another host with it.
+            // Use all listed hosts, so that a replica that needs a label finds another host with it.
             "mixed-hosts" => 9,
             _ => 6,
         };
@@ -21,7 +24,7 @@ fn no_scenario_breaks_a_promise() -> Result<(), String> {
         let is_deployed = load(&scenario).is_ok_and(|scenario| scenario.start == Start::Running);
         for outcome in run(&options)? {
             assert!(outcome.violations.is_empty(), "{scenario}: {:#?}", outcome.violations);
-            // Of what is deployed there, only a part has room at first; what is drawn may wait for a person's word.
+            // In `squeeze`, only some replicas fit at first. In `swarm`, a rollout may wait for an operator.
             let is_partial = matches!(scenario.as_str(), "squeeze" | "swarm");
             let deployed = is_deployed || is_partial || outcome.deploy_s.max.is_some();
             assert!(deployed, "{scenario}: nothing was ever deployed");
@@ -32,7 +35,7 @@ fn no_scenario_breaks_a_promise() -> Result<(), String> {
                 assert!(counts.syncs > 0, "{scenario}: {counts:?}");
             }
             if scenario == "clock-skew" {
-                // The two whose clocks are ten minutes off.
+                // Two hosts have clocks that are ten minutes off.
                 let refused = outcome.faults.get("clocks-refused");
                 assert_eq!(refused, Some(&2), "{:?}", outcome.faults);
             }
@@ -42,7 +45,7 @@ fn no_scenario_breaks_a_promise() -> Result<(), String> {
 }
 
 #[test]
-fn a_large_deploy_lands_at_once_and_nothing_is_started_twice() -> Result<(), String> {
+fn large_deploy_is_ready_within_a_second_without_surplus_moves() -> Result<(), String> {
     let scenario = "mass-deploy".to_owned();
     for outcome in run(&RunOptions { scenario, nodes: Some(100), seeds: 1..=2, jobs: 2, json: true })? {
         assert!(outcome.violations.is_empty(), "{:#?}", outcome.violations);
@@ -52,9 +55,9 @@ fn a_large_deploy_lands_at_once_and_nothing_is_started_twice() -> Result<(), Str
     Ok(())
 }
 
-/// The last slot before a turn may become ready before its node, back from the dead, counts as alive again.
+/// The slot that a rollout waits for may become ready before its restarted node counts as alive again.
 #[test]
-fn a_rollout_goes_on_when_those_before_are_back() -> Result<(), String> {
+fn rollout_continues_after_crashed_hosts_return() -> Result<(), String> {
     let scenario = "tight".to_owned();
     for outcome in run(&RunOptions { scenario, nodes: Some(20), seeds: 5..=7, jobs: 2, json: true })? {
         assert!(outcome.violations.is_empty(), "{:#?}", outcome.violations);
@@ -62,7 +65,7 @@ fn a_rollout_goes_on_when_those_before_are_back() -> Result<(), String> {
     Ok(())
 }
 
-/// Agents are disposable: the whole flock is restarted, one agent after the other, and no workload notices.
+/// Agents are disposable: restarting all of them one by one affects no workload.
 #[test]
 fn a_rolling_restart_moves_nothing() -> Result<(), String> {
     let scenario = "rolling-restart".to_owned();
@@ -74,9 +77,10 @@ fn a_rolling_restart_moves_nothing() -> Result<(), String> {
     Ok(())
 }
 
-/// A host is set up anew while a slow peer has yet to read what it sent before: those letters are sealed with a key that is
-/// gone. Read as its new node's they gave that node a later boot than its own, and nobody answered it any more.
-const OLD_LETTERS: &str = "
+/// A host is reinstalled while a slow peer has not yet read its earlier packets. They are sealed with the old key and
+/// must be dropped. If they were attributed to the new node, it would seem to have a later boot than its real one, and
+/// no peer would reply to it.
+const OLD_KEY_PACKETS: &str = "
 name: letters-of-an-old-key
 about: a slow host reads what a host sent before it was set up anew
 hosts: 3
@@ -102,8 +106,8 @@ faults-may-miss: true
 ";
 
 #[test]
-fn letters_of_an_old_key_are_read_by_nobody() -> Result<(), String> {
-    let scenario = parse("letters-of-an-old-key", OLD_LETTERS).map_err(|wrong| wrong.to_string())?;
+fn packets_sealed_with_a_replaced_key_are_dropped() -> Result<(), String> {
+    let scenario = parse("letters-of-an-old-key", OLD_KEY_PACKETS).map_err(|wrong| wrong.to_string())?;
     let options = RunOptions { scenario: scenario.name.clone(), nodes: None, seeds: 3..=3, jobs: 1, json: true };
     for outcome in run_scenario(scenario, &options)? {
         assert!(outcome.violations.is_empty(), "{:#?}", outcome.violations);

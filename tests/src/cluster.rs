@@ -1,4 +1,4 @@
-//! A cluster of real agents, each on a loopback address of its own, driven through the command line as a user would.
+//! A cluster of real agents, each on its own loopback address, driven through the command line as a user would.
 
 use std::fs::File;
 use std::net::Ipv4Addr;
@@ -14,36 +14,37 @@ use crate::env::dunlin;
 use crate::netns::Network;
 use crate::wait::until;
 
-/// Longest wait for anything that should take seconds.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+/// The timeout for anything that should take seconds.
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// CPUs and memory of a node, unless told otherwise.
+/// The default CPUs and memory of a node.
 const CAPACITY: [&str; 2] = ["2", "1G"];
 
-/// Runs agents whose hosts are namespaces. Mounts are shared there, as systemd has them: else processes see the host's `resolv.conf`.
+/// The command prefix for agents in network namespaces. It makes mounts shared, as systemd does. Without shared mounts,
+/// process workloads see the host's `resolv.conf`.
 const WITH_SHARED_MOUNTS: [&str; 4] = ["unshare", "--mount", "--propagation", "shared"];
 
-/// Keeps the clusters of one test process apart.
+/// A counter that gives each cluster of a test process its own addresses.
 static CLUSTERS: AtomicU8 = AtomicU8::new(0);
 
 /// One node.
 #[derive(Debug)]
 pub struct Node {
-    /// Its name.
+    /// The node's name.
     pub name: String,
-    /// Its address.
+    /// The node's address.
     pub address: Ipv4Addr,
-    /// Its data directory.
+    /// The node's data directory.
     pub dir: PathBuf,
     agent: Option<Child>,
-    /// The program that its agents and its commands are.
+    /// The binary that runs this node's agent and commands.
     binary: PathBuf,
-    /// What runs a program on its host; empty where all share this one.
+    /// The command prefix that enters this node's host. It is empty for nodes on loopback.
     prefix: Vec<String>,
 }
 
 impl Node {
-    /// A program on this node's host.
+    /// Builds a command that runs a program on this node's host.
     fn command(&self, program: &str) -> Command {
         let mut words = self.prefix.iter().map(String::as_str).chain([program]);
         let mut command = Command::new(words.next().unwrap_or(program));
@@ -51,7 +52,7 @@ impl Node {
         command
     }
 
-    /// The command line against this node, to be started as one likes.
+    /// Builds a `dunlin` command for this node without starting it.
     #[must_use]
     pub fn dunlin(&self, args: &[&str]) -> Command {
         let mut command = Command::new(&self.binary);
@@ -59,7 +60,7 @@ impl Node {
         command
     }
 
-    /// Runs the command line against this node.
+    /// Runs a `dunlin` command against this node.
     ///
     /// # Panics
     /// If the binary cannot be started.
@@ -68,10 +69,10 @@ impl Node {
         self.dunlin(args).stdin(Stdio::null()).output().expect("the dunlin binary starts")
     }
 
-    /// Runs a listing and reads its document.
+    /// Runs a `dunlin` command with `--json` and parses its output.
     ///
     /// # Errors
-    /// What the command said.
+    /// The command's output, if it is not JSON.
     pub fn json(&self, args: &[&str]) -> Result<Value, String> {
         let mut args = args.to_vec();
         args.push("--json");
@@ -80,7 +81,7 @@ impl Node {
             .map_err(|_| format!("{args:?}: {} {}", text(&output.stdout), text(&output.stderr)))
     }
 
-    /// What the agent logged, its last lines.
+    /// The last lines of the agent's log.
     #[must_use]
     pub fn log(&self) -> String {
         let all = std::fs::read_to_string(self.dir.join("agent.log")).unwrap_or_default();
@@ -95,83 +96,88 @@ impl Node {
     }
 }
 
-/// The cluster. Dropping it ends every process of it.
+/// A test cluster. Dropping it kills all its processes.
 #[derive(Debug)]
 pub struct Cluster {
-    /// Its nodes.
+    /// The nodes, named `n1`, `n2` and so on.
     pub nodes: Vec<Node>,
     token: String,
     root: TempDir,
-    /// The network of its own, where it has one.
+    /// The network of namespaces, unless the nodes are on loopback.
     pub network: Option<Network>,
-    /// What each agent says that its host has: CPUs, memory.
+    /// The CPUs and memory that each agent reports for its host.
     capacity: [String; 2],
-    /// Further options of each agent.
+    /// Extra command-line options for each agent.
     options: Vec<String>,
-    /// Agents are told their address by `--bind` and `--dns`. Without that they find it, which needs a host each.
+    /// True if agents get `--bind` and `--dns`. Otherwise they detect their address, which needs one host per agent.
     pub is_bound: bool,
 }
 
 impl Cluster {
-    /// A cluster whose nodes all see each other.
+    /// Starts a cluster on loopback and waits until all nodes see each other.
     ///
     /// # Panics
-    /// If it does not come up in time.
+    /// If the cluster does not form in time.
     #[must_use]
     pub fn start(count: u8) -> Self {
         Self::with(count, None, CAPACITY)
     }
 
-    /// The same on hosts that are network namespaces (needs root).
+    /// Starts a cluster whose hosts are network namespaces. Needs root.
     ///
     /// # Panics
-    /// If it does not come up in time.
+    /// If the cluster does not form in time.
     #[must_use]
     pub fn start_on_network(count: u8) -> Self {
         Self::with(count, Some(Network::new(count)), CAPACITY)
     }
 
-    /// The same on such a network, or on loopback addresses without one, each node with so many CPUs and so much memory.
+    /// Starts a cluster on `network`, or on loopback without one. `capacity` is each node's CPUs and memory.
     ///
     /// # Panics
-    /// If it does not come up in time.
+    /// If the cluster does not form in time.
     #[must_use]
     pub fn with(count: u8, network: Option<Network>, capacity: [&str; 2]) -> Self {
         Self::build(count, network, capacity, &[])
     }
 
-    /// The same on loopback addresses, with these options for each agent.
+    /// Starts a cluster on loopback, with extra options for each agent.
     ///
     /// # Panics
-    /// If it does not come up in time.
+    /// If the cluster does not form in time.
     #[must_use]
     pub fn with_options(count: u8, options: &[&str]) -> Self {
         Self::build(count, None, CAPACITY, options)
     }
 
-    /// The same on hosts that are network namespaces (needs root).
+    /// Starts a cluster in network namespaces, with extra options for each agent. Needs root.
     ///
     /// # Panics
-    /// If it does not come up in time.
+    /// If the cluster does not form in time.
     #[must_use]
     pub fn on_network_with_options(count: u8, options: &[&str]) -> Self {
         Self::build(count, Some(Network::new(count)), CAPACITY, options)
     }
 
-    /// Nodes on loopback addresses, one of each of these programs.
+    /// Starts a cluster on loopback with one node for each of the given binaries.
     ///
     /// # Panics
-    /// If it does not come up in time.
+    /// If the cluster does not form in time.
     #[must_use]
-    pub fn of_programs(programs: &[&Path]) -> Self {
-        Self::built_of(programs, None, CAPACITY, &[])
+    pub fn with_programs(programs: &[&Path]) -> Self {
+        Self::build_with_programs(programs, None, CAPACITY, &[])
     }
 
     fn build(count: u8, network: Option<Network>, capacity: [&str; 2], options: &[&str]) -> Self {
-        Self::built_of(&vec![dunlin(); usize::from(count)], network, capacity, options)
+        Self::build_with_programs(&vec![dunlin(); usize::from(count)], network, capacity, options)
     }
 
-    fn built_of(programs: &[&Path], network: Option<Network>, capacity: [&str; 2], options: &[&str]) -> Self {
+    fn build_with_programs(
+        programs: &[&Path],
+        network: Option<Network>,
+        capacity: [&str; 2],
+        options: &[&str],
+    ) -> Self {
         let root = TempDir::with_prefix("dunlin-test-").expect("a temporary directory");
         let serial = CLUSTERS.fetch_add(1, Ordering::Relaxed);
         let pid = std::process::id();
@@ -204,29 +210,29 @@ impl Cluster {
         for n in 0..cluster.nodes.len() {
             cluster.start_agent(n);
             if n == 0 {
-                until("the first agent", PATIENCE, || cluster.nodes[0].json(&["status"]));
+                until("the first agent", TIMEOUT, || cluster.nodes[0].json(&["status"]));
             }
         }
         cluster.wait_for_all_alive();
         cluster
     }
 
-    /// Nodes that join from now on show this token. With an empty one agents are started without `--join`.
+    /// Sets the join token for agents that start later. With an empty token, they start without `--join`.
     pub fn set_token(&mut self, token: &str) {
         token.clone_into(&mut self.token);
     }
 
-    /// Starts one more node, on loopback, which joins by the token of the moment.
+    /// Starts one more node on loopback. It joins with the current token.
     ///
     /// # Panics
-    /// If it cannot be started.
+    /// If the agent cannot be started.
     pub fn add_node(&mut self) {
         let n = self.add_host();
         std::fs::create_dir_all(&self.nodes[n].dir).expect("a data directory");
         self.start_agent(n);
     }
 
-    /// One more host on loopback, on the image of another's disk; nothing runs there yet.
+    /// Adds a host on loopback with a copy of another node's data directory. Does not start its agent.
     ///
     /// # Panics
     /// If the directory cannot be copied.
@@ -248,29 +254,29 @@ impl Cluster {
         n
     }
 
-    /// Gives a host another address (its last number), to which its next agent binds.
+    /// Changes the last octet of a host's address. The node's next agent binds to the new address.
     pub fn move_node(&mut self, n: usize, last: u8) {
         let [a, b, c, _] = self.nodes[n].address.octets();
         self.nodes[n].address = Ipv4Addr::new(a, b, c, last);
     }
 
-    /// A node's next agent, and its commands from now on, are this program.
+    /// Sets the binary for a node's next agent and for all later commands.
     pub fn replace_program(&mut self, n: usize, program: &Path) {
         program.clone_into(&mut self.nodes[n].binary);
     }
 
-    /// Starts (or starts again) an agent; does not wait.
+    /// Starts or restarts an agent and does not wait for it.
     ///
     /// # Panics
-    /// If it cannot be started.
+    /// If the agent cannot be started.
     pub fn start_agent(&mut self, n: usize) {
         self.start_agent_with(n, &[]);
     }
 
-    /// The same, with more in its environment.
+    /// Starts or restarts an agent with extra environment variables, and does not wait for it.
     ///
     /// # Panics
-    /// If it cannot be started.
+    /// If the agent cannot be started.
     pub fn start_agent_with(&mut self, n: usize, environment: &[(&str, &str)]) {
         let seed = format!("{}:7400", self.nodes[0].address);
         let node = &mut self.nodes[n];
@@ -293,14 +299,14 @@ impl Cluster {
         node.agent = Some(command.spawn().expect("an agent"));
     }
 
-    /// Waits for an agent to end by itself; its exit code.
+    /// Waits for an agent to exit by itself, and returns its exit code.
     ///
     /// # Panics
-    /// If it does not run, or does not end in time.
-    pub fn wait_for_end(&mut self, n: usize) -> Option<i32> {
+    /// If the agent is not running, or does not exit in time.
+    pub fn wait_for_exit(&mut self, n: usize) -> Option<i32> {
         let node = &mut self.nodes[n];
         let mut agent = node.agent.take().expect("a running agent");
-        let ended = until("the agent to end", PATIENCE, || match agent.try_wait() {
+        let ended = until("the agent to exit", TIMEOUT, || match agent.try_wait() {
             Ok(Some(status)) => Ok(status),
             Ok(None) => Err(node.log()),
             Err(error) => Err(error.to_string()),
@@ -308,26 +314,26 @@ impl Cluster {
         ended.code()
     }
 
-    /// `kill -9` of an agent alone: its workloads go on.
+    /// Kills only the agent, with SIGKILL. Its workloads keep running.
     ///
     /// # Panics
-    /// If it does not run.
+    /// If the agent is not running.
     pub fn kill_agent(&mut self, n: usize) {
         let mut agent = self.nodes[n].agent.take().expect("a running agent");
         agent.kill().expect("SIGKILL");
-        agent.wait().expect("its end");
+        agent.wait().expect("its exit status");
     }
 
-    /// `kill -9` of everything of a node: agent, keepers, workloads.
+    /// Kills all processes of a node with SIGKILL: agent, keepers and workloads.
     pub fn kill_node(&mut self, n: usize) {
         let dir = self.nodes[n].dir.clone();
-        until("the node's processes to end", PATIENCE, || {
+        until("the node's processes to exit", TIMEOUT, || {
             let left = processes_in(&dir);
             left.iter().for_each(|pid| kill9(*pid));
             if left.is_empty() { Ok(()) } else { Err(format!("{left:?}")) }
         });
         if let Some(mut agent) = self.nodes[n].agent.take() {
-            agent.wait().expect("its end");
+            agent.wait().expect("its exit status");
         }
     }
 
@@ -338,9 +344,9 @@ impl Cluster {
     pub fn wait_for_all_alive(&self) {
         let all = self.nodes.len();
         for node in self.nodes.iter().filter(|n| n.agent.is_some()) {
-            until("all nodes alive", PATIENCE, || {
+            until("all nodes alive", TIMEOUT, || {
                 let rows = node.json(&["nodes"]).map_err(|e| format!("{e}\n{}", node.log()))?;
-                // A member without a name is one whose header is still on its way.
+                // A member has no name until its header arrives.
                 let is_known = |r: &&Value| self.nodes.iter().any(|n| r["name"] == n.name.as_str());
                 let alive =
                     rows.as_array().into_iter().flatten().filter(|r| r["state"] == "alive").filter(is_known).count();
@@ -349,7 +355,7 @@ impl Cluster {
         }
     }
 
-    /// Writes a Compose file and deploys it at a node; answers with the command's output.
+    /// Writes a Compose file, deploys it at a node as the stack `shop`, and returns the command's output.
     ///
     /// # Panics
     /// If the file cannot be written.
@@ -363,21 +369,21 @@ impl Cluster {
         self.nodes[n].run(&args)
     }
 
-    /// Rows of `ps` at a node.
+    /// The rows of `dunlin ps` at a node.
     ///
     /// # Errors
-    /// What the command said.
+    /// The command's output, if it is not JSON.
     pub fn ps(&self, n: usize) -> Result<Vec<Value>, String> {
         self.nodes[n].json(&["ps"]).map(|v| v.as_array().cloned().unwrap_or_default())
     }
 
-    /// Waits until so many replicas are ready as a node sees it, and answers with their rows.
+    /// Waits until a node lists exactly this many replicas, all ready, and returns their rows.
     ///
     /// # Panics
     /// If that does not happen in time.
     #[must_use]
     pub fn wait_ready(&self, n: usize, replicas: usize) -> Vec<Value> {
-        until(&format!("{replicas} ready replicas"), PATIENCE, || {
+        until(&format!("{replicas} ready replicas"), TIMEOUT, || {
             let rows = self.ps(n)?;
             let ready: Vec<Value> = rows.iter().filter(|r| r["ready"] == true).cloned().collect();
             if ready.len() == replicas && rows.len() == replicas {
@@ -388,7 +394,7 @@ impl Cluster {
         })
     }
 
-    /// What `dig +short` prints for a name at a node, sorted.
+    /// Resolves a name at a node with `dig +short`, and returns the sorted lines.
     ///
     /// # Panics
     /// If dig cannot be started.
@@ -422,18 +428,18 @@ impl Drop for Cluster {
     }
 }
 
-/// Output as text.
+/// Converts a command's output to text.
 #[must_use]
 pub fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// `kill -9`; a process that is gone already is fine.
+/// Sends SIGKILL. It is no error if the process has already exited.
 pub fn kill9(pid: u32) {
     let _gone = Command::new("kill").args(["-9", &pid.to_string()]).stderr(Stdio::null()).status();
 }
 
-/// Processes that name a directory on their command line, or work in it.
+/// Lists the processes that have `dir` on their command line or run inside it.
 #[must_use]
 pub fn processes_in(dir: &Path) -> Vec<u32> {
     let me = std::process::id();

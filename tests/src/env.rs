@@ -1,10 +1,10 @@
-//! What this machine offers to tests of whole clusters.
+//! Detects what this machine offers to cluster tests, and builds the binary under test.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 
-pub use dunlin_test_host::left_out;
+pub use dunlin_test_host::skip_test;
 
 /// True if the tests run as root.
 #[must_use]
@@ -13,8 +13,8 @@ pub fn is_root() -> bool {
     id.is_ok_and(|out| out.stdout.trim_ascii() == b"0")
 }
 
-/// True if network namespaces can be made here. Tried once: two tests of one process that tried at the same time would
-/// each find the other's trial in the way.
+/// True if network namespaces can be created here. The check runs only once, because concurrent checks in one process
+/// would collide on the name of the probe namespace.
 #[must_use]
 pub fn has_namespaces() -> bool {
     static TRIED: OnceLock<bool> = OnceLock::new();
@@ -28,27 +28,27 @@ pub fn has_namespaces() -> bool {
     })
 }
 
-/// True if the binary under test has faults that a test can ask for.
+/// True if the binary under test has fault injection compiled in.
 ///
 /// # Panics
-/// If it cannot be read.
+/// If `grep` cannot be started.
 #[must_use]
 pub fn has_faults() -> bool {
     let found = Command::new("grep").args(["-qaF", "DUNLIN_TEST_"]).arg(dunlin()).status();
     found.expect("grep").success()
 }
 
-/// True if a program is there.
+/// True if a program is on `PATH`.
 #[must_use]
 pub fn has_program(name: &str) -> bool {
     std::env::var_os("PATH").is_some_and(|path| std::env::split_paths(&path).any(|dir| dir.join(name).is_file()))
 }
 
-/// The `dunlin` binary under test: the one that `DUNLIN_BINARY` names, or that of this build, built once. That has the faults
-/// compiled in which tests ask for by environment; no release has them.
+/// The `dunlin` binary under test. `DUNLIN_BINARY` overrides it; otherwise it is built once, with the feature
+/// `test-faults`. That feature lets tests inject faults through environment variables. No release has it.
 ///
 /// # Panics
-/// If it cannot be built: nothing could be tested then.
+/// If the build fails.
 #[must_use]
 pub fn dunlin() -> &'static Path {
     static BINARY: OnceLock<PathBuf> = OnceLock::new();
@@ -65,11 +65,11 @@ pub fn dunlin() -> &'static Path {
         if profile.ends_with("release") {
             command.arg("--release");
         }
-        // What cargo tells a test of its package would make build scripts run again, and all that stands on them.
+        // The package variables that cargo sets for a test would rerun build scripts and rebuild their dependents.
         for (name, _) in std::env::vars_os() {
-            let told =
+            let is_from_cargo =
                 ["CARGO_PKG_", "CARGO_MANIFEST_"].iter().any(|prefix| name.to_string_lossy().starts_with(prefix));
-            if told {
+            if is_from_cargo {
                 command.env_remove(name);
             }
         }

@@ -1,11 +1,11 @@
-//! The harness of the end-to-end tests: clusters of real processes, faults, and waits that say what was missing.
+//! The harness of the end-to-end tests: clusters of real processes, fault injection, and waits with deadlines.
 
-pub mod ask;
 pub mod cluster;
 pub mod env;
 pub mod hosts;
 pub mod netns;
 pub mod parity;
+pub mod query;
 pub mod web;
 
 pub use dunlin_test_host::wait;

@@ -1,6 +1,6 @@
-//! The service that most tests deploy: `dunlin hello` under the name `web`, with a health check, on ports that nodes choose.
+//! The service that most tests deploy: `dunlin hello`, named `web`, with a health check and node-assigned ports.
 
-/// Its Compose file; `${DUNLIN}` becomes the binary's path when it is deployed.
+/// The service's Compose file. The harness replaces `${DUNLIN}` with the binary's path when it deploys the file.
 #[must_use]
 pub fn compose(replicas: usize) -> String {
     format!(

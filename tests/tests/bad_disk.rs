@@ -1,11 +1,11 @@
-//! Data directories that cannot be used: one clear error with the place and the remedy, and nothing half applied.
+//! An unusable data directory causes one clear error that names the place and the remedy. Nothing is half applied.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
 use dunlin_gossip::wire::Record;
-use dunlin_tests::cluster::{Cluster, PATIENCE, text};
-use dunlin_tests::env::{dunlin, is_root, left_out};
+use dunlin_tests::cluster::{Cluster, TIMEOUT, text};
+use dunlin_tests::env::{dunlin, is_root, skip_test};
 use dunlin_tests::wait::until;
 use redb::{ReadableDatabase as _, ReadableTable as _};
 use serde_json::Value;
@@ -18,23 +18,23 @@ fn run(data: &Path, args: &[&str]) -> Output {
     command.stdin(Stdio::null()).output().expect("dunlin runs")
 }
 
-/// Runs an agent that must refuse to start; its addresses are never reached.
+/// Runs an agent that must refuse to start before it binds its addresses.
 fn agent(data: &Path, more: &[&str]) -> Output {
     let mut args = vec!["agent", "--bind", "127.0.0.1:0", "--dns", "127.0.0.1:0"];
     args.extend_from_slice(more);
     run(data, &args)
 }
 
-fn refused(output: &Output, code: i32, parts: &[&str]) {
-    let said = text(&output.stderr);
-    assert_eq!(output.status.code(), Some(code), "{said} {}", text(&output.stdout));
-    assert_eq!(said.lines().filter(|line| line.starts_with("error:")).count(), 1, "one error: {said}");
+fn assert_refused(output: &Output, code: i32, parts: &[&str]) {
+    let stderr = text(&output.stderr);
+    assert_eq!(output.status.code(), Some(code), "{stderr} {}", text(&output.stdout));
+    assert_eq!(stderr.lines().filter(|line| line.starts_with("error:")).count(), 1, "one error: {stderr}");
     for part in parts {
-        assert!(said.contains(part), "no {part:?} in: {said}");
+        assert!(stderr.contains(part), "no {part:?} in: {stderr}");
     }
 }
 
-/// Makes a cluster and tells its document.
+/// Creates a cluster and returns the JSON output of `dunlin init`.
 fn init(data: &Path) -> Value {
     let made = run(data, &["init", "--json"]);
     assert!(made.status.success(), "{}", text(&made.stderr));
@@ -42,22 +42,22 @@ fn init(data: &Path) -> Value {
 }
 
 #[test]
-fn a_directory_of_another_cluster() {
+fn directory_of_another_cluster_is_rejected() {
     let root = TempDir::new().expect("a directory");
     let (mine, theirs) = (root.path().join("mine"), root.path().join("theirs"));
     let (_, other) = (init(&mine), init(&theirs));
     let token = other["token"].as_str().expect("a token");
     let before = std::fs::read(mine.join("keys/cluster")).expect("credentials");
-    refused(&agent(&mine, &["--join", "127.0.0.1:9", "--token", token]), 2, &["mine", "cluster", "--data-dir"]);
+    assert_refused(&agent(&mine, &["--join", "127.0.0.1:9", "--token", token]), 2, &["mine", "cluster", "--data-dir"]);
     assert_eq!(std::fs::read(mine.join("keys/cluster")).expect("credentials"), before);
-    // Half of one folder and half of another.
+    // Keys from one cluster, state from another.
     std::fs::copy(theirs.join("state.redb"), mine.join("state.redb")).expect("a copy");
-    refused(&agent(&mine, &[]), 1, &["state.redb", "belongs to cluster", "restore"]);
+    assert_refused(&agent(&mine, &[]), 1, &["state.redb", "belongs to cluster", "restore"]);
 }
 
 const META: redb::TableDefinition<'static, &str, &[u8]> = redb::TableDefinition::new("meta");
 
-/// What the state file says of itself.
+/// The entries of the state file's `meta` table.
 fn meta(state: &Path) -> Vec<(String, Vec<u8>)> {
     let database = redb::Database::open(state).expect("the state file");
     let table = database.begin_read().expect("a transaction").open_table(META).expect("the table");
@@ -66,7 +66,7 @@ fn meta(state: &Path) -> Vec<(String, Vec<u8>)> {
 }
 
 #[test]
-fn a_directory_of_a_newer_version_and_a_damaged_one() {
+fn newer_or_damaged_state_file_is_rejected() {
     let root = TempDir::new().expect("a directory");
     let data = root.path().join("data");
     init(&data);
@@ -84,23 +84,23 @@ fn a_directory_of_a_newer_version_and_a_damaged_one() {
         transaction.commit().expect("a commit");
     }
     let before = meta(&state);
-    refused(&agent(&data, &[]), 1, &["state.redb", "newer dunlin (format 9", "use that version"]);
+    assert_refused(&agent(&data, &[]), 1, &["state.redb", "newer dunlin (format 9", "use that version"]);
     assert_eq!(meta(&state), before, "a newer file's content is left as it is");
     std::fs::write(&state, vec![0x5a; 8_192]).expect("garbage");
-    refused(&agent(&data, &[]), 1, &["state.redb", "damaged", "move it away"]);
+    assert_refused(&agent(&data, &[]), 1, &["state.redb", "damaged", "move it away"]);
 }
 
-/// Mostly one of another user, which tests that run as root could read all the same: here a file is in its place.
+/// The usual cause is a directory of another user. Root could read that, so the test puts a file in its place.
 #[test]
-fn a_directory_of_the_agent_that_it_cannot_enter_is_named() {
+fn inaccessible_subdirectory_is_named_in_error() {
     let root = TempDir::new().expect("a directory");
     let data = root.path().join("data");
     init(&data);
     std::fs::write(data.join("guards"), "").expect("a file");
-    refused(&agent(&data, &[]), 1, &["data/guards", "make it writable", "--data-dir"]);
+    assert_refused(&agent(&data, &[]), 1, &["data/guards", "make it writable", "--data-dir"]);
 }
 
-/// A small file system of its own. Dropping it unmounts it.
+/// A small separate file system. Dropping it unmounts it.
 struct Volume(TempDir);
 
 impl Volume {
@@ -137,77 +137,77 @@ impl Drop for Volume {
 }
 
 #[test]
-fn a_read_only_directory() {
+fn read_only_directory_is_rejected() {
     if !is_root() {
-        left_out("a_read_only_directory", "mounting needs root");
+        skip_test("read_only_directory_is_rejected", "mounting needs root");
         return;
     }
     let volume = Volume::new("8m");
     init(&volume.data());
     volume.mount(&["-o", "remount,ro"]);
-    refused(&agent(&volume.data(), &[]), 1, &["data", "Read-only", "--data-dir"]);
-    refused(&run(&volume.0.path().join("new"), &["init"]), 1, &["new", "Read-only", "--data-dir"]);
+    assert_refused(&agent(&volume.data(), &[]), 1, &["data", "Read-only", "--data-dir"]);
+    assert_refused(&run(&volume.0.path().join("new"), &["init"]), 1, &["new", "Read-only", "--data-dir"]);
 }
 
 #[test]
-fn a_full_disk_at_the_start_and_while_it_runs() {
+fn full_disk_is_reported_at_start_and_while_running() {
     if !is_root() {
-        left_out("a_full_disk_at_the_start_and_while_it_runs", "mounting needs root");
+        skip_test("full_disk_is_reported_at_start_and_while_running", "mounting needs root");
         return;
     }
     let volume = Volume::new("8m");
     volume.fill();
-    refused(&run(&volume.data(), &["init"]), 1, &["data", "No space left", "--data-dir"]);
+    assert_refused(&run(&volume.data(), &["init"]), 1, &["data", "No space left", "--data-dir"]);
     std::fs::remove_file(volume.filler()).expect("room");
     init(&volume.data());
     volume.fill();
-    refused(&agent(&volume.data(), &[]), 1, &["state.redb", "No space left", "make room"]);
+    assert_refused(&agent(&volume.data(), &[]), 1, &["state.redb", "No space left", "make room"]);
     std::fs::remove_file(volume.filler()).expect("room");
 
     let log = std::fs::File::create(volume.0.path().join("log")).expect("a log");
     let mut command = Command::new(dunlin());
     command.arg("--data-dir").arg(volume.data()).args(["agent", "--bind", "127.0.0.1:0", "--dns", "127.0.0.1:0"]);
     let mut running = command.stdin(Stdio::null()).stderr(log).spawn().expect("an agent");
-    until("the agent", PATIENCE, || {
+    until("the agent", TIMEOUT, || {
         let asked = run(&volume.data(), &["status"]);
         if asked.status.success() { Ok(()) } else { Err(text(&asked.stderr)) }
     });
     volume.fill();
     let doctor = run(&volume.data(), &["doctor"]);
-    let is_told =
+    let is_reported =
         text(&doctor.stdout).lines().any(|line| line.starts_with("fail  disk") && line.contains("0 of 8 MiB"));
-    // An agent that has had to write meanwhile has ended.
-    assert!(is_told || doctor.stdout.is_empty(), "{}", text(&doctor.stdout));
-    // Some room is left inside the file; sooner or later a write is refused, and then the agent says why and ends.
-    let ended = until("the agent to end", PATIENCE, || {
+    // If the agent had to write meanwhile, it has already exited.
+    assert!(is_reported || doctor.stdout.is_empty(), "{}", text(&doctor.stdout));
+    // The file has some free space inside. A write fails sooner or later; then the agent logs the reason and exits.
+    let ended = until("the agent to exit", TIMEOUT, || {
         let _refused_at_last = run(&volume.data(), &["token", "create"]);
         running.try_wait().map_err(|e| e.to_string())?.ok_or_else(|| "it still runs".to_owned())
     });
     assert_eq!(ended.code(), Some(1));
     std::fs::remove_file(volume.filler()).expect("room");
-    let said = std::fs::read_to_string(volume.0.path().join("log")).expect("the log");
-    assert!(said.contains("error: the agent stops") && said.contains("make room"), "{said}");
+    let logged = std::fs::read_to_string(volume.0.path().join("log")).expect("the log");
+    assert!(logged.contains("error: the agent stops") && logged.contains("make room"), "{logged}");
 }
 
 #[test]
-fn a_taken_address_of_each_kind() {
+fn unusable_address_is_reported_with_its_flag() {
     let cluster = Cluster::start(1);
     let root = TempDir::new().expect("a directory");
     init(root.path());
     let address = cluster.nodes[0].address;
     let port = |n: u16| format!("{address}:{n}");
     let start = |bind: u16, dns: u16| run(root.path(), &["agent", "--bind", &port(bind), "--dns", &port(dns)]);
-    refused(&start(7400, 7498), 1, &[&port(7400), "in use", "--bind"]);
-    refused(&start(7499, 7453), 1, &[&port(7453), "in use", "--dns"]);
+    assert_refused(&start(7400, 7498), 1, &[&port(7400), "in use", "--bind"]);
+    assert_refused(&start(7499, 7453), 1, &[&port(7453), "in use", "--dns"]);
     let taken = std::net::UdpSocket::bind((address, 7496)).expect("a socket");
-    refused(&start(7499, 7496), 1, &[&port(7496), "udp", "--dns"]);
+    assert_refused(&start(7499, 7496), 1, &[&port(7496), "udp", "--dns"]);
     drop(taken);
     let taken = std::net::TcpListener::bind((address, 7497)).expect("a listener");
-    refused(&start(7499, 7497), 1, &[&port(7497), "tcp", "--dns"]);
+    assert_refused(&start(7499, 7497), 1, &[&port(7497), "tcp", "--dns"]);
     drop(taken);
     let long = root.path().join("x".repeat(120));
     init(&long);
-    refused(&agent(&long, &[]), 1, &["dunlin.sock", "too long", "--data-dir"]);
+    assert_refused(&agent(&long, &[]), 1, &["dunlin.sock", "too long", "--data-dir"]);
 }
 
 /// Flips one bit in each record whose key is this text.
@@ -218,7 +218,7 @@ fn flip_bit(state: &Path, text: &str) {
     let mut table = transaction.open_table(RECORDS).expect("the table");
     let entries = table.iter().expect("entries").map(|entry| entry.expect("an entry"));
     let entries: Vec<_> = entries.map(|(slot, value)| (slot.value().to_vec(), value.value().to_vec())).collect();
-    let is_meant = |slot: &[u8]| Record::of_slot(slot).is_some_and(|(id, _)| *id.key == *text.as_bytes());
+    let is_meant = |slot: &[u8]| Record::parse_slot(slot).is_some_and(|(id, _)| *id.key == *text.as_bytes());
     for (slot, mut value) in entries.into_iter().filter(|(slot, _)| is_meant(slot)) {
         *value.last_mut().expect("a value") ^= 1;
         table.insert(slot.as_slice(), value.as_slice()).expect("an entry");
@@ -239,7 +239,7 @@ fn damaged_record_is_named_and_leaves_the_rest_of_its_stack_in_force() {
         cluster.kill_agent(0);
         flip_bit(&cluster.nodes[0].dir.join("state.redb"), key);
         cluster.start_agent(0);
-        let services = until("the agent", PATIENCE, || cluster.nodes[0].json(&["services"]));
+        let services = until("the agent", TIMEOUT, || cluster.nodes[0].json(&["services"]));
         assert_eq!(services.as_array().map(Vec::len), Some(in_force), "{services}");
         assert!(doctor(&cluster).contains(&format!("damaged on this node's disk: {name}")), "{}", doctor(&cluster));
         assert!(!cluster.nodes[0].run(&["doctor"]).status.success());

@@ -1,4 +1,4 @@
-//! Bad input: one clear error with the place and the remedy, nothing half applied, no agent stops.
+//! Bad input causes one clear error that names the place and the remedy. Nothing is half applied and no agent stops.
 
 use std::io::{Read as _, Write as _};
 use std::net::{TcpStream, UdpSocket};
@@ -6,26 +6,26 @@ use std::os::unix::net::UnixStream;
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use dunlin_tests::cluster::{Cluster, PATIENCE, text};
-use dunlin_tests::env::{dunlin, has_program, left_out};
+use dunlin_tests::cluster::{Cluster, TIMEOUT, text};
+use dunlin_tests::env::{dunlin, has_program, skip_test};
 use dunlin_tests::wait::until;
 use serde_json::Value;
 use tempfile::TempDir;
 
-fn refused(output: &Output, code: i32, parts: &[&str]) {
-    let said = text(&output.stderr);
-    assert_eq!(output.status.code(), Some(code), "{said} {}", text(&output.stdout));
+fn assert_refused(output: &Output, code: i32, parts: &[&str]) {
+    let stderr = text(&output.stderr);
+    assert_eq!(output.status.code(), Some(code), "{stderr} {}", text(&output.stdout));
     for part in parts {
-        assert!(said.contains(part), "no {part:?} in: {said}");
+        assert!(stderr.contains(part), "no {part:?} in: {stderr}");
     }
 }
 
-fn bare(args: &[&str]) -> Output {
+fn run_dunlin(args: &[&str]) -> Output {
     Command::new(dunlin()).args(args).env_remove("DUNLIN_TOKEN").stdin(Stdio::null()).output().expect("dunlin runs")
 }
 
 #[test]
-fn a_bad_compose_file_changes_nothing() {
+fn invalid_compose_file_changes_nothing() {
     let cluster = Cluster::start(1);
     let cases = [
         ("services:\n  web:\n    command: a\n    volumes: [x]\n", vec![".yaml:4:5", "volumes"]),
@@ -38,16 +38,16 @@ fn a_bad_compose_file_changes_nothing() {
         ),
     ];
     for (compose, parts) in cases {
-        refused(&cluster.deploy(0, compose, &[]), 2, &parts);
+        assert_refused(&cluster.deploy(0, compose, &[]), 2, &parts);
         assert_eq!(cluster.nodes[0].json(&["services"]), Ok(serde_json::json!([])), "half applied: {compose}");
     }
-    // What a node that joins later could run is taken, and waits in sight.
+    // A service that a future node could run is accepted with a warning, and stays pending.
     let waits = "services:\n  web:\n    command: sleep 9\n    deploy:\n      placement:\n        constraints: [node.labels.disk == ssd]\n";
-    refused(&cluster.deploy(0, waits, &[]), 0, &["shop/web", "nearest miss", "node.labels.disk==ssd"]);
+    assert_refused(&cluster.deploy(0, waits, &[]), 0, &["shop/web", "nearest miss", "node.labels.disk==ssd"]);
 }
 
 #[test]
-fn tokens_and_data_directories() {
+fn bad_token_or_data_directory_is_rejected() {
     let cluster = Cluster::start(1);
     let seed = format!("{}:7400", cluster.nodes[0].address);
     let token = cluster.nodes[0].json(&["token", "create", "--label", "t"]).expect("a token");
@@ -59,36 +59,40 @@ fn tokens_and_data_directories() {
     let agent = |more: &[&str]| {
         let mut args = vec!["--data-dir", &path, "agent", "--bind", &bind, "--dns", &dns, "--name", "x"];
         args.extend_from_slice(more);
-        bare(&args)
+        run_dunlin(&args)
     };
-    refused(&agent(&[]), 2, &["dunlin init", "--join"]);
+    assert_refused(&agent(&[]), 2, &["dunlin init", "--join"]);
     let flipped: String =
         token.chars().enumerate().map(|(i, c)| if i == 20 { if c == 'A' { 'B' } else { 'A' } } else { c }).collect();
-    refused(&agent(&["--join", &seed, "--token", &flipped]), 2, &["token"]);
-    refused(&agent(&["--join", &seed]), 2, &["--token"]);
+    assert_refused(&agent(&["--join", &seed, "--token", &flipped]), 2, &["token"]);
+    assert_refused(&agent(&["--join", &seed]), 2, &["--token"]);
 
     let id = cluster.nodes[0].json(&["token", "ls"]).expect("tokens");
     for row in id.as_array().expect("rows") {
         let removed = cluster.nodes[0].run(&["token", "rm", row["id"].as_str().expect("an id")]);
         assert!(removed.status.success(), "{}", text(&removed.stderr));
     }
-    refused(&agent(&["--join", &seed, "--token", &token]), 1, &["token"]);
+    assert_refused(&agent(&["--join", &seed, "--token", &token]), 1, &["token"]);
     let events = text(&cluster.nodes[0].run(&["events"]).stdout);
     assert!(events.contains("trust") && events.contains("token"), "an event at the host: {events}");
 
     // The cluster's own directory, but another agent holds it.
     let first = cluster.nodes[0].dir.display().to_string();
-    refused(&bare(&["--data-dir", &first, "agent", "--bind", &bind, "--dns", &dns]), 1, &["another agent"]);
+    assert_refused(
+        &run_dunlin(&["--data-dir", &first, "agent", "--bind", &bind, "--dns", &dns]),
+        1,
+        &["another agent"],
+    );
     // An address in use.
-    let made = bare(&["--data-dir", &path, "init", "--name", "y"]);
+    let made = run_dunlin(&["--data-dir", &path, "init", "--name", "y"]);
     assert!(made.status.success(), "{}", text(&made.stderr));
-    refused(&bare(&["--data-dir", &path, "agent", "--bind", &seed, "--dns", &dns]), 1, &[&seed, "in use"]);
+    assert_refused(&run_dunlin(&["--data-dir", &path, "agent", "--bind", &seed, "--dns", &dns]), 1, &[&seed, "in use"]);
     // A second init.
-    refused(&bare(&["--data-dir", &path, "init"]), 1, &["already"]);
-    assert!(cluster.nodes[0].json(&["status"]).is_ok(), "the agent lives on");
+    assert_refused(&run_dunlin(&["--data-dir", &path, "init"]), 1, &["already"]);
+    assert!(cluster.nodes[0].json(&["status"]).is_ok(), "the agent keeps running");
 }
 
-/// A token that is good for a second: the command line's shortest are good for an hour.
+/// Creates a token that is valid for one second. It uses the API, because the command line's minimum is an hour.
 fn short_token(cluster: &Cluster) -> Value {
     let mut socket = UnixStream::connect(cluster.nodes[0].dir.join("dunlin.sock")).expect("the socket");
     let request = "POST /v1/tokens HTTP/1.1\r\nhost: x\r\nconnection: close\r\ncontent-length: 11\r\n\r\n{\"ttl_s\":1}";
@@ -100,41 +104,41 @@ fn short_token(cluster: &Cluster) -> Value {
 }
 
 #[test]
-fn an_expired_token_lets_nobody_in() {
+fn expired_token_is_rejected() {
     let cluster = Cluster::start(1);
     let token = short_token(&cluster);
-    let expires = token["expires_ms"].as_u64().expect("when it ends");
-    until("the token to expire", PATIENCE, || {
+    let expires = token["expires_ms"].as_u64().expect("its expiry");
+    until("the token to expire", TIMEOUT, || {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).map_err(|e| e.to_string())?.as_millis();
         if now > u128::from(expires) { Ok(()) } else { Err(format!("{now} of {expires}")) }
     });
     let dir = TempDir::new().expect("a directory");
     let data = dir.path().join("data");
-    let (seed, text_of_it) = (format!("{}:7400", cluster.nodes[0].address), token["token"].as_str().expect("its text"));
+    let (seed, token_text) = (format!("{}:7400", cluster.nodes[0].address), token["token"].as_str().expect("its text"));
     let own = |port: u16| format!("{}:{port}", cluster.nodes[0].address);
     let data_dir = data.display().to_string();
     let args =
         ["--data-dir", &data_dir, "agent", "--bind", &own(7499), "--dns", &own(7498), "--join", &seed, "--token"];
-    let joined = bare(&[&args[..], &[text_of_it]].concat());
-    refused(&joined, 1, &["expired", "dunlin token create"]);
+    let joined = run_dunlin(&[&args[..], &[token_text]].concat());
+    assert_refused(&joined, 1, &["expired", "dunlin token create"]);
     assert!(!data.join("keys/cluster").exists() && !data.join("state.redb").exists(), "nothing half joined");
     let nodes = cluster.nodes[0].json(&["nodes"]).expect("nodes");
     assert_eq!(nodes.as_array().map(Vec::len), Some(1));
 }
 
-/// Tries to join a node of the cluster with a token, which is refused with these words.
-fn turned_away(cluster: &Cluster, token: &str, words: &[&str]) {
+/// Tries to join the cluster with a token, and asserts that the join fails with these words.
+fn assert_join_refused(cluster: &Cluster, token: &str, words: &[&str]) {
     let dir = TempDir::new().expect("a directory");
     let data = dir.path().join("data").display().to_string();
     let address = cluster.nodes[0].address;
     let (seed, own) = (format!("{address}:7400"), |port: u16| format!("{address}:{port}"));
     let args =
         ["--data-dir", &data, "agent", "--bind", &own(7499), "--dns", &own(7498), "--join", &seed, "--token", token];
-    refused(&bare(&args), 1, words);
+    assert_refused(&run_dunlin(&args), 1, words);
 }
 
 #[test]
-fn a_used_up_token_and_a_removed_one_let_nobody_in() {
+fn used_up_and_revoked_tokens_are_rejected() {
     let mut cluster = Cluster::start(2);
     let made = cluster.nodes[0].json(&["token", "create", "--uses", "1", "--label", "one"]).expect("a token");
     let (id, token) = (made["id"].as_str().expect("an id"), made["token"].as_str().expect("its text"));
@@ -146,22 +150,22 @@ fn a_used_up_token_and_a_removed_one_let_nobody_in() {
         let row = rows.as_array().into_iter().flatten().find(|row| row["id"] == id).cloned();
         row.ok_or_else(|| format!("{rows}"))
     };
-    until("its use to be counted", PATIENCE, || match row()? {
+    until("its use to be counted", TIMEOUT, || match row()? {
         row if (row["used"].as_u64(), row["uses"].as_u64()) == (Some(1), Some(1)) => Ok(()),
         row => Err(format!("{row}")),
     });
     let table = text(&cluster.nodes[0].run(&["token", "ls"]).stdout);
     assert!(table.contains("1 of 1"), "{table}");
-    turned_away(&cluster, token, &["may be used once, and was", "dunlin token create"]);
+    assert_join_refused(&cluster, token, &["may be used once, and was", "dunlin token create"]);
     let removed = cluster.nodes[0].run(&["token", "rm", id]);
     assert!(removed.status.success(), "{}", text(&removed.stderr));
-    turned_away(&cluster, token, &["unknown there or was removed", "dunlin token create"]);
-    refused(&cluster.nodes[0].run(&["token", "create", "--uses", "0"]), 2, &["--uses"]);
-    refused(&cluster.nodes[0].run(&["token", "create", "--uses", "2", "--hours", "721"]), 2, &["720 hours"]);
+    assert_join_refused(&cluster, token, &["unknown or was revoked", "dunlin token create"]);
+    assert_refused(&cluster.nodes[0].run(&["token", "create", "--uses", "0"]), 2, &["--uses"]);
+    assert_refused(&cluster.nodes[0].run(&["token", "create", "--uses", "2", "--hours", "721"]), 2, &["720 hours"]);
 }
 
 #[test]
-fn garbage_on_the_port_is_survived() {
+fn agent_survives_garbage_on_its_sockets() {
     let cluster = Cluster::start(2);
     let socket = UdpSocket::bind((cluster.nodes[0].address, 0)).expect("a socket");
     for first in [0x00, 0x20, 0x40, 0x80, 0xc0, 0xff] {
@@ -176,13 +180,13 @@ fn garbage_on_the_port_is_survived() {
         for byte in [0x00, 0x5a, 0xc0, 0xff] {
             socket.send_to(&vec![byte; length], dns).expect("a datagram");
             let mut stream = TcpStream::connect(dns).expect("DNS over TCP");
-            stream.set_write_timeout(Some(Duration::from_secs(5))).expect("a time-out");
+            stream.set_write_timeout(Some(Duration::from_secs(5))).expect("a timeout");
             let _refused_early = stream.write_all(&vec![byte; length]);
         }
     }
     for junk in [vec![b'x'; 1 << 20], b"GET /v1/status HTTP/9.9\r\n\r\n".to_vec(), vec![0; 64], b"\r\n\r\n".to_vec()] {
         let mut stream = UnixStream::connect(cluster.nodes[0].dir.join("dunlin.sock")).expect("the socket");
-        stream.set_write_timeout(Some(Duration::from_secs(5))).expect("a time-out");
+        stream.set_write_timeout(Some(Duration::from_secs(5))).expect("a timeout");
         let _refused_early = stream.write_all(&junk);
     }
     cluster.wait_for_all_alive();
@@ -190,16 +194,16 @@ fn garbage_on_the_port_is_survived() {
     if has_program("dig") {
         assert_eq!(cluster.dig(0, &name, "A"), [cluster.nodes[0].address.to_string()], "names are answered");
     } else {
-        left_out("garbage_on_the_port_is_survived", "its last look needs dig");
+        skip_test("agent_survives_garbage_on_its_sockets", "its last check needs dig");
     }
 }
 
 #[test]
-fn usage_is_checked_first() {
-    refused(&bare(&["ps", "--no-such-option"]), 2, &["--no-such-option"]);
-    refused(&bare(&["scale", "web"]), 2, &["SERVICE=N"]);
+fn usage_errors_are_reported_without_an_agent() {
+    assert_refused(&run_dunlin(&["ps", "--no-such-option"]), 2, &["--no-such-option"]);
+    assert_refused(&run_dunlin(&["scale", "web"]), 2, &["SERVICE=N"]);
     let dir = TempDir::new().expect("a directory");
     let path = dir.path().display().to_string();
-    refused(&bare(&["--data-dir", &path, "ps"]), 1, &["no agent answers", "dunlin agent"]);
-    assert!(text(&bare(&["--help"]).stdout).contains("dunlin demo"));
+    assert_refused(&run_dunlin(&["--data-dir", &path, "ps"]), 1, &["no agent answers", "dunlin agent"]);
+    assert!(text(&run_dunlin(&["--help"]).stdout).contains("dunlin demo"));
 }

@@ -1,18 +1,18 @@
-//! `build:` and `dunlin registry login` on hosts that each have an engine of their own.
+//! Tests `build:` and `dunlin registry login` on hosts that each have their own engine.
 
 use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 
 use dunlin_test_host::engine::busybox_tree;
-use dunlin_tests::cluster::{PATIENCE, text};
-use dunlin_tests::env::{dunlin, has_program, left_out};
+use dunlin_tests::cluster::{TIMEOUT, text};
+use dunlin_tests::env::{dunlin, has_program, skip_test};
 use dunlin_tests::hosts::{Host, Hosts, can_run};
 use dunlin_tests::wait::until;
 use nix::sys::signal::Signal;
 use tempfile::TempDir;
 
-/// Its Base64 has `+` and `/` at every offset, which engines do not read.
+/// The standard Base64 of this password has `+` and `/` at every offset. Engines cannot read those characters.
 const PASSWORD: &str = "s3cret???>>>~~~";
 const HTPASSWD: &str = "alice:$2b$04$K7c0hlll/Z0n.FbsCmGjX.3SfvrtAfWKp2.eoB/sdRVHdjBVmcLMG\n";
 const REGISTRY: &str = "127.0.0.1:5000";
@@ -35,17 +35,17 @@ services:
         ENV ROLE=worker
 "#;
 
-fn said(output: &Output) -> String {
+fn all_output(output: &Output) -> String {
     text(&output.stdout) + &text(&output.stderr)
 }
 
 fn succeed(host: &Host, args: &[&str]) -> String {
     let output = host.dunlin(args);
-    assert!(output.status.success(), "{}\n{}", said(&output), text(&host.dunlin(&["ps"]).stdout));
-    said(&output)
+    assert!(output.status.success(), "{}\n{}", all_output(&output), text(&host.dunlin(&["ps"]).stdout));
+    all_output(&output)
 }
 
-/// The output of a shell line in the container of a service on this host.
+/// Runs a shell command in a service's container on this host, and returns the output.
 fn run_in(host: &Host, service: &str, line: &str) -> String {
     let listed = host.docker(&["ps", "--format", "{{.ID}} {{.Label \"dunlin.replica\"}}"]).expect("docker ps");
     let mut containers = listed.lines().filter_map(|line| line.split_once(' '));
@@ -105,7 +105,7 @@ fn built_images_run_on_another_host_and_change_only_with_a_new_build() {
     write("web/Dockerfile", b"FROM scratch AS app\nCOPY absent /\n");
     let (second, failed) = (revisions(), builder.dunlin(&rebuild));
     assert_eq!(failed.status.code(), Some(1));
-    assert!(said(&failed).contains("the build of web failed"), "{}", said(&failed));
+    assert!(all_output(&failed).contains("the build of web failed"), "{}", all_output(&failed));
     assert_eq!(revisions(), second);
 }
 
@@ -126,7 +126,7 @@ impl Registry {
         command.arg("serve").arg(config).stdout(Stdio::null()).stderr(Stdio::null());
         let registry = Self(host.within(|| command.spawn()).expect("it starts"));
         let connect = || host.within(|| TcpStream::connect(REGISTRY)).map_err(|error| error.to_string());
-        until("the registry", PATIENCE, connect);
+        until("the registry", TIMEOUT, connect);
         registry
     }
 }
@@ -156,10 +156,10 @@ fn push_private_image(host: &Host, config: &Path) -> String {
 }
 
 #[test]
-fn one_login_lets_all_nodes_pull_also_after_a_new_authority() {
-    let test = "one_login_lets_all_nodes_pull_also_after_a_new_authority";
+fn registry_login_works_on_all_nodes_after_ca_rotation() {
+    let test = "registry_login_works_on_all_nodes_after_ca_rotation";
     if !has_program("docker-registry") {
-        return left_out(test, "no docker-registry here");
+        return skip_test(test, "no docker-registry here");
     }
     if !can_run(test) {
         return;
@@ -176,15 +176,15 @@ fn one_login_lets_all_nodes_pull_also_after_a_new_authority() {
 
     // After its restart the second node has only the new authority's key.
     succeed(&hosts.all[0], &["ca", "rotate"]);
-    until("the new authority", PATIENCE, || {
+    until("the new authority", TIMEOUT, || {
         let events = hosts.all[1].json(&["events"])?.to_string();
         if events.contains("authority-received") { Ok(()) } else { Err(events) }
     });
     let events = hosts.all[1].json(&["events"]).expect("events").to_string();
     assert!(events.contains("registry-login"), "{events}");
-    hosts.all[1].end_agent(Signal::SIGTERM);
+    hosts.all[1].stop_agent(Signal::SIGTERM);
     hosts.start_agent(1, &AGENT);
-    until("a usable login", PATIENCE, || {
+    until("a usable login", TIMEOUT, || {
         logins(&hosts.all[1]).and_then(|rows| if rows[0]["usable"] == true { Ok(()) } else { Err(rows.to_string()) })
     });
 
@@ -192,7 +192,7 @@ fn one_login_lets_all_nodes_pull_also_after_a_new_authority() {
     let service = format!("image: '{image}', build: absent, command: sleep 1000, deploy: {{mode: global}}");
     hosts.deploy("shop", &format!("services: {{app: {{{service}, stop_signal: KILL}}}}"));
     let (first, second) = (&hosts.all[0], &hosts.all[1]);
-    until("a replica on the second node", PATIENCE, || {
+    until("a replica on the second node", TIMEOUT, || {
         let images = second.docker(&["ps", "--format", "{{.Image}}"])?;
         if images.contains("app") { Ok(()) } else { Err(second.log()) }
     });

@@ -1,4 +1,4 @@
-//! Commands beside processes (`dunlin exec`), asked for at their node and at another: what goes in and out, and the end.
+//! Tests `dunlin exec` on process workloads, from the replica's node and from another: input, output and exit.
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::{Child, ExitStatus, Output, Stdio};
 use std::sync::{Arc, Mutex};
 
-use dunlin_tests::cluster::{Cluster, Node, PATIENCE, text};
+use dunlin_tests::cluster::{Cluster, Node, TIMEOUT, text};
 use dunlin_tests::wait::until;
 use nix::pty::{Winsize, openpty};
 use nix::sys::termios::{Termios, tcgetattr};
@@ -18,68 +18,68 @@ const STACK: &str = "services:
     stop_grace_period: 1s
 ";
 
-/// Two nodes that know of one process, and which of them has it.
-fn flock() -> (Cluster, usize) {
+/// Starts two nodes with one replica. Also returns the index of the node that runs it.
+fn start_cluster() -> (Cluster, usize) {
     let cluster = Cluster::start(2);
     let deployed = cluster.deploy(0, STACK, &["--wait"]);
     assert!(deployed.status.success(), "{}", text(&deployed.stderr));
     let [rows, _] = [0, 1].map(|n| cluster.wait_ready(n, 1));
-    let home = cluster.nodes.iter().position(|node| rows[0]["node"] == node.name.as_str());
-    (cluster, home.expect("its node"))
+    let owner = cluster.nodes.iter().position(|node| rows[0]["node"] == node.name.as_str());
+    (cluster, owner.expect("its node"))
 }
 
-/// Runs a command that reads this.
-fn piped(node: &Node, args: &[&str], input: &[u8]) -> Output {
+/// Runs a command with `input` on its standard input.
+fn run_with_input(node: &Node, args: &[&str], input: &[u8]) -> Output {
     let mut command = node.dunlin(args);
     let command = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut client = command.spawn().expect("it starts");
     let mut pipe = client.stdin.take().expect("a pipe");
     std::thread::scope(|scope| {
         scope.spawn(move || pipe.write_all(input).expect("it is read"));
-        client.wait_with_output().expect("its end")
+        client.wait_with_output().expect("its exit status")
     })
 }
 
-/// A command that goes on for ever, and the number of its process.
-fn begun(node: &Node) -> (Child, String) {
+/// Starts an `exec` command that never exits. Returns the client and the command's process id.
+fn start_endless_command(node: &Node) -> (Child, String) {
     let mut command = node.dunlin(&["exec", "web", "--", "sh", "-c", "echo $$; exec sleep 100000"]);
     let mut client = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().expect("it starts");
     let mut line = String::new();
     let pipe = client.stdout.as_mut().expect("a pipe");
-    BufReader::new(pipe).read_line(&mut line).expect("its number");
+    BufReader::new(pipe).read_line(&mut line).expect("its process id");
     let pid = line.trim().to_owned();
     assert!(Path::new("/proc").join(&pid).join("stat").exists(), "{line:?}");
     (client, pid)
 }
 
-fn wait_for_end(client: &mut Child) -> ExitStatus {
-    until("the client to end", PATIENCE, || match client.try_wait() {
+fn wait_for_exit(client: &mut Child) -> ExitStatus {
+    until("the client to exit", TIMEOUT, || match client.try_wait() {
         Ok(Some(status)) => Ok(status),
         other => Err(format!("{other:?}")),
     })
 }
 
 fn wait_until_gone(pid: &str) {
-    until("the command to end", PATIENCE, || match Path::new("/proc").join(pid).exists() {
+    until("the command to exit", TIMEOUT, || match Path::new("/proc").join(pid).exists() {
         true => Err(format!("{pid} runs")),
         false => Ok(()),
     });
 }
 
 #[test]
-fn a_command_runs_beside_a_process_from_any_node() {
-    let (cluster, home) = flock();
+fn exec_runs_in_process_replica_from_any_node() {
+    let (cluster, owner) = start_cluster();
     let script = "echo $GREETING $WHAT; pwd; echo oops >&2; exit 3";
-    // More than all that is on the way at a time.
+    // This is more than all buffers on the way can hold.
     let much = "0123456789abcdef".repeat(250_000);
     for node in &cluster.nodes {
         let ran = node.run(&["exec", "-e", "WHAT=you", "-w", "/", "web", "--", "sh", "-c", script]);
-        let said = (ran.status.code(), text(&ran.stdout), text(&ran.stderr));
-        assert_eq!(said, (Some(3), "hello you\n/\n".to_owned(), "oops\n".to_owned()), "{}", node.name);
-        let ran = piped(node, &["exec", "-i", "shop/web.1", "cat"], much.as_bytes());
+        let result = (ran.status.code(), text(&ran.stdout), text(&ran.stderr));
+        assert_eq!(result, (Some(3), "hello you\n/\n".to_owned(), "oops\n".to_owned()), "{}", node.name);
+        let ran = run_with_input(node, &["exec", "-i", "shop/web.1", "cat"], much.as_bytes());
         assert!(ran.status.success(), "{}", text(&ran.stderr));
         assert!(ran.stdout == much.as_bytes(), "{} of {} bytes came back", ran.stdout.len(), much.len());
-        let ran = piped(node, &["exec", "-T", "web", "cat"], b"a dump");
+        let ran = run_with_input(node, &["exec", "-T", "web", "cat"], b"a dump");
         assert_eq!(text(&ran.stdout), "a dump", "as `docker compose exec -T` reads it");
         let ran = node.run(&["exec", "web", "not-there"]);
         assert_eq!(ran.status.code(), Some(127), "{}", text(&ran.stderr));
@@ -87,61 +87,61 @@ fn a_command_runs_beside_a_process_from_any_node() {
     }
     for node in &cluster.nodes {
         let events = node.json(&["events"]).expect("events");
-        let told = |by: &Node| {
+        let count_events = |by: &Node| {
             let text = format!("at {} runs \"sh\" in it", by.name);
             let of_replica = events.as_array().into_iter().flatten().filter(|event| event["replica"] == "shop/web.1");
-            of_replica.filter(|event| event["text"].as_str().is_some_and(|told| told.ends_with(&text))).count()
+            of_replica.filter(|event| event["text"].as_str().is_some_and(|message| message.ends_with(&text))).count()
         };
-        assert_eq!(told(node), 1, "the node that was asked tells it: {events}");
-        assert_eq!(told(&cluster.nodes[1 - home]), 1, "and that which runs it: {events}");
+        assert_eq!(count_events(node), 1, "the node that got the request reports it: {events}");
+        assert_eq!(count_events(&cluster.nodes[1 - owner]), 1, "the node that runs the replica reports it: {events}");
         assert!(!events.to_string().contains("oops"), "arguments may hold secrets: {events}");
     }
 }
 
 #[test]
-fn a_command_ends_with_its_client_and_with_its_replica() {
-    let (cluster, home) = flock();
-    let other = &cluster.nodes[1 - home];
-    let (mut client, pid) = begun(other);
+fn exec_is_killed_when_client_or_replica_stops() {
+    let (cluster, owner) = start_cluster();
+    let other = &cluster.nodes[1 - owner];
+    let (mut client, pid) = start_endless_command(other);
     client.kill().expect("SIGKILL");
-    client.wait().expect("its end");
+    client.wait().expect("its exit status");
     wait_until_gone(&pid);
 
-    let (mut client, pid) = begun(other);
+    let (mut client, pid) = start_endless_command(other);
     let removed = other.run(&["rm", "shop"]);
     assert!(removed.status.success(), "{}", text(&removed.stderr));
-    assert_eq!(wait_for_end(&mut client).code(), Some(137));
+    assert_eq!(wait_for_exit(&mut client).code(), Some(137));
     wait_until_gone(&pid);
     let refused = other.run(&["exec", "web", "true"]);
     assert!(refused.status.code().is_some_and(|code| code == 1 || code == 2), "{}", text(&refused.stderr));
 }
 
 #[test]
-fn a_terminal_is_passed_on_with_its_size_and_its_keys() {
-    let (cluster, home) = flock();
+fn exec_forwards_terminal_size_and_keys() {
+    let (cluster, owner) = start_cluster();
     let size = Winsize { ws_row: 33, ws_col: 99, ws_xpixel: 0, ws_ypixel: 0 };
     let pty = openpty(&size, None::<&Termios>).expect("a terminal");
     let mode = || tcgetattr(&pty.slave).expect("its mode").local_flags;
-    let end = || Stdio::from(pty.slave.try_clone().expect("one more end"));
+    let end = || Stdio::from(pty.slave.try_clone().expect("a duplicate descriptor"));
     let before = mode();
-    let mut command = cluster.nodes[1 - home].dunlin(&["exec", "web", "sh", "-c", "stty size; exec sleep 100000"]);
+    let mut command = cluster.nodes[1 - owner].dunlin(&["exec", "web", "sh", "-c", "stty size; exec sleep 100000"]);
     let mut client = command.stdin(end()).stdout(end()).stderr(end()).spawn().expect("it starts");
     let mut keys = File::from(pty.master);
-    let mut screen = keys.try_clone().expect("one more end");
-    let said = Arc::new(Mutex::new(Vec::new()));
-    let heard = Arc::clone(&said);
+    let mut screen = keys.try_clone().expect("a duplicate descriptor");
+    let shown = Arc::new(Mutex::new(Vec::new()));
+    let sink = Arc::clone(&shown);
     std::thread::spawn(move || {
         let mut piece = [0; 256];
         while let Ok(count @ 1..) = screen.read(&mut piece) {
-            heard.lock().expect("whole").extend_from_slice(&piece[..count]);
+            sink.lock().expect("no poisoned lock").extend_from_slice(&piece[..count]);
         }
     });
-    until("the command to tell the terminal's size", PATIENCE, || {
-        let said = text(&said.lock().expect("whole"));
-        if said.contains("33 99") { Ok(()) } else { Err(said) }
+    until("the command to print the terminal's size", TIMEOUT, || {
+        let shown = text(&shown.lock().expect("no poisoned lock"));
+        if shown.contains("33 99") { Ok(()) } else { Err(shown) }
     });
-    assert!(mode() != before, "Ctrl-C is not for the client");
+    assert!(mode() != before, "the terminal is in raw mode, so Ctrl-C is passed on");
     keys.write_all(b"\x03").expect("a key");
-    assert_eq!(wait_for_end(&mut client).code(), Some(130));
+    assert_eq!(wait_for_exit(&mut client).code(), Some(130));
     assert_eq!(mode(), before);
 }

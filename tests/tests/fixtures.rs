@@ -1,4 +1,4 @@
-//! Data directories that agents of earlier builds wrote open whole with today's code. `tests/fixtures/make` made them.
+//! Checks that data directories written by earlier builds open without loss. `tests/fixtures/make` created them.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -8,16 +8,16 @@ use std::process::Command;
 
 use dunlin_agent::disk::Disk;
 use dunlin_gossip::model::{
-    Allocation, Failure, Finish, Home, Mode, NodeHeader, NodeOrders, Origin, PortRange, Preemptible, Refusal, Removal,
-    Rollout, RosterEntry, Service, StackManifest, Strategy, Token, VoterList, Workload,
+    Allocation, Failure, Home, Mode, NodeHeader, NodeOrders, Origin, PortRange, Preemptible, Refusal, Removal, Rollout,
+    RosterEntry, Service, SlotResult, StackManifest, Strategy, Token, VoterList, Workload,
 };
-use dunlin_gossip::state::Away;
+use dunlin_gossip::state::AwayReport;
 use dunlin_gossip::state::hours::{Hours, Settled};
 use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{Kind, Record, codec};
 use dunlin_net::{Credentials, NodeKeys};
-use dunlin_tests::cluster::{Cluster, PATIENCE};
-use dunlin_tests::env::{has_namespaces, left_out};
+use dunlin_tests::cluster::{Cluster, TIMEOUT};
+use dunlin_tests::env::{has_namespaces, skip_test};
 use dunlin_tests::wait::until;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -95,14 +95,14 @@ fn every_record_decodes_and_encodes_to_the_same_bytes() {
                 Kind::ROLLOUT => encoded_again::<Rollout>,
                 Kind::FAILURE => encoded_again::<Failure>,
                 Kind::VOTERS => encoded_again::<VoterList>,
-                Kind::FINISH => encoded_again::<Finish>,
+                Kind::FINISH => encoded_again::<SlotResult>,
                 Kind::VOLUME => encoded_again::<Home>,
                 Kind::ORIGIN => encoded_again::<Origin>,
                 Kind::HEADER => encoded_again::<NodeHeader>,
                 Kind::ALLOCATION => encoded_again::<Allocation>,
                 Kind::REFUSAL => encoded_again::<Refusal>,
                 Kind::HOURS => encoded_again::<Hours>,
-                Kind::AWAY | Kind::MISSED => encoded_again::<Away>,
+                Kind::AWAY | Kind::MISSED => encoded_again::<AwayReport>,
                 Kind::ROSTER => encoded_again::<RosterEntry>,
                 Kind::REMOVAL => encoded_again::<Removal>,
                 Kind::SETTLED => encoded_again::<Settled>,
@@ -158,14 +158,14 @@ fn cluster_has_its_nodes_tokens_orders_and_volume() {
         assert!(stored.only::<Removal>(Kind::REMOVAL).token.is_some());
         let home: Home = stored.only(Kind::VOLUME);
         assert_eq!((home.name, home.vacant), (Some(header.name), false));
-        assert!(stored.only::<Finish>(Kind::FINISH).succeeded);
+        assert!(stored.only::<SlotResult>(Kind::FINISH).succeeded);
         let allocations = stored.values::<Allocation>(Kind::ALLOCATION);
         assert!(allocations.iter().filter_map(|alloc| alloc.held.as_ref()).any(|held| held.devices.len() == 1));
     }
 }
 
 #[test]
-fn fields_added_after_the_release_are_there() {
+fn fields_added_after_the_release_are_decoded() {
     let stored = Stored::open(LAST_WITH_TAILS);
     assert_eq!(stored.service("shop/db").spec.host_ips.of("5432"), [address("192.0.2.1")]);
     assert!(stored.first_header().host_addresses.all.contains(&address("192.0.2.2")));
@@ -194,7 +194,7 @@ fn json_of_a_specification_keeps_the_shape_that_was_served() {
 #[test]
 fn agent_starts_on_each_fixture_and_lists_its_services() {
     if !has_namespaces() {
-        return left_out("agent_starts_on_each_fixture_and_lists_its_services", "network namespaces need root");
+        return skip_test("agent_starts_on_each_fixture_and_lists_its_services", "network namespaces need root");
     }
     let mut cluster = Cluster::start_on_network(1);
     for name in FIXTURES {
@@ -204,7 +204,7 @@ fn agent_starts_on_each_fixture_and_lists_its_services() {
         std::fs::rename(folder.path().join("data"), &cluster.nodes[0].dir).unwrap();
         cluster.start_agent_with(0, &[("DOCKER_HOST", "unix:///nonexistent/docker.sock")]);
         let node = &cluster.nodes[0];
-        let rows = until("the agent to answer", PATIENCE, || node.json(&["services"]).map_err(|_| node.log()));
+        let rows = until("the agent to answer", TIMEOUT, || node.json(&["services"]).map_err(|_| node.log()));
         let names: BTreeSet<&str> = rows.as_array().unwrap().iter().filter_map(|row| row["service"].as_str()).collect();
         assert_eq!(
             Vec::from_iter(names),

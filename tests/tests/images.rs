@@ -8,8 +8,8 @@ use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
-use dunlin_tests::cluster::{PATIENCE, text};
-use dunlin_tests::env::{has_program, left_out};
+use dunlin_tests::cluster::{TIMEOUT, text};
+use dunlin_tests::env::{has_program, skip_test};
 use dunlin_tests::hosts::{Host, Hosts, can_run};
 use dunlin_tests::wait::until;
 use serde_json::Value;
@@ -46,7 +46,7 @@ fn built_images_reach_all_hosts_without_a_registry() {
         return;
     }
     if !has_program("skopeo") {
-        return left_out(test, "no skopeo here");
+        return skip_test(test, "no skopeo here");
     }
     let mut hosts = Hosts::new(4);
     let late = hosts.all.pop().expect("four hosts");
@@ -55,15 +55,15 @@ fn built_images_reach_all_hosts_without_a_registry() {
 
     hide_store_from_engine(&hosts.all[2]);
     deploy(&hosts.all[1], &project.path().join("compose.yaml"));
-    hosts.all.iter().for_each(|host| _ = until("web", PATIENCE, || find_container(host, "shop/web")));
+    hosts.all.iter().for_each(|host| _ = until("web", TIMEOUT, || find_container(host, "shop/web")));
     assert!(hosts.all[2].log().contains("whole archive"), "h3 loads");
     assert!(!hosts.all[0].log().contains("whole archive"), "h1 pulls");
-    hosts.all.iter().for_each(large_folder_has_travelled);
+    hosts.all.iter().for_each(large_folder_was_shipped);
     small_change_moves_only_its_layer(&hosts.all, project.path());
     local_image_is_pushed_by_a_deploy(&hosts, project.path());
     skopeo_copies_from_and_to_the_store(&hosts.all, project.path());
     blob_with_a_wrong_digest_is_not_stored(&hosts.all, project.path());
-    image_for_another_processor_is_refused(&hosts.all[0], project.path());
+    image_for_another_architecture_is_refused(&hosts.all[0], project.path());
     hosts.all.iter().for_each(print_peak_memory);
 
     hosts.cut_power(1);
@@ -71,9 +71,9 @@ fn built_images_reach_all_hosts_without_a_registry() {
     hosts.all.push(late);
     hosts.start_agent(3, &NO_NETWORK);
     for service in ["shop/web", "shop/worker"] {
-        until(service, PATIENCE, || find_container(&hosts.all[3], service));
+        until(service, TIMEOUT, || find_container(&hosts.all[3], service));
     }
-    large_folder_has_travelled(&hosts.all[3]);
+    large_folder_was_shipped(&hosts.all[3]);
 }
 
 fn write_random(path: &Path, bytes: u64) {
@@ -99,14 +99,14 @@ fn write_project() -> TempDir {
 /// Runs the command line, and returns all that it printed.
 fn run(host: &Host, args: &[&str]) -> Result<String, String> {
     let output = host.dunlin(args);
-    let said = text(&output.stdout) + &text(&output.stderr);
-    if output.status.success() { Ok(said) } else { Err(said) }
+    let printed = text(&output.stdout) + &text(&output.stderr);
+    if output.status.success() { Ok(printed) } else { Err(printed) }
 }
 
 fn deploy(host: &Host, file: &Path) -> String {
     let (stack, file) = (if file.ends_with("compose.yaml") { "shop" } else { "other" }, file.display().to_string());
-    let said = run(host, &["deploy", "--stack", stack, "--build", "--wait", "--timeout", "200", "-f", &file]);
-    said.unwrap_or_else(|said| panic!("{said}\n{:?}", run(host, &["ps"])))
+    let printed = run(host, &["deploy", "--stack", stack, "--build", "--wait", "--timeout", "200", "-f", &file]);
+    printed.unwrap_or_else(|printed| panic!("{printed}\n{:?}", run(host, &["ps"])))
 }
 
 /// The id of a running container of a service.
@@ -148,14 +148,14 @@ fn find_image(host: &Host, name: &str) -> Result<Value, String> {
 }
 
 fn expect_holders(host: &Host, name: &str, nodes: &[&str]) {
-    until("the nodes that have the image", PATIENCE, || {
+    until("the nodes that have the image", TIMEOUT, || {
         find_image(host, name)
             .and_then(|row| if row["nodes"] == Value::from(nodes) { Ok(()) } else { Err(row.to_string()) })
     });
 }
 
-/// The hosts share one file system, so this also checks that the container does not mount the original.
-fn large_folder_has_travelled(host: &Host) {
+/// The hosts share one file system, so this also checks that the container mounts a copy and not the original.
+fn large_folder_was_shipped(host: &Host) {
     let web = find_container(host, "shop/web").expect("a container");
     let lines = host.docker(&["exec", &web, "grep", "-c", "hello", "/html/pages/index.html"]).expect("the page");
     assert_eq!(lines.trim(), PAGE_LINES.to_string());
@@ -167,8 +167,8 @@ fn small_change_moves_only_its_layer(hosts: &[Host], project: &Path) {
     let (builder, other) = (&hosts[1], &hosts[0]);
     let (container, received) = (find_container(other, "shop/web"), count_received_bytes(other));
     write_random(&project.join("small"), MIB);
-    let said = deploy(builder, &project.join("compose.yaml"));
-    assert!(said.contains(": 1 of 3 layers were new"), "{said}");
+    let printed = deploy(builder, &project.join("compose.yaml"));
+    assert!(printed.contains(": 1 of 3 layers were new"), "{printed}");
     assert_ne!(find_container(other, "shop/web"), container, "the rebuilt tag replaces the container");
     let received = count_received_bytes(other) - received;
     println!("a change of {MIB} bytes: h1 received {received} bytes, gossip included");
@@ -233,14 +233,14 @@ fn blob_with_a_wrong_digest_is_not_stored(hosts: &[Host], project: &Path) {
     let refusal = copy_from_store(asker, "damaged:1", &layout).expect_err("both copies are damaged");
     assert!(refusal.contains("intact"), "{refusal}");
     assert!(!path_on(asker).exists());
-    until("the damaged copies to go", PATIENCE, || {
+    until("the damaged copies to go", TIMEOUT, || {
         find_image(asker, "damaged:1").map_or(Ok(()), |row| Err(row.to_string()))
     });
     run(&hosts[2], &["image", "push", "damaged:1"]).expect("a second push");
-    copy_from_store(asker, "damaged:1", &layout).expect("the second push has mended it");
+    copy_from_store(asker, "damaged:1", &layout).expect("the second push has repaired it");
 }
 
-fn image_for_another_processor_is_refused(host: &Host, project: &Path) {
+fn image_for_another_architecture_is_refused(host: &Host, project: &Path) {
     let config = r#"{"architecture": "s390x", "os": "linux", "rootfs": {"type": "layers", "diff_ids": []}}"#;
     let manifest = r#"[{"Config": "config.json", "RepoTags": ["foreign:1"], "Layers": []}]"#;
     fs::write(project.join("config.json"), config).expect("a file");

@@ -1,10 +1,9 @@
-//! Work that runs to completion, on real agents: jobs of a Compose file, what waits for their end, one program ad hoc, and a
-//! run by the calendar.
+//! Tests jobs on real agents: jobs in a Compose file, services that depend on a job, `dunlin run`, and cron jobs.
 
 use std::path::Path;
 use std::time::Duration;
 
-use dunlin_tests::cluster::{Cluster, PATIENCE, text};
+use dunlin_tests::cluster::{Cluster, TIMEOUT, text};
 use dunlin_tests::wait::until;
 use serde_json::Value;
 
@@ -33,26 +32,26 @@ services:
     x-dunlin: {schedule: {cron: '* * * * *', timezone: Asia/Kolkata, overlap: forbid, history: 2}}
 ";
 
-/// A service that begins once a job is complete, and one that waits for nothing. Each says in a file what it does, with the
-/// version's number; the job ends once there is a file with that number behind its name.
-fn migrated(said: &Path, version: u32) -> String {
-    let said = said.display();
+/// A job, a service that depends on its completion, and an independent service. Each appends its progress and the
+/// version to the file `trace`. The job exits once the file `TRACE.VERSION` exists.
+fn with_migration(trace: &Path, version: u32) -> String {
+    let trace = trace.display();
     format!(
         "
 services:
   free:
-    command: [sh, -c, 'echo free {version} >> {said}; exec sleep 100000']
+    command: [sh, -c, 'echo free {version} >> {trace}; exec sleep 100000']
     deploy: {{replicas: 3, update_config: {{order: start-first}}}}
   migrate:
     command:
       - sh
       - -c
       - |
-        echo begin {version} >> {said}
-        until test -e {said}.{version}; do sleep 0.1; done
-        echo migrate {version} >> {said}
+        echo begin {version} >> {trace}
+        until test -e {trace}.{version}; do sleep 0.1; done
+        echo migrate {version} >> {trace}
   web:
-    command: [sh, -c, 'echo web {version} >> {said}; exec sleep 100000']
+    command: [sh, -c, 'echo web {version} >> {trace}; exec sleep 100000']
     depends_on: {{migrate: {{condition: service_completed_successfully}}}}
     deploy: {{update_config: {{order: start-first}}}}
 "
@@ -73,12 +72,12 @@ fn deploy(cluster: &Cluster, name: &str, file: &str) -> std::process::Output {
 }
 
 #[test]
-fn jobs_of_a_file_are_worked_off_and_waited_for() {
+fn compose_jobs_complete_and_deploy_waits_for_them() {
     let cluster = Cluster::start(2);
     let done = deploy(&cluster, "jobs.yaml", JOBS);
     assert!(done.status.success(), "{}", text(&done.stderr));
     for (service, kind, slots) in [("shop/sum", "job", 3), ("shop/each", "global-job", 2)] {
-        until("both nodes to know", PATIENCE, || {
+        until("both nodes to know", TIMEOUT, || {
             let found = row(&cluster, 1, service)?;
             let is_done = found["kind"] == kind && found["state"] == "complete" && found["succeeded"] == slots;
             if is_done { Ok(()) } else { Err(found.to_string()) }
@@ -96,14 +95,14 @@ fn jobs_of_a_file_are_worked_off_and_waited_for() {
     let codes: Vec<&Value> = rows.as_array().expect("rows").iter().map(|row| &row["exit_code"]).collect();
     assert_eq!(codes, [0, 0, 0]);
     let failed = deploy(&cluster, "failing.yaml", FAILING);
-    let said = text(&failed.stderr);
-    assert!(failed.status.code() == Some(1) && said.contains("shop/sum has failed"), "{said}");
+    let printed = text(&failed.stderr);
+    assert!(failed.status.code() == Some(1) && printed.contains("shop/sum has failed"), "{printed}");
 }
 
 #[test]
-fn what_waits_for_a_job_begins_behind_it_and_its_old_version_runs_until_then() {
+fn dependent_service_keeps_old_version_until_job_completes() {
     let cluster = Cluster::start(2);
-    let said = cluster.nodes[0].dir.join("said");
+    let trace = cluster.nodes[0].dir.join("trace");
     let ready = || {
         let rows = cluster.ps(0)?;
         let web = rows.iter().find(|row| row["replica"] == "shop/web.1" && row["ready"] == true);
@@ -111,23 +110,23 @@ fn what_waits_for_a_job_begins_behind_it_and_its_old_version_runs_until_then() {
     };
     let mut before = None;
     for version in 1..=2 {
-        let done = cluster.deploy(0, &migrated(&said, version), &[]);
+        let done = cluster.deploy(0, &with_migration(&trace, version), &[]);
         let warned = text(&done.stderr);
         assert!(done.status.success(), "{warned}");
-        let lines = || std::fs::read_to_string(&said).unwrap_or_default();
+        let lines = || std::fs::read_to_string(&trace).unwrap_or_default();
         let count = |what: &str| lines().lines().filter(|line| *line == format!("{what} {version}")).count();
-        // By then it would have begun as well, did it not wait.
-        until("all others to begin", PATIENCE, || {
+        // If `web` did not wait for the job, it would have started by the time the others have.
+        until("all others to start", TIMEOUT, || {
             if count("begin") >= 1 && count("free") >= 3 { Ok(()) } else { Err(lines()) }
         });
         assert_eq!(count("web"), 0, "{}", lines());
         if before.is_some() {
-            assert_eq!(ready().ok(), before, "the old one runs on");
+            assert_eq!(ready().ok(), before, "the old version keeps running");
         }
-        std::fs::write(format!("{}.{version}", said.display()), "").expect("a file");
-        until("it to begin", PATIENCE, || if count("web") >= 1 { Ok(()) } else { Err(lines()) });
+        std::fs::write(format!("{}.{version}", trace.display()), "").expect("a file");
+        until("it to start", TIMEOUT, || if count("web") >= 1 { Ok(()) } else { Err(lines()) });
         assert!(count("migrate") >= 1, "{}", lines());
-        before = Some(until("it to be ready", PATIENCE, || match ready() {
+        before = Some(until("it to be ready", TIMEOUT, || match ready() {
             Ok(id) if Some(&id) == before.as_ref() => Err("the old one is there".to_owned()),
             other => other,
         }));
@@ -135,23 +134,23 @@ fn what_waits_for_a_job_begins_behind_it_and_its_old_version_runs_until_then() {
 }
 
 #[test]
-fn one_program_is_run_somewhere_with_its_output_and_its_code() {
+fn run_returns_output_and_exit_code() {
     let cluster = Cluster::start(2);
     let (here, there) = (&cluster.nodes[0], &cluster.nodes[1]);
     let both = here.run(&["run", "--", "sh", "-c", "echo to out; echo to err >&2; exit 7"]);
     assert_eq!(both.status.code(), Some(7), "{}", text(&both.stderr));
-    let said = text(&both.stdout);
-    assert!(said.contains("to out\n") && said.contains("to err\n"), "{said}");
-    // From another node, nothing is left of it.
+    let printed = text(&both.stdout);
+    assert!(printed.contains("to out\n") && printed.contains("to err\n"), "{printed}");
+    // Run on another node, with `--rm`: nothing is left afterwards.
     let args = ["run", "--rm", "--name", "far", "--node", &there.name, "-e", "WORD=$HOME", "--"];
     let far = here.run(&[&args[..], &["sh", "-c", "echo $DUNLIN_NODE $WORD"]].concat());
     assert!(far.status.success(), "{}", text(&far.stderr));
     assert_eq!(text(&far.stdout), format!("{} $HOME\n", there.name));
-    until("it to be forgotten", PATIENCE, || match row(&cluster, 1, "default/far") {
+    until("it to be forgotten", TIMEOUT, || match row(&cluster, 1, "default/far") {
         Err(_) => Ok(()),
         Ok(found) => Err(found.to_string()),
     });
-    // Much output is neither cut nor doubled.
+    // Large output is neither truncated nor duplicated.
     let much = here.run(&["run", "--rm", "--", "seq", "1", "20000"]);
     let expected: String = (1..=20_000).map(|n| format!("{n}\n")).collect();
     assert!(much.status.success() && text(&much.stdout) == expected, "{} bytes", much.stdout.len());
@@ -159,19 +158,22 @@ fn one_program_is_run_somewhere_with_its_output_and_its_code() {
     assert_eq!(killed.status.code(), Some(137), "{}", text(&killed.stderr));
     let later = here.run(&["run", "-d", "--name", "later", "--", "true"]);
     assert_eq!((later.status.code(), text(&later.stdout).trim()), (Some(0), "default/later"));
-    until("it to be complete", PATIENCE, || {
+    until("it to be complete", TIMEOUT, || {
         let found = row(&cluster, 1, "default/later")?;
         if found["state"] == "complete" { Ok(()) } else { Err(found.to_string()) }
     });
     let again = there.run(&["run", "-d", "--name", "later", "--", "true"]);
-    let said = text(&again.stderr);
-    assert!(again.status.code() == Some(2) && said.contains("there is a service default/later already"), "{said}");
-    // The time is over before any node has tried it, and it is not given up until all have.
-    let mistyped = here.run(&["run", "--name", "typo", "--max-time", "1ms", "--", "/no/such/program"]);
-    let said = text(&mistyped.stderr);
+    let printed = text(&again.stderr);
     assert!(
-        mistyped.status.code() == Some(1) && said.contains("within 1ms") && said.contains("did not start"),
-        "{said}"
+        again.status.code() == Some(2) && printed.contains("there is a service default/later already"),
+        "{printed}"
+    );
+    // The time limit passes before any node has tried the job, but it is not given up until all nodes have.
+    let mistyped = here.run(&["run", "--name", "typo", "--max-time", "1ms", "--", "/no/such/program"]);
+    let printed = text(&mistyped.stderr);
+    assert!(
+        mistyped.status.code() == Some(1) && printed.contains("within 1ms") && printed.contains("did not start"),
+        "{printed}"
     );
     assert!(row(&cluster, 0, "default/typo").is_err(), "it is removed");
     let refused = here.run(&["run", "-it", "--", "sh"]);
@@ -182,7 +184,7 @@ fn one_program_is_run_somewhere_with_its_output_and_its_code() {
 }
 
 #[test]
-fn a_run_comes_by_the_calendar() {
+fn cron_job_runs_on_schedule() {
     let cluster = Cluster::start(2);
     let done = deploy(&cluster, "cron.yaml", MINUTELY);
     assert!(done.status.success(), "{}", text(&done.stderr));
@@ -190,8 +192,8 @@ fn a_run_comes_by_the_calendar() {
     assert_eq!((known["kind"].as_str(), known["schedule"].as_str()), (Some("cron"), Some("* * * * * Asia/Kolkata")));
     let due = known["next_run_ms"].as_u64().expect("a time");
     assert_eq!(due % 60_000, 0);
-    // Up to a minute until it is due.
-    until("the run to be done", PATIENCE + Duration::from_secs(60), || {
+    // The run is due within a minute.
+    until("the run to be done", TIMEOUT + Duration::from_secs(60), || {
         let found = row(&cluster, 1, "shop/tidy")?;
         let is_done = found["runs"].as_array().is_some_and(|runs| runs.iter().any(|run| run["state"] == "succeeded"));
         if is_done { Ok(()) } else { Err(found.to_string()) }
@@ -202,7 +204,10 @@ fn a_run_comes_by_the_calendar() {
     assert!(table.contains("cron, ") && table.contains("next 20"), "{table}");
     let bad = MINUTELY.replace("* * * * *", "0 0 31 2 *");
     let refused = deploy(&cluster, "bad.yaml", &bad);
-    let said = text(&refused.stderr);
+    let printed = text(&refused.stderr);
     let place = "bad.yaml:5:33: services.tidy.x-dunlin.schedule.cron: ";
-    assert!(refused.status.code() == Some(2) && said.contains(place) && said.contains("never comes due"), "{said}");
+    assert!(
+        refused.status.code() == Some(2) && printed.contains(place) && printed.contains("never comes due"),
+        "{printed}"
+    );
 }

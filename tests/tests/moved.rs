@@ -1,16 +1,16 @@
-//! Hosts that come back under other addresses: all at once, or one of them beside what was left at the old one.
+//! Tests hosts that change their addresses: all at once, while running, or with a duplicate left at the old address.
 
 use std::net::{Ipv4Addr, TcpStream};
 use std::path::Path;
 use std::process::Command;
 
-use dunlin_tests::cluster::{Cluster, PATIENCE, processes_in, text};
-use dunlin_tests::env::{has_namespaces, left_out};
+use dunlin_tests::cluster::{Cluster, TIMEOUT, processes_in, text};
+use dunlin_tests::env::{has_namespaces, skip_test};
 use dunlin_tests::wait::until;
 
-/// What each knows of the others' addresses is wrong at once. The seed's name is not, and whoever finds the seed finds all.
+/// All stored peer addresses are stale. The seed's address is current, and a node that finds the seed finds all.
 #[test]
-fn a_flock_that_moved_as_one_meets_at_its_seed() {
+fn cluster_reforms_through_seed_after_all_addresses_change() {
     let mut cluster = Cluster::start(4);
     (0..4).for_each(|n| cluster.kill_agent(n));
     (0..4).zip(101..).for_each(|(n, last)| cluster.move_node(n, last));
@@ -18,9 +18,9 @@ fn a_flock_that_moved_as_one_meets_at_its_seed() {
     cluster.wait_for_all_alive();
 }
 
-/// Nobody names a seed. One host is where it was, and whoever finds it there finds all.
+/// No seed is given. One host keeps its address, and a node that finds it finds all.
 #[test]
-fn who_moved_meets_again_at_the_one_that_stayed() {
+fn cluster_reforms_through_node_that_kept_its_address() {
     let mut cluster = Cluster::start(4);
     (0..4).for_each(|n| cluster.kill_agent(n));
     (1..4).zip(101..).for_each(|(n, last)| cluster.move_node(n, last));
@@ -29,48 +29,51 @@ fn who_moved_meets_again_at_the_one_that_stayed() {
     cluster.wait_for_all_alive();
 }
 
-/// One on each node, which no other node takes over.
-const EVERYWHERE: &str = "
+/// One replica on each node. No other node takes it over.
+const GLOBAL_SERVICE: &str = "
 services:
   web:
     command: sleep 1000
     deploy: {mode: global}
 ";
 
-/// Keepers and what they keep, without the agent.
-fn kept_in(data: &Path) -> Vec<u32> {
+/// The keepers and workloads of a node, without its agent.
+fn workload_processes(data: &Path) -> Vec<u32> {
     processes_in(&data.join("allocs"))
 }
 
-/// A node has moved, and somebody starts its old host. Both are on this machine, where each could end what the other runs.
+/// A node has moved, and its old host starts again. Both are on this machine, where each could kill the other's
+/// workloads.
 #[test]
-fn who_ends_as_a_copy_leaves_nothing_running() {
+fn exiting_duplicate_node_stops_its_workloads() {
     let mut cluster = Cluster::start(2);
-    let deployed = cluster.deploy(0, EVERYWHERE, &["--wait"]);
+    let deployed = cluster.deploy(0, GLOBAL_SERVICE, &["--wait"]);
     assert!(deployed.status.success(), "{}", text(&deployed.stderr));
     cluster.kill_agent(1);
     cluster.add_copy(1);
     cluster.start_agent(2);
-    until("the moved node to run its part", PATIENCE, || match kept_in(&cluster.nodes[2].dir).len() {
+    until("the moved node to run its replica", TIMEOUT, || match workload_processes(&cluster.nodes[2].dir).len() {
         2.. => Ok(()),
         _ => Err(cluster.nodes[2].log()),
     });
-    // Once more as a service manager does: it stays so while the other one answers.
+    // Start it twice, as a service manager would. It exits each time while the moved node answers.
     for _ in 0..2 {
         cluster.start_agent(1);
-        assert_eq!(cluster.wait_for_end(1), Some(1));
+        assert_eq!(cluster.wait_for_exit(1), Some(1));
         let log = cluster.nodes[1].log();
         assert!(log.contains("is a copy of"), "{log}");
-        until("nothing of it to run", PATIENCE, || match kept_in(&cluster.nodes[1].dir).as_slice() {
-            [] => Ok(()),
-            left => Err(format!("{left:?}")),
+        until("the duplicate's workloads to stop", TIMEOUT, || {
+            match workload_processes(&cluster.nodes[1].dir).as_slice() {
+                [] => Ok(()),
+                left => Err(format!("{left:?}")),
+            }
         });
     }
     let _rows = cluster.wait_ready(0, 2);
-    assert!(!kept_in(&cluster.nodes[2].dir).is_empty(), "the moved one runs its part");
+    assert!(!workload_processes(&cluster.nodes[2].dir).is_empty(), "the moved one runs its replica");
 }
 
-/// A server that listens at its node's address and nowhere else.
+/// A server that listens only on its node's address.
 const AT_OWN_ADDRESS: &str = r#"
 services:
   web:
@@ -82,7 +85,7 @@ services:
 #[test]
 fn running_agent_follows_its_host_to_a_new_address() {
     if !has_namespaces() {
-        return left_out("running_agent_follows_its_host_to_a_new_address", "network namespaces need root");
+        return skip_test("running_agent_follows_its_host_to_a_new_address", "network namespaces need root");
     }
     let mut cluster = Cluster::start_on_network(1);
     cluster.kill_agent(0);
@@ -104,11 +107,11 @@ fn running_agent_follows_its_host_to_a_new_address() {
     };
 
     ip_address("del", node.address);
-    until("the replica to be unready", PATIENCE, || shows(false, node.address));
+    until("the replica to be unready", TIMEOUT, || shows(false, node.address));
     let [a, b, c, _] = node.address.octets();
     let new = Ipv4Addr::new(a, b, c, 34);
     ip_address("add", new);
-    until("the replica to serve at the new address", PATIENCE, || {
+    until("the replica to serve at the new address", TIMEOUT, || {
         shows(true, new)?;
         network.within(0, || TcpStream::connect((new, 8088))).map_err(|error| error.to_string())
     });

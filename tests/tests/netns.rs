@@ -1,29 +1,29 @@
-//! The harness's own network: each fault must bite, and the counter that proves it must say so.
+//! Tests the harness's own network: each fault must take effect, and its counter must show that.
 
 use std::net::UdpSocket;
 use std::time::{Duration, Instant};
 
 use dunlin_sim::Conditions;
 use dunlin_test_host::wait::until;
-use dunlin_tests::env::{has_namespaces, left_out};
-use dunlin_tests::netns::{Lost, Network, Slowed};
+use dunlin_tests::env::{has_namespaces, skip_test};
+use dunlin_tests::netns::{LossCounters, Network, RateLimitCounters};
 
 /// A socket inside a host, on the agents' port.
 fn socket(network: &Network, n: usize) -> UdpSocket {
     let socket = network.within(n, || UdpSocket::bind(("0.0.0.0", 7400)));
     let socket = socket.expect("a socket in the namespace");
-    socket.set_read_timeout(Some(Duration::from_secs(5))).expect("a time-out");
+    socket.set_read_timeout(Some(Duration::from_secs(5))).expect("a timeout");
     socket
 }
 
 #[test]
-fn delay_keeps_each_packet_for_its_time_and_loss_and_rate_bite() {
+fn relay_delays_packets_and_loss_and_rate_limit_take_effect() {
     if !has_namespaces() {
-        left_out("delay_keeps_each_packet_for_its_time_and_loss_and_rate_bite", "network namespaces need root");
+        skip_test("relay_delays_packets_and_loss_and_rate_limit_take_effect", "network namespaces need root");
         return;
     }
     let conditions = Conditions { latency: vec![20_000_000, 30_000_000], ..Conditions::default() };
-    let network = Network::relayed(2, conditions, 1);
+    let network = Network::with_relay(2, conditions, 1);
     let (here, there) = (socket(&network, 0), socket(&network, 1));
     let to = (network.address(1), 7400);
     let mut buffer = [0; 16];
@@ -33,46 +33,46 @@ fn delay_keeps_each_packet_for_its_time_and_loss_and_rate_bite() {
         let (_, from) = there.recv_from(&mut buffer).expect("it arrives");
         there.send_to(&buffer[..2], from).expect("sent back");
         here.recv_from(&mut buffer).expect("it comes back");
-        assert!(sent.elapsed() >= Duration::from_millis(40), "both ways take at least the table's least");
+        assert!(sent.elapsed() >= Duration::from_millis(40), "each direction takes at least the minimum latency");
     }
     let relayed = network.relay();
     assert_eq!((relayed.packets, relayed.doubled), (40, 0));
     assert!(relayed.mean_held() >= Duration::from_millis(20));
 
-    assert_eq!(network.lost().lost, 0);
-    network.lose(1, 2);
-    there.set_read_timeout(Some(Duration::from_millis(50))).expect("a time-out");
+    assert_eq!(network.loss_counters().lost, 0);
+    network.set_loss(1, 2);
+    there.set_read_timeout(Some(Duration::from_millis(50))).expect("a timeout");
     (0..200).for_each(|_| drop(here.send_to(b"lost?", to)));
     let mut arrived = 0;
     until("each packet has arrived or was counted as lost", Duration::from_secs(10), || {
         arrived += std::iter::from_fn(|| there.recv_from(&mut buffer).ok()).count() as u64;
-        let told = arrived + network.lost().lost;
-        (told == 200).then_some(()).ok_or_else(|| format!("{told} of 200"))
+        let total = arrived + network.loss_counters().lost;
+        (total == 200).then_some(()).ok_or_else(|| format!("{total} of 200"))
     });
-    let Lost { lost, came } = network.lost();
-    assert!((50..=150).contains(&lost) && came >= 200, "{lost} of {came}");
+    let LossCounters { lost, received } = network.loss_counters();
+    assert!((50..=150).contains(&lost) && received >= 200, "{lost} of {received}");
 
-    network.lose(0, 1);
-    network.slow(0, 10_000);
+    network.set_loss(0, 1);
+    network.limit_rate(0, 10_000);
     (0..50).for_each(|_| drop(here.send_to(&[0; 1_000], to)));
-    let Slowed { waited, dropped } = network.slowed(0);
+    let RateLimitCounters { waited, dropped } = network.rate_limit_counters(0);
     assert!(waited > 0 && dropped > 0, "{waited} {dropped}");
 }
 
 #[test]
-fn a_muted_host_hears_and_a_silenced_one_does_not() {
+fn muted_host_still_receives_and_silenced_host_does_not() {
     if !has_namespaces() {
-        left_out("a_muted_host_hears_and_a_silenced_one_does_not", "network namespaces need root");
+        skip_test("muted_host_still_receives_and_silenced_host_does_not", "network namespaces need root");
         return;
     }
     let network = Network::new(2);
     let (here, there) = (socket(&network, 0), socket(&network, 1));
-    let sends = |from: &UdpSocket, to: &UdpSocket, n: usize, patience: Duration| {
-        to.set_read_timeout(Some(patience)).expect("a time-out");
+    let sends = |from: &UdpSocket, to: &UdpSocket, n: usize, timeout: Duration| {
+        to.set_read_timeout(Some(timeout)).expect("a timeout");
         let _refused = from.send_to(b"x", (network.address(n), 7400));
         to.recv_from(&mut [0; 4]).is_ok()
     };
-    // What arrives may take long on a busy machine; what does not was dropped before the call returned.
+    // Delivery may be slow on a busy machine, but a dropped packet is gone before `send_to` returns.
     let reaches = |from: &UdpSocket, to: &UdpSocket, n: usize| sends(from, to, n, Duration::from_secs(10));
     let is_lost = |from: &UdpSocket, to: &UdpSocket, n: usize| !sends(from, to, n, Duration::from_millis(100));
     assert!(reaches(&here, &there, 1) && reaches(&there, &here, 0));

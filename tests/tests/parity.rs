@@ -1,23 +1,23 @@
-//! The same scenario files that the simulator runs, against real agents: untimed, for the promises, and for counts that are
-//! the same kind of number in both worlds.
+//! Runs the simulator's scenario files against real agents, untimed. The tests check the invariants, and that real and
+//! simulated counters have the same order of magnitude.
 
 use std::time::{Duration, Instant};
 
 use dunlin_sim::cli::{Outcome, RunOptions, run};
 use dunlin_sim::scenario::Scenario;
 use dunlin_tests::cluster::Cluster;
-use dunlin_tests::env::{has_namespaces, left_out};
+use dunlin_tests::env::{has_namespaces, skip_test};
 use dunlin_tests::netns::Network;
 use dunlin_tests::parity::counts::Counts;
-use dunlin_tests::parity::flock::Flock;
+use dunlin_tests::parity::harness::Harness;
 use dunlin_tests::parity::plan::plan;
 
-/// Nodes of these flocks.
+/// The size of each cluster.
 const NODES: u8 = 5;
-/// Roomy enough for what the files deploy.
-const ROOM: [&str; 2] = ["8", "16G"];
-/// A real flock that hurries from step to step on a busy machine is this far from a simulated one by the clock, at most.
-const WIDE: u64 = 4;
+/// CPUs and memory per node: enough for what the scenarios deploy.
+const CAPACITY: [&str; 2] = ["8", "16G"];
+/// The largest factor allowed between an untimed real run on a busy machine and a timed simulated run.
+const MAX_FACTOR: u64 = 4;
 
 fn scenario(name: &str) -> Scenario {
     dunlin_sim::cli::load(name).expect("a built-in scenario")
@@ -29,46 +29,49 @@ fn simulated(name: &str) -> Outcome {
     run(&options).expect("the simulator runs it").remove(0)
 }
 
-/// What comes with time is counted for so long: the real flock is done with its steps within a second or two, most packets of
-/// which are news of the death, while a simulated one rests between its steps.
-const AT_REST: Duration = Duration::from_secs(20);
+/// The minimum time over which rates are measured. The real cluster finishes its steps within a second or two, and most
+/// packets in that time are about the death. A simulated cluster idles between its steps.
+const MEASURE_FOR: Duration = Duration::from_secs(20);
 
-/// Per thousand seconds and node, both lie within a wide factor.
-fn near(what: &str, real: (u64, u64), simulated: (u64, u64)) {
+/// Asserts that two (count, seconds) pairs give rates within a factor of `MAX_FACTOR`.
+fn assert_similar_rates(what: &str, real: (u64, u64), simulated: (u64, u64)) {
     let rate = |(count, seconds): (u64, u64)| count * 1_000 / seconds.max(1) / u64::from(NODES);
     let (real, simulated) = (rate(real), rate(simulated));
-    assert!(real <= simulated * WIDE && simulated <= real * WIDE, "{what}: real {real}, simulated {simulated}");
+    assert!(
+        real <= simulated * MAX_FACTOR && simulated <= real * MAX_FACTOR,
+        "{what}: real {real}, simulated {simulated}"
+    );
 }
 
 #[test]
 fn kill_one_on_real_agents() {
     let scenario = scenario("kill-one");
     let steps = plan(&scenario, usize::from(NODES)).expect("real agents can do it");
-    let mut flock = Flock::new(Cluster::with(NODES, None, ROOM), scenario);
-    flock.begin();
-    let (before, start) = (Counts::of(&flock), Instant::now());
-    let done = flock.play(&steps);
+    let mut harness = Harness::new(Cluster::with(NODES, None, CAPACITY), scenario);
+    harness.start();
+    let (before, start) = (Counts::of(&harness), Instant::now());
+    let done = harness.play(&steps);
     assert_eq!(done.len(), 2, "{done:?}");
-    std::thread::sleep(AT_REST.saturating_sub(start.elapsed()));
-    let (real, took) = (Counts::of(&flock).since(&before), start.elapsed().as_secs());
+    std::thread::sleep(MEASURE_FOR.saturating_sub(start.elapsed()));
+    let (real, took) = (Counts::of(&harness).since(&before), start.elapsed().as_secs());
     let outcome = simulated("kill-one");
     let (counts, seconds) = (outcome.counts, outcome.simulated_s as u64);
-    near("packets", (real.packets, took), (counts.packets, seconds));
-    near("driver commands", (real.driver_commands, took), (counts.driver_commands, seconds));
-    // These come with what happens, not with time: about as many in all.
-    near("frames", (real.frames, 1), (counts.frames, 1));
+    assert_similar_rates("packets", (real.packets, took), (counts.packets, seconds));
+    assert_similar_rates("driver commands", (real.driver_commands, took), (counts.driver_commands, seconds));
+    // Frames depend on events and not on time, so compare the totals.
+    assert_similar_rates("frames", (real.frames, 1), (counts.frames, 1));
 }
 
 #[test]
 fn partition_heal_in_network_namespaces() {
     if !has_namespaces() {
-        left_out("partition_heal_in_network_namespaces", "network namespaces need root");
+        skip_test("partition_heal_in_network_namespaces", "network namespaces need root");
         return;
     }
     let scenario = scenario("partition-heal");
     let steps = plan(&scenario, usize::from(NODES)).expect("real agents can do it");
-    let mut flock = Flock::new(Cluster::with(NODES, Some(Network::new(NODES)), ROOM), scenario);
-    flock.begin();
-    let done = flock.play(&steps);
+    let mut harness = Harness::new(Cluster::with(NODES, Some(Network::new(NODES)), CAPACITY), scenario);
+    harness.start();
+    let done = harness.play(&steps);
     assert_eq!(done.len(), 4, "{done:?}");
 }

@@ -1,9 +1,9 @@
-//! Processes on a real agent: their directories, their output, their limits, and their end at a shutdown.
+//! Tests process workloads on a real agent: their directories, output and limits, and how they stop at a shutdown.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::Output;
 
-use dunlin_tests::cluster::{Cluster, PATIENCE, text};
+use dunlin_tests::cluster::{Cluster, TIMEOUT, text};
 use dunlin_tests::env::dunlin;
 use dunlin_tests::wait::until;
 
@@ -23,11 +23,11 @@ fn versioned(version: u32, order: &str) -> String {
 }
 
 #[test]
-fn own_directory_outlasts_updates_and_restarts_and_goes_with_its_replica() {
+fn replica_directory_survives_updates_and_is_removed_with_replica() {
     let cluster = Cluster::start(1);
     let node = &cluster.nodes[0];
     let wait_for_starts = |expected: &str| {
-        until("the starts", PATIENCE, || match text(&node.run(&["exec", "web", "cat", "starts"]).stdout) {
+        until("the starts", TIMEOUT, || match text(&node.run(&["exec", "web", "cat", "starts"]).stdout) {
             found if found == expected => Ok(()),
             found => Err(found),
         });
@@ -43,7 +43,7 @@ fn own_directory_outlasts_updates_and_restarts_and_goes_with_its_replica() {
 
     assert_success(&node.run(&["run", "--", "touch", "file"]));
     assert_success(&node.run(&["rm", "shop"]));
-    until("the directories of the service and the job to go", PATIENCE, || {
+    until("the directories of the service and the job to go", TIMEOUT, || {
         let left: Vec<_> = std::fs::read_dir(node.dir.join("allocs/replicas")).expect("a directory").collect();
         if left.is_empty() { Ok(()) } else { Err(format!("{left:?}")) }
     });
@@ -66,7 +66,7 @@ fn agent_raises_its_own_limit_on_open_files_and_not_that_of_workloads() {
     std::fs::write(&limited, script).expect("a script");
     std::fs::set_permissions(&limited, std::fs::Permissions::from_mode(0o755)).expect("its mode");
     // A child that another test has just forked may hold the script open for writing.
-    until("the script to run", PATIENCE, || {
+    until("the script to run", TIMEOUT, || {
         std::process::Command::new(&limited).arg("--version").output().map_err(|error| error.to_string())
     });
     cluster.kill_agent(0);
@@ -86,7 +86,7 @@ fn agent_raises_its_own_limit_on_open_files_and_not_that_of_workloads() {
 }
 
 #[test]
-fn stop_processes_waits_for_an_orderly_end_and_the_next_agent_restarts_them() {
+fn stop_processes_stops_gracefully_and_next_agent_restarts_them() {
     let mut cluster = Cluster::start(1);
     let stack = "services:
   web:
@@ -96,16 +96,16 @@ fn stop_processes_waits_for_an_orderly_end_and_the_next_agent_restarts_them() {
 ";
     assert_success(&cluster.deploy(0, stack, &["--wait"]));
     let directory = cluster.nodes[0].dir.join("allocs/replicas/shop+web.1");
-    until("its trap to be set", PATIENCE, || directory.join("up").metadata().map_err(|error| error.to_string()));
+    until("its trap to be set", TIMEOUT, || directory.join("up").metadata().map_err(|error| error.to_string()));
     let refused = cluster.nodes[0].run(&["node", "stop-processes"]);
     assert_eq!(refused.status.code(), Some(1));
-    assert!(text(&refused.stderr).contains("the agent runs"), "{}", text(&refused.stderr));
+    assert!(text(&refused.stderr).contains("the agent is running"), "{}", text(&refused.stderr));
 
     cluster.kill_agent(0);
     assert_success(&cluster.nodes[0].run(&["node", "stop-processes"]));
     assert!(directory.join("saved").exists());
     cluster.start_agent(0);
-    until("a restart", PATIENCE, || match cluster.wait_ready(0, 1).remove(0) {
+    until("a restart", TIMEOUT, || match cluster.wait_ready(0, 1).remove(0) {
         row if row["restarts"] == 1 => Ok(()),
         row => Err(row.to_string()),
     });

@@ -1,10 +1,11 @@
-//! `dunlin node rm` on real agents: the node is out at once, its work moves, it says why it ends, and nothing lets it back in.
+//! Tests `dunlin node rm` on real agents. The node is out at once, its replicas move, it exits with the reason, and it
+//! cannot rejoin.
 
 use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::os::unix::net::UnixStream;
 
-use dunlin_tests::cluster::{Cluster, PATIENCE, processes_in, text};
+use dunlin_tests::cluster::{Cluster, TIMEOUT, processes_in, text};
 use dunlin_tests::wait::until;
 use dunlin_tests::web;
 use serde_json::Value;
@@ -21,13 +22,13 @@ fn error_of(cluster: &Cluster, n: usize, args: &[&str], code: i32) -> String {
 }
 
 #[test]
-fn a_removed_node_is_out_for_good_and_its_work_moves() {
+fn removed_node_cannot_rejoin_and_its_replicas_move() {
     let mut cluster = Cluster::start(4);
     let deployed = cluster.deploy(0, &web::compose(4), &["--wait"]);
     assert!(deployed.status.success(), "{}", text(&deployed.stderr));
     let id = cluster.nodes[3].json(&["status"]).expect("status")["node"].as_str().expect("an id").to_owned();
 
-    // What makes no sense is refused, with help.
+    // Invalid removals are refused with advice.
     let unknown = error_of(&cluster, 0, &["node", "rm", "n9"], 2);
     assert!(unknown.contains("there is no node n9") && unknown.contains("n1, n2, n3, n4"), "{unknown}");
     let oneself = error_of(&cluster, 0, &["node", "rm", "n1"], 2);
@@ -37,16 +38,16 @@ fn a_removed_node_is_out_for_good_and_its_work_moves() {
     assert_eq!((removed["name"].as_str(), removed["id"].as_str()), (Some("n4"), Some(id.as_str())), "{removed}");
     assert_eq!(removed["durable_on"].as_array().map(Vec::len), Some(3), "{removed}");
 
-    // It stops what it ran, says why, and ends.
-    assert_eq!(cluster.wait_for_end(3), Some(1));
+    // The removed node stops its workloads, logs the reason, and exits.
+    assert_eq!(cluster.wait_for_exit(3), Some(1));
     let log = cluster.nodes[3].log();
     assert!(log.contains("was removed from the cluster") && log.contains("empty --data-dir"), "{log}");
-    until("what it ran to be stopped", PATIENCE, || match processes_in(&cluster.nodes[3].dir).as_slice() {
+    until("its workloads to stop", TIMEOUT, || match processes_in(&cluster.nodes[3].dir).as_slice() {
         [] => Ok(()),
         left => Err(format!("{left:?}")),
     });
     for n in 0..3 {
-        until("the others to be three", PATIENCE, || match names(&cluster, n)? {
+        until("three members to remain", TIMEOUT, || match names(&cluster, n)? {
             names if names.len() == 3 && !names.contains(&"n4".to_owned()) => Ok(()),
             names => Err(format!("{names:?}")),
         });
@@ -55,28 +56,28 @@ fn a_removed_node_is_out_for_good_and_its_work_moves() {
     let again = error_of(&cluster, 1, &["node", "rm", "n4"], 2);
     assert!(again.contains("removed already") || again.contains("no node n4"), "{again}");
 
-    // Its next boot knows, even if nobody answers; and no token lets its keys in again.
+    // The next boot knows of the removal without any peer, and no token readmits the node's keys.
     cluster.start_agent(3);
-    assert_eq!(cluster.wait_for_end(3), Some(1));
+    assert_eq!(cluster.wait_for_exit(3), Some(1));
     assert!(cluster.nodes[3].log().contains("was removed from the cluster"));
     std::fs::remove_file(cluster.nodes[3].dir.join("keys/cluster")).expect("half of its keys");
     cluster.start_agent(3);
-    assert_eq!(cluster.wait_for_end(3), Some(1));
+    assert_eq!(cluster.wait_for_exit(3), Some(1));
     let log = cluster.nodes[3].log();
-    assert!(log.contains("removed for good") && log.contains("empty data directory"), "{log}");
+    assert!(log.contains("removed permanently") && log.contains("empty data directory"), "{log}");
     assert_eq!(names(&cluster, 0).map(|names| names.len()), Ok(3));
 }
 
-/// That the second node knows this one as the only voter.
-fn votes_alone(cluster: &Cluster, name: &str) -> Result<(), String> {
+/// Checks that the second node lists `name` as the only voter.
+fn check_only_voter(cluster: &Cluster, name: &str) -> Result<(), String> {
     let status = cluster.nodes[1].json(&["status"])?;
     if status["voters"] == Value::from(vec![name]) { Ok(()) } else { Err(status["voters"].to_string()) }
 }
 
 #[test]
-fn where_the_only_voter_is_lost_for_good_another_can_be_named() {
+fn new_voters_replaces_the_only_voter_after_its_loss() {
     let mut cluster = Cluster::start(2);
-    until("the first node to vote", PATIENCE, || votes_alone(&cluster, "n1"));
+    until("the first node to vote", TIMEOUT, || check_only_voter(&cluster, "n1"));
     cluster.kill_agent(0);
     let early = error_of(&cluster, 1, &["node", "new-voters"], 2);
     assert!(early.contains("1 of 1 voters belong") && early.contains("dunlin node rm"), "{early}");
@@ -86,11 +87,11 @@ fn where_the_only_voter_is_lost_for_good_another_can_be_named() {
     assert!(unsure.contains("can run twice") && unsure.contains("--lost-are-off"), "{unsure}");
     let named = cluster.nodes[1].run(&["node", "new-voters", "--lost-are-off"]);
     assert!(named.status.success(), "{}", text(&named.stderr));
-    until("the other to vote", PATIENCE, || votes_alone(&cluster, "n2"));
+    until("the other to vote", TIMEOUT, || check_only_voter(&cluster, "n2"));
 }
 
 #[test]
-fn one_that_was_away_is_turned_away_by_a_peer_that_was_restarted_since() {
+fn node_removed_while_down_is_rejected_by_restarted_peers() {
     let mut cluster = Cluster::start(3);
     let deployed = cluster.deploy(0, &web::compose(3), &["--wait"]);
     assert!(deployed.status.success(), "{}", text(&deployed.stderr));
@@ -99,15 +100,15 @@ fn one_that_was_away_is_turned_away_by_a_peer_that_was_restarted_since() {
     assert!(!left.is_empty(), "its workload outlives the agent");
     let removed = cluster.nodes[1].run(&["node", "rm", "n3", "--ack", "all"]);
     assert!(removed.status.success(), "{}", text(&removed.stderr));
-    // Whoever turns it away knows of it from its disk alone.
+    // After a restart, the peers know of the removal only from their disks.
     for n in [0, 1] {
         cluster.kill_agent(n);
         cluster.start_agent(n);
     }
     cluster.start_agent(2);
-    assert_eq!(cluster.wait_for_end(2), Some(1));
+    assert_eq!(cluster.wait_for_exit(2), Some(1));
     assert!(cluster.nodes[2].log().contains("was removed from the cluster"), "{}", cluster.nodes[2].log());
-    until("what it ran to be stopped", PATIENCE, || match processes_in(&cluster.nodes[2].dir).as_slice() {
+    until("its workloads to stop", TIMEOUT, || match processes_in(&cluster.nodes[2].dir).as_slice() {
         [] => Ok(()),
         left => Err(format!("{left:?}")),
     });
@@ -116,11 +117,11 @@ fn one_that_was_away_is_turned_away_by_a_peer_that_was_restarted_since() {
 }
 
 #[test]
-fn of_a_compromised_node_is_told_whom_it_let_in_and_all_tokens_are_worthless() {
+fn compromised_removal_lists_admitted_nodes_and_revokes_all_tokens() {
     let mut cluster = Cluster::start(3);
     let own = cluster.nodes[0].json(&["token", "create", "--label", "attic"]).expect("a token");
     let other = cluster.nodes[1].json(&["token", "create", "--label", "cellar"]).expect("a token");
-    // The first node let the others in.
+    // The first node admitted the others.
     let removed = cluster.nodes[1].json(&["node", "rm", "n1", "--compromised"]).expect("removed");
     let aftermath = &removed["compromised"];
     let revoked = aftermath["tokens_revoked"].as_array().expect("ids");
@@ -128,12 +129,12 @@ fn of_a_compromised_node_is_told_whom_it_let_in_and_all_tokens_are_worthless() {
     let admitted: BTreeSet<&str> =
         aftermath["admitted"].as_array().into_iter().flatten().filter_map(|row| row["name"].as_str()).collect();
     assert_eq!(admitted, BTreeSet::from(["n2", "n3"]), "{removed}");
-    assert_eq!(cluster.wait_for_end(0), Some(1));
+    assert_eq!(cluster.wait_for_exit(0), Some(1));
     assert_eq!(cluster.nodes[1].json(&["token", "ls"]), Ok(Value::Array(Vec::new())));
 }
 
 #[test]
-fn what_a_compromised_node_may_have_stolen_is_worthless_also_if_nobody_waits_for_that() {
+fn compromised_removal_rotates_ca_even_if_client_disconnects() {
     let cluster = Cluster::start(3);
     let authority = || cluster.nodes[1].json(&["status"]).map(|status| status["trust"]["authority"].clone());
     let old = authority().expect("an authority");
@@ -141,13 +142,13 @@ fn what_a_compromised_node_may_have_stolen_is_worthless_also_if_nobody_waits_for
     let mut socket = UnixStream::connect(cluster.nodes[1].dir.join("dunlin.sock")).expect("the socket");
     let head = "POST /v1/nodes/remove HTTP/1.1\r\nhost: dunlin";
     write!(socket, "{head}\r\ncontent-length: {}\r\n\r\n{body}", body.len()).expect("a request");
-    until("it to be out", PATIENCE, || match names(&cluster, 1)? {
+    until("it to be out", TIMEOUT, || match names(&cluster, 1)? {
         names if names.contains(&"n1".to_owned()) => Err(format!("{names:?}")),
         _ => Ok(()),
     });
-    // The write still waits for disks that are not there.
+    // The write is still waiting for acknowledgements from nodes that do not exist.
     drop(socket);
-    until("another authority", PATIENCE, || match authority()? {
+    until("another authority", TIMEOUT, || match authority()? {
         new if new == old => Err(new.to_string()),
         _ => Ok(()),
     });
@@ -163,11 +164,11 @@ fn name_of_a_reinstalled_host_means_the_live_node_except_for_removal() {
         let found = rows.filter(|row| row["name"] == "n2" && row["state"] == state).count();
         if found == 1 { Ok(()) } else { Err(nodes.to_string()) }
     };
-    until("the old node to be down", PATIENCE, || count(&cluster, "down"));
+    until("the old node to be down", TIMEOUT, || count(&cluster, "down"));
     std::fs::remove_dir_all(&cluster.nodes[1].dir).expect("its disk is lost");
     std::fs::create_dir(&cluster.nodes[1].dir).expect("a new disk");
     cluster.start_agent(1);
-    until("the new node to be alive", PATIENCE, || count(&cluster, "alive"));
+    until("the new node to be alive", TIMEOUT, || count(&cluster, "alive"));
 
     let first = &cluster.nodes[0];
     for args in [&["whatif", "--lose", "node=n2"][..], &["node", "drain", "n2", "--wait"]] {

@@ -1,40 +1,41 @@
-//! Folders, files and volumes of a Compose project, on three agents with real engines.
+//! Tests the folders, files and volumes of a Compose project, on three agents with real engines.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::process::Output;
 
-use dunlin_test_host::engine::{Clean, Image, SecondEngine};
-use dunlin_tests::cluster::{Cluster, PATIENCE, text};
-use dunlin_tests::env::{has_namespaces, has_program, left_out};
+use dunlin_test_host::engine::{ContainerCleanup, Image, SecondEngine};
+use dunlin_tests::cluster::{Cluster, TIMEOUT, text};
+use dunlin_tests::env::{has_namespaces, has_program, skip_test};
 use dunlin_tests::wait::until;
 use serde_json::Value;
 use tempfile::TempDir;
 
-/// Keeps a container running, and ends at once when told.
+/// A script that keeps a container running and exits at once on SIGTERM.
 const IDLE: &str = "trap exit TERM; while :; do sleep 0.1; done";
 
 /// A project's folder and its cluster. The agents are dropped first, or they would restart what is removed.
 struct Shop {
     cluster: Cluster,
-    _clean: Clean,
+    _clean: ContainerCleanup,
     image: Image,
     folder: TempDir,
 }
 
 impl Shop {
     fn start(test: &str) -> Option<Self> {
-        let image = Image::make(&[]).map_err(|why| left_out(test, &why)).ok()?;
+        let image = Image::make(&[]).map_err(|why| skip_test(test, &why)).ok()?;
         let cluster = Cluster::with_options(3, &["--workload-dns", "off"]);
         let status = cluster.nodes[0].json(&["status"]).expect("status");
-        let clean = Clean(format!("dunlin.cluster={}", status["cluster"].as_str().expect("the cluster's id")));
+        let clean =
+            ContainerCleanup(format!("dunlin.cluster={}", status["cluster"].as_str().expect("the cluster's id")));
         let shop = Self { cluster, _clean: clean, image, folder: TempDir::new().expect("a folder") };
         shop.wait_for_engines();
         Some(shop)
     }
 
     fn wait_for_engines(&self) {
-        until("every node to have an engine", PATIENCE, || {
+        until("every node to have an engine", TIMEOUT, || {
             let rows = self.cluster.nodes[0].json(&["nodes"])?;
             let is_ready = |row: &&Value| row["state"] == "alive" && row["drivers"].to_string().contains("docker");
             if rows.as_array().into_iter().flatten().filter(is_ready).count() == 3 {
@@ -64,16 +65,16 @@ impl Shop {
         self.cluster.nodes[0].dunlin(args).current_dir(self.folder.path()).output().expect("dunlin")
     }
 
-    /// Everything that a command prints, which must succeed.
-    fn said(&self, args: &[&str]) -> String {
+    /// Runs a command that must succeed, and returns all its output.
+    fn run_ok(&self, args: &[&str]) -> String {
         let output = self.run(args);
-        let said = text(&output.stdout) + &text(&output.stderr);
-        assert!(output.status.success(), "{args:?}: {said}");
-        said
+        let printed = text(&output.stdout) + &text(&output.stderr);
+        assert!(output.status.success(), "{args:?}: {printed}");
+        printed
     }
 
-    fn inside(&self, service: &str, script: &str) -> String {
-        self.said(&["exec", &format!("shop/{service}"), "--", "/bin/sh", "-c", script])
+    fn exec(&self, service: &str, script: &str) -> String {
+        self.run_ok(&["exec", &format!("shop/{service}"), "--", "/bin/sh", "-c", script])
     }
 
     fn node_of(&self, service: &str) -> Value {
@@ -86,7 +87,7 @@ impl Shop {
 fn folder_is_created_has_one_home_and_is_never_deleted() {
     let Some(shop) = Shop::start("folder_is_created_has_one_home_and_is_never_deleted") else { return };
     shop.write(&[("db", "'./data:/data'"), ("backup", "'./data/dumps:/dumps'")], "");
-    shop.said(&["deploy", "--wait"]);
+    shop.run_ok(&["deploy", "--wait"]);
     let data = shop.folder.path().join("data");
     let made = fs::metadata(&data).expect("the folder");
     assert_eq!((made.uid(), made.mode() & 0o777), (0, 0o755), "as Docker Compose creates it");
@@ -94,12 +95,15 @@ fn folder_is_created_has_one_home_and_is_never_deleted() {
     assert_eq!(homes[0]["volume"], data.display().to_string(), "{homes}");
     assert_eq!([shop.node_of("db"), shop.node_of("backup")], [homes[0]["node"].clone(), homes[0]["node"].clone()]);
 
-    shop.inside("db", "echo kept > /data/rows");
-    assert!(shop.said(&["plan"]).contains("nothing would change"));
+    shop.exec("db", "echo kept > /data/rows");
+    assert!(shop.run_ok(&["plan"]).contains("nothing would change"));
     assert!(text(&shop.run(&["volume", "rm", "./data"]).stderr).contains("in use by service"));
-    shop.said(&["rm", "shop"]);
-    let said = shop.said(&["volume", "rm", "./data"]);
-    assert!(said.contains(&format!("the home of {} is forgotten; the folder stays on", data.display())), "{said}");
+    shop.run_ok(&["rm", "shop"]);
+    let printed = shop.run_ok(&["volume", "rm", "./data"]);
+    assert!(
+        printed.contains(&format!("the home of {} is forgotten; the folder stays on", data.display())),
+        "{printed}"
+    );
     assert_eq!(fs::read_to_string(data.join("rows")).expect("its data"), "kept\n");
     assert_eq!(shop.cluster.nodes[0].json(&["volume", "ls"]), Ok(serde_json::json!([])));
 }
@@ -110,26 +114,26 @@ fn deploy_replaces_files_but_keeps_one_that_its_container_changed() {
     shop.write(&[("web", "'./nginx.conf:/etc/nginx.conf:ro', './app.yml:/app.yml'")], "");
     let deploy = |version: &str| {
         ["nginx.conf", "app.yml"].iter().for_each(|name| shop.put(name, version));
-        shop.said(&["deploy", "--wait"])
+        shop.run_ok(&["deploy", "--wait"])
     };
-    let seen = || shop.inside("web", "cat /etc/nginx.conf /app.yml");
+    let seen = || shop.exec("web", "cat /etc/nginx.conf /app.yml");
     for version in ["1", "2"] {
         deploy(version);
         assert_eq!(seen(), version.repeat(2));
     }
-    shop.inside("web", "echo -n mine > /app.yml");
-    let said = deploy("3");
-    assert!(said.contains("app.yml on n") && said.contains("that version is kept"), "{said}");
+    shop.exec("web", "echo -n mine > /app.yml");
+    let printed = deploy("3");
+    assert!(printed.contains("app.yml on n") && printed.contains("that version is kept"), "{printed}");
     assert_eq!(seen(), "3mine");
 }
 
 #[test]
-fn stack_moves_in_where_docker_compose_left_its_volume() {
-    let test = "stack_moves_in_where_docker_compose_left_its_volume";
+fn stack_runs_on_node_that_has_its_docker_compose_volume() {
+    let test = "stack_runs_on_node_that_has_its_docker_compose_volume";
     if !has_namespaces() || !has_program("dockerd") {
-        return left_out(test, "a second engine needs root and dockerd");
+        return skip_test(test, "a second engine needs root and dockerd");
     }
-    // Declared first, so that it ends after the agents.
+    // Declared first, so that it is dropped after the agents.
     let engine;
     let Some(mut shop) = Shop::start(test) else { return };
     engine = SecondEngine::start(&shop.image);
@@ -141,25 +145,25 @@ fn stack_moves_in_where_docker_compose_left_its_volume() {
     let run =
         ["run", "-d", "--name", "shop-db-1", "--label", project, "-v", &mount, &shop.image.name, "sh", "-c", &script];
     engine.docker(&run).expect("what Docker Compose would run");
-    until("its data", PATIENCE, || engine.docker(&["exec", "shop-db-1", "cat", "/data/rows"]));
+    until("its data", TIMEOUT, || engine.docker(&["exec", "shop-db-1", "cat", "/data/rows"]));
     shop.write(&[("db", "'data:/data'")], &format!("volumes: {{data: {{name: {volume}}}}}\n"));
-    until("the second node to answer", PATIENCE, || {
-        let said = text(&shop.run(&["plan"]).stderr);
-        if said.contains("is in use") { Ok(()) } else { Err(said) }
+    until("the second node to answer", TIMEOUT, || {
+        let printed = text(&shop.run(&["plan"]).stderr);
+        if printed.contains("is in use") { Ok(()) } else { Err(printed) }
     });
     let refused = shop.run(&["deploy"]);
-    let said = text(&refused.stderr);
-    assert!(!refused.status.success() && said.contains("Docker Compose still runs shop-db-1 on n2"), "{said}");
-    assert!(said.contains("`docker compose -p shop down`"), "{said}");
+    let printed = text(&refused.stderr);
+    assert!(!refused.status.success() && printed.contains("Docker Compose still runs shop-db-1 on n2"), "{printed}");
+    assert!(printed.contains("`docker compose -p shop down`"), "{printed}");
 
     engine.docker(&["rm", "--force", "shop-db-1"]).expect("docker compose down");
-    let said = shop.said(&["deploy", "--wait"]);
-    assert!(said.contains(&format!("volume {volume} is on n2, so its services run there")), "{said}");
-    assert_eq!(shop.inside("db", "cat /data/rows"), "500 rows\n");
+    let printed = shop.run_ok(&["deploy", "--wait"]);
+    assert!(printed.contains(&format!("volume {volume} is on n2, so its services run there")), "{printed}");
+    assert_eq!(shop.exec("db", "cat /data/rows"), "500 rows\n");
 
-    let said = shop.said(&["volume", "home", "not-restored-yet", "n2"]);
-    assert!(said.contains("n2 has no volume not-restored-yet"), "{said}");
+    let printed = shop.run_ok(&["volume", "home", "not-restored-yet", "n2"]);
+    assert!(printed.contains("n2 has no volume not-restored-yet"), "{printed}");
     engine.docker(&["run", "-d", "--name", "restore", "-v", "half:/data", &shop.image.name, "sh", "-c", IDLE]).unwrap();
-    let said = shop.said(&["volume", "home", "half", "n2"]);
-    assert!(said.contains("volume half is being written to on n2 by restore"), "{said}");
+    let printed = shop.run_ok(&["volume", "home", "half", "n2"]);
+    assert!(printed.contains("volume half is being written to on n2 by restore"), "{printed}");
 }

@@ -1,5 +1,5 @@
-//! House rules as a test: sizes of files and functions, purity of the pure packages, what others' packages may be, docs that
-//! name every package.
+//! Project rules as tests: the size of files and functions, no I/O in pure packages, the licences of dependencies, and
+//! docs that match the code.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -8,28 +8,28 @@ use std::process::Command;
 
 use serde_json::Value;
 
-/// Lines of a file without its test module.
+/// The most lines that a file may have, without its test module.
 const MAX_FILE: usize = 500;
-/// Lines of a function, signature to brace.
+/// The most lines that a function may have, from its signature to its closing brace.
 const MAX_FUNCTION: usize = 70;
 
 /// Exceptions, each with its reason: (file, what, lines allowed).
 const LONGER: &[(&str, &str, usize)] = &[
-    // One value, a line for each field of the engine.
+    // This is one struct literal with a line for each field of the engine.
     ("gossip/core/src/engine.rs", "new", 80),
 ];
 
 /// Packages that may do no I/O, by folder.
 const PURE: [&str; 5] = ["gossip/core", "dns/names", "network/core", "node/core", "node/compose"];
 
-/// What must not be in a pure package's dependency tree: runtimes, sockets, entropy.
+/// Crates that must not be in a pure package's dependency tree: runtimes, sockets, entropy.
 const FORBIDDEN: [&str; 6] = ["tokio", "mio", "socket2", "quinn", "getrandom", "hickory-proto"];
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the workspace").to_path_buf()
 }
 
-/// Every Rust file of the workspace, relative to its root.
+/// Every Rust file of the workspace.
 fn sources() -> Vec<PathBuf> {
     let mut open: Vec<PathBuf> = ["gossip", "dns", "network", "images", "node", "sim", "tests"]
         .iter()
@@ -62,7 +62,7 @@ fn allowed(file: &str, what: &str, default: usize) -> usize {
 /// The part before the test module.
 fn without_tests(text: &str) -> Vec<&str> {
     let mut lines: Vec<&str> = text.lines().collect();
-    // `mod tests;` among the other modules ends nothing.
+    // A plain `mod tests;` declaration does not start the test module.
     let begins = |pair: &[&str]| pair[0] == "#[cfg(test)]" && pair[1].starts_with("mod ") && pair[1].ends_with('{');
     if let Some(end) = lines.windows(2).position(begins) {
         lines.truncate(end);
@@ -75,7 +75,7 @@ fn is_test_file(file: &str) -> bool {
 }
 
 #[test]
-fn files_are_short_enough_to_hold_in_mind() {
+fn files_stay_within_line_limit() {
     let mut long = Vec::new();
     for path in sources() {
         let file = relative(&path);
@@ -87,7 +87,7 @@ fn files_are_short_enough_to_hold_in_mind() {
     assert!(long.is_empty(), "over {MAX_FILE} lines:\n{}", long.join("\n"));
 }
 
-/// Functions of rustfmt's output: from the line with `fn` to the closing brace at the same indent.
+/// The name and length of each function. In rustfmt's output, one runs from `fn` to the brace at the same indent.
 fn functions(lines: &[&str]) -> Vec<(String, usize)> {
     let mut found = Vec::new();
     for (start, line) in lines.iter().enumerate() {
@@ -110,7 +110,7 @@ fn functions(lines: &[&str]) -> Vec<(String, usize)> {
 }
 
 #[test]
-fn functions_do_one_thing() {
+fn functions_stay_within_line_limit() {
     let mut long = Vec::new();
     for path in sources() {
         let file = relative(&path);
@@ -125,7 +125,7 @@ fn functions_do_one_thing() {
 }
 
 #[test]
-fn every_module_opens_with_what_it_is_for() {
+fn every_module_starts_with_doc_comment() {
     let silent: Vec<String> = sources()
         .iter()
         .filter(|path| !is_test_file(&relative(path)))
@@ -196,17 +196,17 @@ fn pure_packages_depend_on_nothing_that_does_io() {
     }
 }
 
-/// Each part that must hold (`AND`) has an allowed choice (`OR`, once written `/`). Stricter than SPDX where these are nested,
-/// never laxer.
+/// True if each `AND` part of a licence has an allowed `OR` choice (`/` is an older spelling of `OR`). For nested
+/// expressions this is stricter than SPDX, never laxer.
 fn may_be_used(licence: &str, allowed: &BTreeSet<&str>) -> bool {
     let is_allowed = |choice: &str| allowed.contains(choice.trim_matches([' ', '(', ')']));
     licence.split(" AND ").all(|part| part.replace('/', " OR ").split(" OR ").any(is_allowed))
 }
 
-/// What `cargo deny` says of licences, sources and versions, without building it; the nightly run asks it, and for known
-/// vulnerabilities too.
+/// Checks licences, sources and versions as `cargo deny` does, without having to build that tool. The nightly run uses
+/// `cargo deny` itself, which also checks for known vulnerabilities.
 #[test]
-fn packages_of_others_come_from_the_registry_under_allowed_licences() {
+fn dependencies_come_from_crates_io_under_allowed_licences() {
     let rules = fs::read_to_string(root().join(".cargo/deny.toml")).expect(".cargo/deny.toml");
     let list = rules.split("\nallow = [").nth(1).and_then(|rest| rest.split(']').next()).expect("the allowed licences");
     let allowed: BTreeSet<&str> = list.split('"').skip(1).step_by(2).collect();
@@ -218,9 +218,9 @@ fn packages_of_others_come_from_the_registry_under_allowed_licences() {
             .output()
             .expect("cargo metadata runs");
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        let told: Value = serde_json::from_slice(&output.stdout).expect("a document");
-        let packages = told["packages"].as_array().expect("packages");
-        assert!(packages.len() > 100, "cargo metadata told of {}", packages.len());
+        let metadata: Value = serde_json::from_slice(&output.stdout).expect("a document");
+        let packages = metadata["packages"].as_array().expect("packages");
+        assert!(packages.len() > 100, "cargo metadata listed only {}", packages.len());
         for package in packages {
             let name = &package["name"];
             let Some(source) = package["source"].as_str() else {
@@ -237,7 +237,7 @@ fn packages_of_others_come_from_the_registry_under_allowed_licences() {
 }
 
 #[test]
-fn the_architecture_page_names_every_package() {
+fn architecture_page_names_every_package() {
     let page = fs::read_to_string(root().join("docs/src/design/architecture.md")).expect("the architecture page");
     let workspace = fs::read_to_string(root().join("Cargo.toml")).expect("Cargo.toml");
     let members = workspace.split("members = [").nth(1).and_then(|rest| rest.split(']').next()).expect("members");
@@ -260,13 +260,13 @@ fn page_on_common_changes_names_only_places_that_exist() {
     }
 }
 
-/// Peers leave the work of an agent that is gone alone for a second. It needs up to half of that to start.
+/// Peers wait one second before they take over a dead agent's replicas. The agent needs up to half of that to start.
 #[test]
-fn systemd_brings_an_agent_back_before_its_work_is_taken_over() {
+fn systemd_restarts_agent_before_takeover() {
     let page = fs::read_to_string(root().join("docs/src/howto/systemd.md")).expect("the page about systemd");
     let pause = page.lines().find_map(|line| line.strip_prefix("RestartSec=")?.strip_suffix("ms")?.parse::<u32>().ok());
     assert!(pause.is_some_and(|ms| ms <= 250), "docs/src/howto/systemd.md: RestartSec is {pause:?} ms");
-    assert!(page.contains("\nStartLimitIntervalSec=0\n"), "after five crashes in ten seconds it would stay away");
+    assert!(page.contains("\nStartLimitIntervalSec=0\n"), "systemd would give up after five crashes in ten seconds");
 }
 
 #[test]
@@ -278,79 +278,78 @@ fn systemd_units_stop_processes_before_the_network_and_keep_their_hard_limit() {
     assert!(!has("LimitNOFILE=", ""), "it would lower the hard limit of workloads");
 }
 
-/// Rows of the page of limits, each with the constant that it tells: (file, definition, row).
+/// The rows of the limits page, each with the constant that it documents: (file, definition, row).
 const LIMITS: [(&str, &str, &str); 39] = [
     (
         "gossip/net/src/join.rs",
         "MAX_ANSWER: usize = 64 * 1024 * 1024;",
-        "| who came and went, as told to a newcomer | 64 MiB:",
+        "| admissions and removals sent to a joining node | 64 MiB |",
     ),
     ("gossip/core/src/limits.rs", "MAX_SERVICES: usize = 1_000;", "| services of a stack | 1,000 |"),
     ("gossip/core/src/limits.rs", "MAX_REPLICAS: u32 = 10_000;", "| replicas of a service, slots of a job | 10,000 |"),
     ("gossip/core/src/limits.rs", "MAX_BATCH: usize = 5 * MAX_SERVICES;", "| values in one batch (a deploy) | 5,000 |"),
     ("gossip/core/src/limits.rs", "MAX_NAME: usize = 63;", "| name of a stack, service, node | 63 characters |"),
-    ("gossip/core/src/limits.rs", "MAX_RECORD: usize = 128 * 1024;", "| a record, key | 128 KiB, 512 bytes |"),
-    ("gossip/core/src/limits.rs", "MAX_KEY: usize = 512;", "| a record, key | 128 KiB, 512 bytes |"),
+    ("gossip/core/src/limits.rs", "MAX_RECORD: usize = 128 * 1024;", "| record | 128 KiB |"),
+    ("gossip/core/src/limits.rs", "MAX_KEY: usize = 512;", "| key of a record | 512 bytes |"),
     ("gossip/core/src/limits.rs", "MAX_SIBLINGS: usize = 16;", "| concurrent values of one key | 16 |"),
     ("gossip/core/src/limits.rs", "MAX_DATAGRAM: usize = 1_200;", "| UDP payload | 1,200 bytes |"),
-    ("gossip/core/src/limits.rs", "MAX_FRAME: usize = 256 * 1024;", "| a frame, a link's queue | 256 KiB, 4 MiB |"),
-    (
-        "gossip/core/src/limits.rs",
-        "MAX_LINK_QUEUE: usize = 4 * 1024 * 1024;",
-        "| a frame, a link's queue | 256 KiB, 4 MiB |",
-    ),
-    ("gossip/core/src/limits.rs", "WRITE_RATE: u64 = 128 * 1024;", "| writes taken by one node | 128 KiB a second,"),
-    ("gossip/core/src/limits.rs", "MAX_RIDER: usize = 600;", "| a record that rides on packets | 600 bytes,"),
-    ("gossip/core/src/limits.rs", "MAX_CLOCK_AHEAD: Duration = Duration::from_secs(300);", "no writes | 5 min |"),
-    ("gossip/core/src/model/cron.rs", "MAX_HISTORY: u16 = 100;", "it is kept how they ended | 64, 100 |"),
+    ("gossip/core/src/limits.rs", "MAX_FRAME: usize = 256 * 1024;", "| frame | 256 KiB |"),
+    ("gossip/core/src/limits.rs", "MAX_LINK_QUEUE: usize = 4 * 1024 * 1024;", "| queue of a link | 4 MiB |"),
+    ("gossip/core/src/limits.rs", "WRITE_RATE: u64 = 128 * 1024;", "| 128 KiB per second, bursts"),
+    ("gossip/core/src/limits.rs", "MAX_RIDER: usize = 600;", "on membership packets | 600 bytes;"),
+    ("gossip/core/src/limits.rs", "MAX_CLOCK_AHEAD: Duration = Duration::from_secs(300);", "refuses writes | 5 min |"),
+    ("gossip/core/src/model/cron.rs", "MAX_HISTORY: u16 = 100;", "| kept results of a cron service | 100 |"),
     ("gossip/core/src/model/voters.rs", "MAX_VOTERS: usize = 7;", "| voters | 7 |"),
-    ("gossip/core/src/engine/config.rs", "probe_period: Duration::from_millis(500),", "| 500 ms, 250 ms |"),
-    ("gossip/core/src/engine/config.rs", "suspicion: Duration::from_millis(1_500),", "down to 1.5 s the more"),
-    ("gossip/core/src/member/suspicion.rs", "LONGEST: u32 = 6;", "| 9 s if one member alone accuses it,"),
+    ("gossip/core/src/engine/config.rs", "probe_period: Duration::from_millis(500),", "| probe period | 500 ms |"),
+    ("gossip/core/src/engine/config.rs", "suspicion: Duration::from_millis(1_500),", "down to 1.5 s with more"),
+    ("gossip/core/src/member/suspicion.rs", "LONGEST: u32 = 6;", "| 9 s with one accuser;"),
     (
         "gossip/core/src/engine/config.rs",
         "restart_window: Duration::from_secs(1),",
-        "| restart window after a refusal | 1 s |",
+        "from a refused packet to down | 1 s |",
     ),
     (
         "gossip/core/src/engine/config.rs",
         "forget: Duration::from_secs(30 * 24 * 3_600),",
-        "| after 30 days of their running time |",
+        "| 30 days of their running time |",
     ),
-    ("gossip/net/src/authority.rs", "AUTHORITY_YEARS: u64 = 10;", "`agent --certificate-lifetime`); 10 years |"),
+    ("gossip/net/src/authority.rs", "AUTHORITY_YEARS: u64 = 10;", "| CA certificate | 10 years |"),
     (
         "gossip/net/src/authority.rs",
         "CERTIFICATE_LIFETIME: Duration = Duration::from_secs(90 * 24 * 3_600);",
-        "| 90 days (`agent",
+        "lifetime`) | 90 days;",
     ),
     (
         "gossip/net/src/endpoint.rs",
         "MAX_JOINS: (usize, usize) = (8, 2);",
-        "of newcomers at a time, from one address | 8, 2 |",
+        "| concurrent joins | 8; 2 from one address |",
     ),
-    ("gossip/net/src/gate.rs", "MAX_WAITING: usize = 1_024;", "| newcomers that wait for their turn | 1,024 |"),
-    ("node/compose/src/fields/ports.rs", "MAX_SPAN: u16 = 256;", "| ports that one line of a file stands for | 256 |"),
-    ("node/core/src/requests/ack.rs", "MAX_PENDING: usize = 1_024;", "| requests that wait on one node | 1,024 |"),
+    ("gossip/net/src/limits.rs", "MAX_WAITING: usize = 1_024;", "| joining nodes that wait for their turn | 1,024 |"),
+    ("node/compose/src/fields/ports.rs", "MAX_SPAN: u16 = 256;", "| ports in one entry of `ports` | 256 |"),
+    ("node/core/src/requests/ack.rs", "MAX_PENDING: usize = 1_024;", "| pending requests on one node | 1,024 |"),
     ("node/core/src/lease/voter.rs", "MAX_GRANTS: usize = 16_384;", "| leases that one voter grants | 16,384 |"),
     ("node/core/src/requests/contradictions.rs", "MAX_CONSTRAINTS: usize = 64;", "| constraints of a service | 64 |"),
-    ("node/core/src/requests/one_service.rs", "KEPT_RUNS: usize = 100;", "without a name that a stack keeps | 100 |"),
-    ("node/core/src/view/cron.rs", "MOST_RUNS: usize = 64;", "it is kept how they ended | 64, 100 |"),
-    ("node/agent/src/api/mod.rs", "MAX_READERS: usize = 512;", "that follow logs or events | 128, 512 |"),
+    ("node/core/src/requests/one_service.rs", "KEPT_RUNS: usize = 100;", "that a stack keeps | 100 |"),
+    ("node/core/src/view/cron.rs", "MOST_RUNS: usize = 64;", "| concurrent runs of a cron service | 64 |"),
+    ("node/agent/src/api/mod.rs", "MAX_READERS: usize = 512;", "or follow logs or events | 512 |"),
     ("node/agent/src/api/exec.rs", "MAX_COMMAND: usize = 48 * 1024;", "with its arguments and variables | 48 KiB |"),
-    ("node/agent/src/driver/session.rs", "MAX_SESSIONS: usize = 64;", "that run on a node at a time | 64 |"),
+    ("node/agent/src/driver/session.rs", "MAX_SESSIONS: usize = 64;", "`dunlin exec` on a node | 64 |"),
     ("node/agent/src/driver/process/mod.rs", "LOG_MAX_BYTES: u64 = 10 << 20;", "| log of an allocation | 10 MiB"),
-    ("node/agent/src/driver/files.rs", "KEPT_LOGS: usize = 64;", "| logs kept of what is gone | 64 allocations |"),
-    ("node/agent/src/status/events.rs", "KEPT: usize = 1_000;", "| events that a node remembers | 1,000 |"),
-    ("node/agent/src/start.rs", "MAX_LEFT_OUT: usize = 64;", "| records that one agent leaves out after panics | 64 |"),
+    ("node/agent/src/driver/files.rs", "KEPT_LOGS: usize = 64;", "| kept logs of past allocations | 64 allocations |"),
+    ("node/agent/src/status/events.rs", "KEPT: usize = 1_000;", "| events that a node keeps | 1,000 |"),
+    ("node/agent/src/start.rs", "MAX_LEFT_OUT: usize = 64;", "| records that an agent skips after panics | 64 |"),
     ("sim/src/scenario/mod.rs", "MAX_HOSTS: u32 = 100_000;", "| simulated hosts | 100,000 |"),
 ];
 
 #[test]
-fn the_page_of_limits_says_what_the_code_does() {
+fn limits_page_matches_constants() {
     let page = fs::read_to_string(root().join("docs/src/reference/limits.md")).expect("the page of limits");
     for (file, definition, row) in LIMITS {
         let text = fs::read_to_string(root().join(file)).expect("a source");
-        assert!(text.contains(definition), "{file} says {definition:?} no more: change it here and the row {row:?}");
-        assert!(page.contains(row), "docs/src/reference/limits.md has no {row:?}, which is what {definition:?} means");
+        assert!(
+            text.contains(definition),
+            "{file} no longer has {definition:?}: update it here and in the row {row:?}"
+        );
+        assert!(page.contains(row), "docs/src/reference/limits.md has no {row:?}, which documents {definition:?}");
     }
 }

@@ -1,11 +1,11 @@
-//! What a write says of itself, on real processes: on which disks it is, and what became of writes of the same moment.
+//! Tests writes on real agents: which disks acknowledge them, and how concurrent writes are shown and resolved.
 
-use dunlin_tests::cluster::{Cluster, PATIENCE, text};
-use dunlin_tests::env::{has_namespaces, left_out};
+use dunlin_tests::cluster::{Cluster, TIMEOUT, text};
+use dunlin_tests::env::{has_namespaces, skip_test};
 use dunlin_tests::wait::until;
 use serde_json::Value;
 
-/// A service that just runs, in a version, and perhaps another one beside it.
+/// An idle service at `version`. `more` is appended, for example a second service.
 fn compose(replicas: u32, version: &str, more: &str) -> String {
     format!(
         "services:
@@ -23,9 +23,9 @@ const CACHE: &str = "  cache:
     deploy: {resources: {reservations: {cpus: '0.05', memory: 8M}}}
 ";
 
-/// The rows of `conflicts`, once every node shows the same and so many.
+/// Waits until every node shows the same `count` conflicts, and returns the rows.
 fn conflicts(cluster: &Cluster, count: usize) -> Vec<Value> {
-    until("every node to show the same conflicts", PATIENCE, || {
+    until("every node to show the same conflicts", TIMEOUT, || {
         let rows: Vec<Value> =
             cluster.nodes.iter().map(|node| node.json(&["conflicts"])).collect::<Result<_, String>>()?;
         let first = rows.first().and_then(Value::as_array).cloned().unwrap_or_default();
@@ -35,9 +35,9 @@ fn conflicts(cluster: &Cluster, count: usize) -> Vec<Value> {
 }
 
 #[test]
-fn deploys_on_both_sides_of_a_cut_are_kept_shown_and_settled() {
+fn deploys_across_partition_conflict_and_can_be_resolved() {
     if !has_namespaces() {
-        left_out("deploys_on_both_sides_of_a_cut_are_kept_shown_and_settled", "network namespaces need root");
+        skip_test("deploys_across_partition_conflict_and_can_be_resolved", "network namespaces need root");
         return;
     }
     let cluster = Cluster::start_on_network(2);
@@ -78,12 +78,12 @@ fn deploys_on_both_sides_of_a_cut_are_kept_shown_and_settled() {
 }
 
 #[test]
-fn a_write_says_on_which_disks_it_is() {
+fn write_reports_nodes_where_it_is_durable() {
     let mut cluster = Cluster::start(3);
     let deployed = cluster.deploy(0, &compose(1, "1", ""), &["--json"]);
     assert!(deployed.status.success(), "{}", text(&deployed.stderr));
     let written: Value = serde_json::from_slice(&deployed.stdout).expect("a document");
-    assert_eq!(written["wanted"], 2, "one more where there is one");
+    assert_eq!(written["wanted"], 2, "by default a second node must acknowledge");
     assert!(written["durable_on"][0] == "n1" && written["durable_on"][1].is_string(), "{written}");
     for ack in ["3", "all"] {
         let scaled = text(&cluster.nodes[1].run(&["scale", "web=2", "--ack", ack]).stdout);
@@ -100,7 +100,7 @@ fn a_write_says_on_which_disks_it_is() {
     let late = cluster.nodes[0].run(&["scale", "web=3", "--ack", "3", "--timeout", "1"]);
     assert_eq!(late.status.code(), Some(3));
     assert!(text(&late.stdout).contains("durable on 1 of 3: n1"), "{}", text(&late.stdout));
-    until("both to count as down", PATIENCE, || {
+    until("both to count as down", TIMEOUT, || {
         let status = cluster.nodes[0].json(&["status"])?;
         if status["members"]["down"] == 2 { Ok(()) } else { Err(status["members"].to_string()) }
     });
@@ -110,7 +110,7 @@ fn a_write_says_on_which_disks_it_is() {
     cluster.start_agent(1);
     cluster.start_agent(2);
     cluster.wait_for_all_alive();
-    until("what was on one disk to be everywhere", PATIENCE, || {
+    until("the last write to reach all nodes", TIMEOUT, || {
         let wanted = |n: usize| cluster.nodes[n].json(&["services"]).map(|rows| rows[0]["replicas_wanted"].clone());
         let all = [wanted(0)?, wanted(1)?, wanted(2)?];
         if all.iter().all(|n| *n == 2) { Ok(()) } else { Err(format!("{all:?}")) }
@@ -124,15 +124,15 @@ fn wait_fails_and_names_the_deploy_that_overtook_it() {
         "services: {web: {command: sleep 100000, deploy: {placement: {constraints: [node.labels.a==b]}}}}";
     std::thread::scope(|scope| {
         let first = scope.spawn(|| cluster.deploy(0, never_placed, &["--wait", "--timeout", "120"]));
-        until("the first deploy to reach the other node", PATIENCE, || {
+        until("the first deploy to reach the other node", TIMEOUT, || {
             let rows = cluster.nodes[1].json(&["services"])?;
             if rows[0].is_null() { Err(rows.to_string()) } else { Ok(()) }
         });
         assert!(cluster.deploy(1, &compose(1, "2", ""), &["--wait"]).status.success());
-        let first = first.join().expect("the command ends");
-        let said = text(&first.stderr);
-        assert_eq!(first.status.code(), Some(1), "{said}");
-        assert!(said.contains("shop/web was overtaken by revision") && said.contains("on n2"), "{said}");
+        let first = first.join().expect("the command exits");
+        let printed = text(&first.stderr);
+        assert_eq!(first.status.code(), Some(1), "{printed}");
+        assert!(printed.contains("shop/web was superseded by revision") && printed.contains("on n2"), "{printed}");
     });
 }
 
@@ -147,12 +147,12 @@ fn second_project_in_a_folder_of_the_same_name_needs_replace() {
         (output.status.code(), text(&output.stderr))
     };
     assert_eq!(deploy("billing", &[]).0, Some(0));
-    let (code, said) = deploy("blog", &[]);
-    assert_eq!(code, Some(2), "{said}");
-    assert!(said.contains("billing/deploy on n1") && said.contains("blog/deploy on n1"), "{said}");
-    let (code, said) = deploy("blog", &["--replace"]);
-    assert_eq!(code, Some(0), "{said}");
-    assert!(said.contains("stopped and removed: billing"), "{said}");
+    let (code, printed) = deploy("blog", &[]);
+    assert_eq!(code, Some(2), "{printed}");
+    assert!(printed.contains("billing/deploy on n1") && printed.contains("blog/deploy on n1"), "{printed}");
+    let (code, printed) = deploy("blog", &["--replace"]);
+    assert_eq!(code, Some(0), "{printed}");
+    assert!(printed.contains("stopped and removed: billing"), "{printed}");
 }
 
 #[test]

@@ -1,7 +1,7 @@
-//! From a question to an answer: which records, whether the name exists at all, and what goes into the other sections.
+//! The full path: decides whether a name exists, and selects the records for each section of the answer.
 //!
-//! NXDOMAIN says that neither the name nor anything below it exists; NODATA that the name exists without such records
-//! (RFC 2308, RFC 8020). Both carry the SOA.
+//! NXDOMAIN means that neither the name nor any name below it exists. NODATA means that the name exists without records
+//! of the requested type (RFC 2308, RFC 8020). Both carry the SOA.
 
 use alloc::collections::BTreeSet;
 use alloc::string::String;
@@ -13,54 +13,54 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::rng::Rng;
 
 use crate::find::{Found, Order};
-use crate::instances::MOST;
+use crate::instances::MAX_TARGETS;
 use crate::name::{Fqdn, address_of_reverse};
 use crate::quick::SOA_MINIMUM;
 use crate::zone::{Host, Zone};
 
-/// Name servers that the zone names at most: more would not fit into a datagram with their addresses.
+/// Maximum NS records. More would not fit into a datagram together with their addresses.
 const MAX_SERVERS: usize = 13;
-/// This name and all below it are the host of who asks (RFC 6761 section 6.3).
+/// This name and all names below it resolve to loopback (RFC 6761 section 6.3).
 const LOCALHOST: &str = "localhost";
 
-/// What is asked for; other types exist but are never answered with data.
+/// The record type that a query requests.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Wanted {
+pub enum QueryType {
     /// IPv4 addresses.
     A,
     /// IPv6 addresses.
     Aaaa,
-    /// Where each port is.
+    /// Service locations: target and port.
     Srv,
     /// Start of authority.
     Soa,
     /// Name servers.
     Ns,
-    /// Labels, cluster id, what an instance is.
+    /// Node labels, the cluster id, or a description of a service or instance.
     Txt,
-    /// Names of addresses.
+    /// Reverse lookups.
     Ptr,
-    /// Where a port named `https` is (RFC 9460).
+    /// Service bindings for HTTPS ports (RFC 9460).
     Https,
-    /// Where a port is (RFC 9460).
+    /// Service bindings for any port (RFC 9460).
     Svcb,
-    /// One type of those that there are (RFC 8482 section 4.1).
+    /// Any type. The answer holds one of the available types (RFC 8482 section 4.1).
     Any,
-    /// A type without records here.
+    /// Any other type. The zone has no such records.
     Other,
 }
 
-/// Types with records, in the order in which ANY looks for one.
-pub(crate) const TYPES: [Wanted; 9] = [
-    Wanted::Soa,
-    Wanted::A,
-    Wanted::Aaaa,
-    Wanted::Srv,
-    Wanted::Https,
-    Wanted::Svcb,
-    Wanted::Txt,
-    Wanted::Ptr,
-    Wanted::Ns,
+/// The types that the zone has records of, in the order in which an ANY query tries them.
+pub(crate) const TYPES: [QueryType; 9] = [
+    QueryType::Soa,
+    QueryType::A,
+    QueryType::Aaaa,
+    QueryType::Srv,
+    QueryType::Https,
+    QueryType::Svcb,
+    QueryType::Txt,
+    QueryType::Ptr,
+    QueryType::Ns,
 ];
 
 /// A record's content.
@@ -68,11 +68,11 @@ pub(crate) const TYPES: [Wanted; 9] = [
 pub enum Data {
     /// An address, A or AAAA by its family.
     Address(IpAddr),
-    /// RFC 2782.
+    /// An SRV record (RFC 2782).
     Srv {
-        /// The label `dns-priority`, else 0; where the name asks for what is near, how far it is.
+        /// The label `dns-priority`, or 0. For `nearest` names it is the distance.
         priority: u16,
-        /// The labels `dns-weight` of the node and the service, multiplied; 1 for one that is missing.
+        /// The product of the node's and the service's `dns-weight` labels. A missing label counts as 1.
         weight: u16,
         /// The port on the target.
         port: u16,
@@ -81,17 +81,17 @@ pub enum Data {
     },
     /// HTTPS or SVCB (RFC 9460), in service mode.
     Service {
-        /// HTTPS, not SVCB.
+        /// True for HTTPS, false for SVCB.
         is_https: bool,
-        /// 1 for the nearest, save that only names that ask for what is near tell.
+        /// The SRV priority plus 1, because 0 would select alias mode.
         priority: u16,
-        /// The label `dns-alpn`: the protocols that are spoken there; none: what the scheme of a URL says.
+        /// The protocols from the label `dns-alpn`. If it is empty, clients use the default of the URL's scheme.
         alpn: Vec<String>,
         /// The port on the target.
         port: u16,
         /// A name in this zone that resolves.
         target: Fqdn,
-        /// The target's addresses, that of version 4 first.
+        /// The target's addresses, IPv4 first.
         hints: Vec<IpAddr>,
     },
     /// The zone's start of authority.
@@ -103,25 +103,25 @@ pub enum Data {
     },
     /// A name server.
     Ns(Fqdn),
-    /// Texts.
+    /// The strings of a TXT record.
     Txt(Vec<String>),
-    /// A name.
+    /// The target of a PTR record.
     Ptr(Fqdn),
 }
 
 /// One record.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Record {
-    /// Whose.
+    /// The owner name.
     pub name: Fqdn,
-    /// How long it may be kept, in seconds.
+    /// The time to live in seconds.
     pub ttl: u32,
-    /// What.
+    /// The type and content.
     pub data: Data,
 }
 
 impl Record {
-    /// The name that it leads to, if it leads to one.
+    /// The name that the record points to, if any.
     fn target(&self) -> Option<&Fqdn> {
         match &self.data {
             Data::Srv { target, .. } | Data::Service { target, .. } | Data::Ns(target) | Data::Ptr(target) => {
@@ -131,16 +131,16 @@ impl Record {
         }
     }
 
-    /// True if its names keep to the limits of DNS. Names have up to 63 characters, so some that are made of them do not.
+    /// True if its names are within the DNS length limits. Names built from 63-character parts can exceed them.
     fn fits(&self) -> bool {
         self.name.fits() && self.target().is_none_or(Fqdn::fits)
     }
 }
 
-/// What to answer.
+/// The answer to a query.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Answer {
-    /// Records.
+    /// Matching records exist.
     Found {
         /// For the answer section.
         answers: Vec<Record>,
@@ -151,28 +151,28 @@ pub enum Answer {
     NoData(Record),
     /// The name does not exist; the SOA goes into the authority section.
     NoName(Record),
-    /// The name lies outside: forward it, or refuse.
+    /// The name is outside the zone. The server forwards or refuses the query.
     NotOurs,
 }
 
 impl Zone {
-    /// Answers a question. `rng` shuffles; the same generator state gives the same order.
+    /// Answers a query. `rng` shuffles the records; the same generator state gives the same order.
     #[must_use]
-    pub fn answer(&self, name: &Fqdn, wanted: Wanted, rng: &mut Rng) -> Answer {
-        let Some(labels) = name.within(&self.origin) else { return self.apart(name, wanted) };
+    pub fn answer(&self, name: &Fqdn, wanted: QueryType, rng: &mut Rng) -> Answer {
+        let Some(labels) = name.within(&self.origin) else { return self.answer_outside(name, wanted) };
         let mut found = self.find(labels);
         if matches!(found, Found::Nothing) {
             return Answer::NoName(self.soa());
         }
-        if let Found::Service(asked) = &mut found
-            && asked.instances.len() > MOST
+        if let Found::Service(selection) = &mut found
+            && selection.instances.len() > MAX_TARGETS
         {
-            // No message has room for all, and to make records of them would keep others waiting.
-            rng.shuffle(&mut asked.instances);
-            asked.most = MOST;
+            // No message can hold them all, and building every record would delay other queries.
+            rng.shuffle(&mut selection.instances);
+            selection.limit = MAX_TARGETS;
         }
         let (mut answers, mut additional) = match wanted {
-            Wanted::Any => {
+            QueryType::Any => {
                 let of = TYPES.iter().map(|wanted| (self.records(name, &found, *wanted).0, vec![]));
                 of.into_iter().find(|(answers, _)| !answers.is_empty()).unwrap_or_default()
             }
@@ -182,8 +182,8 @@ impl Zone {
             return Answer::NoData(self.soa());
         }
         rng.shuffle(&mut answers);
-        if let Found::Service(asked) = &found
-            && asked.order == Order::One
+        if let Found::Service(selection) = &found
+            && selection.order == Order::One
         {
             answers.truncate(1);
             additional.retain(|record| answers.iter().any(|answer| answer.target() == Some(&record.name)));
@@ -191,7 +191,7 @@ impl Zone {
         Answer::Found { answers, additional }
     }
 
-    /// The zone's SOA, as it stands in negative answers: its TTL bounds how long a "no" is kept (RFC 2308 section 5).
+    /// The zone's SOA for negative answers. Its TTL limits how long they are cached (RFC 2308 section 5).
     #[must_use]
     pub fn soa(&self) -> Record {
         self.soa_of(&self.origin)
@@ -202,8 +202,8 @@ impl Zone {
         Record { name: apex.clone(), ttl: SOA_MINIMUM, data }
     }
 
-    /// The records of one type at a name, in order, and what belongs into the additional section; those that DNS can say.
-    pub(crate) fn records(&self, name: &Fqdn, found: &Found<'_>, wanted: Wanted) -> (Vec<Record>, Vec<Record>) {
+    /// The answer and additional records of one type at a name, unshuffled. Drops records with overlong names.
+    pub(crate) fn records(&self, name: &Fqdn, found: &Found<'_>, wanted: QueryType) -> (Vec<Record>, Vec<Record>) {
         let (mut answers, mut additional) = match found {
             Found::Apex => self.apex(wanted),
             Found::Empty | Found::Nothing => (vec![], vec![]),
@@ -212,78 +212,78 @@ impl Zone {
                 (host.map(|host| self.addresses(name, host, wanted)).unwrap_or_default(), vec![])
             }
             Found::Host(host) => (self.host(name, host, wanted), vec![]),
-            Found::Service(asked) => self.service_records(name, asked, wanted),
+            Found::Service(selection) => self.service_records(name, selection, wanted),
         };
         answers.retain(Record::fits);
         additional.retain(Record::fits);
         (answers, additional)
     }
 
-    fn apex(&self, wanted: Wanted) -> (Vec<Record>, Vec<Record>) {
+    fn apex(&self, wanted: QueryType) -> (Vec<Record>, Vec<Record>) {
         match wanted {
-            Wanted::Txt => {
+            QueryType::Txt => {
                 let texts = vec![alloc::format!("cluster={}", self.cluster)];
                 (vec![self.record(&self.origin, Data::Txt(texts))], vec![])
             }
-            wanted => self.top(&self.origin, wanted),
+            wanted => self.apex_records(&self.origin, wanted),
         }
     }
 
-    /// What every zone has at its top (RFC 2181 section 6.1): this one, and those that it answers for besides.
-    fn top(&self, apex: &Fqdn, wanted: Wanted) -> (Vec<Record>, Vec<Record>) {
+    /// The SOA or NS records at an apex (RFC 2181 section 6.1), for this zone, `localhost` or a reverse name.
+    fn apex_records(&self, apex: &Fqdn, wanted: QueryType) -> (Vec<Record>, Vec<Record>) {
         match wanted {
-            Wanted::Soa => (vec![self.soa_of(apex)], vec![]),
-            Wanted::Ns => {
+            QueryType::Soa => (vec![self.soa_of(apex)], vec![]),
+            QueryType::Ns => {
                 let servers = self.servers();
                 let names = servers.iter().map(|(name, _)| self.record(apex, Data::Ns(name.clone())));
                 let glue = servers.iter().flat_map(|(name, at)| at.iter().map(move |at| (name, *at)));
                 (names.collect(), glue.map(|(name, at)| self.record(name, Data::Address(at))).collect())
             }
-            Wanted::A
-            | Wanted::Aaaa
-            | Wanted::Srv
-            | Wanted::Txt
-            | Wanted::Ptr
-            | Wanted::Https
-            | Wanted::Svcb
-            | Wanted::Any
-            | Wanted::Other => (vec![], vec![]),
+            QueryType::A
+            | QueryType::Aaaa
+            | QueryType::Srv
+            | QueryType::Txt
+            | QueryType::Ptr
+            | QueryType::Https
+            | QueryType::Svcb
+            | QueryType::Any
+            | QueryType::Other => (vec![], vec![]),
         }
     }
 
-    /// The zone's name servers, and where they answer. Who follows an NS record asks on port 53, so these are nodes that are seen to
-    /// answer there, this one first. A zone must have one: if there is none, it is the node that answers, on whichever port it does.
+    /// The zone's name servers and their addresses. Resolvers follow NS records to port 53, so these are the nodes seen
+    /// to answer there, this node first. A zone needs one, so the fallback is this node, whatever its port.
     fn servers(&self) -> Vec<(Fqdn, Vec<IpAddr>)> {
-        // From the few addresses, not from all nodes: what a question costs follows from its answer.
+        // Start from the few addresses instead of all nodes, so that the cost depends on the answer's size.
         let answering: BTreeSet<NodeId> = self.answering.iter().flat_map(|at| self.nodes_at(*at)).collect();
         let others = answering.into_iter().filter(|id| Some(*id) != self.here);
         let server = |id: NodeId| {
-            // Of two nodes with one name it leads to one.
+            // If two nodes share a name, only the one that the name resolves to qualifies.
             let host = self.nodes.get(&id).filter(|host| self.node_names.get(&host.name) == Some(&id))?;
             let answers: Vec<IpAddr> = host.addresses().filter(|at| self.answering.contains(at)).collect();
             Some((self.node_fqdn(&host.name), answers)).filter(|(name, answers)| name.fits() && !answers.is_empty())
         };
         let found: Vec<_> = self.here.into_iter().chain(others).filter_map(server).take(MAX_SERVERS).collect();
-        if found.is_empty() { vec![(self.origin.prefixed(&["ns"]), self.own().collect())] } else { found }
+        if found.is_empty() { vec![(self.origin.prefixed(&["ns"]), self.own_addresses().collect())] } else { found }
     }
 
-    fn host(&self, name: &Fqdn, host: &Host, wanted: Wanted) -> Vec<Record> {
+    fn host(&self, name: &Fqdn, host: &Host, wanted: QueryType) -> Vec<Record> {
         let mut out = self.addresses(name, host, wanted);
-        if wanted == Wanted::Txt && !host.labels.is_empty() {
+        if wanted == QueryType::Txt && !host.labels.is_empty() {
             let texts = host.labels.iter().map(|(key, value)| alloc::format!("{key}={value}")).collect();
             out.push(self.record(name, Data::Txt(texts)));
         }
         out
     }
 
-    fn addresses(&self, name: &Fqdn, host: &Host, wanted: Wanted) -> Vec<Record> {
+    fn addresses(&self, name: &Fqdn, host: &Host, wanted: QueryType) -> Vec<Record> {
         let fits = host.addresses().filter(|address| is_of_family(*address, wanted));
         fits.map(|address| self.record(name, Data::Address(address))).collect()
     }
 
-    /// Answers for the zones beside the table's: `localhost` with all below it, for which nobody else is asked, and each reverse name
-    /// that leads to something, beside which nothing is ours.
-    pub(crate) fn apart(&self, name: &Fqdn, wanted: Wanted) -> Answer {
+    /// Answers names outside the main zone: `localhost` and its subdomains, which are never forwarded, and the reverse
+    /// names of known addresses. All other names are `NotOurs`.
+    pub(crate) fn answer_outside(&self, name: &Fqdn, wanted: QueryType) -> Answer {
         let (apex, own) = if name.labels().last().is_some_and(|label| label == LOCALHOST) {
             (Fqdn::parse(LOCALHOST), self.localhost(name, wanted))
         } else {
@@ -291,26 +291,26 @@ impl Zone {
             if pointers.is_empty() {
                 return Answer::NotOurs;
             }
-            (name.clone(), if matches!(wanted, Wanted::Ptr | Wanted::Any) { pointers } else { vec![] })
+            (name.clone(), if matches!(wanted, QueryType::Ptr | QueryType::Any) { pointers } else { vec![] })
         };
         let (answers, additional) =
-            if own.is_empty() && *name == apex { self.top(&apex, wanted) } else { (own, vec![]) };
+            if own.is_empty() && *name == apex { self.apex_records(&apex, wanted) } else { (own, vec![]) };
         match answers.is_empty() {
             true => Answer::NoData(self.soa_of(&apex)),
             false => Answer::Found { answers, additional },
         }
     }
 
-    /// The host of who asks.
-    fn localhost(&self, name: &Fqdn, wanted: Wanted) -> Vec<Record> {
+    /// The loopback address records for `name`.
+    fn localhost(&self, name: &Fqdn, wanted: QueryType) -> Vec<Record> {
         let addresses = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
-        // Of any type, one is enough.
-        let wanted = if wanted == Wanted::Any { Wanted::A } else { wanted };
+        // One type is enough for an ANY query.
+        let wanted = if wanted == QueryType::Any { QueryType::A } else { wanted };
         let fits = addresses.into_iter().filter(|address| is_of_family(*address, wanted));
         fits.map(|address| self.record(name, Data::Address(address))).collect()
     }
 
-    /// What a reverse name leads to.
+    /// The PTR records of a reverse name.
     fn pointers(&self, name: &Fqdn) -> Vec<Record> {
         let (names, ttl) = address_of_reverse(name).map(|address| self.names_of(address)).unwrap_or_default();
         let pointers = names.into_iter().map(|target| Record { name: name.clone(), ttl, data: Data::Ptr(target) });
@@ -321,15 +321,15 @@ impl Zone {
         self.origin.prefixed(&[name, "node"])
     }
 
-    /// A record of the zone itself, or of a node.
+    /// Builds a record with the zone's default TTL, for the apex or a node.
     pub(crate) fn record(&self, name: &Fqdn, data: Data) -> Record {
         Record { name: name.clone(), ttl: self.ttl, data }
     }
 }
 
-pub(crate) fn is_of_family(address: IpAddr, wanted: Wanted) -> bool {
+pub(crate) fn is_of_family(address: IpAddr, wanted: QueryType) -> bool {
     match address {
-        IpAddr::V4(_) => wanted == Wanted::A,
-        IpAddr::V6(_) => wanted == Wanted::Aaaa,
+        IpAddr::V4(_) => wanted == QueryType::A,
+        IpAddr::V6(_) => wanted == QueryType::Aaaa,
     }
 }

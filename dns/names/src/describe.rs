@@ -1,52 +1,52 @@
-//! What stands at a name, for people: all its records at once, and the service that it leads to.
+//! Describes a name for people: all its records, and the service that it belongs to.
 
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use crate::answer::{Answer, Record, TYPES, Wanted};
+use crate::answer::{Answer, QueryType, Record, TYPES};
 use crate::find::{Found, protocol};
 use crate::name::{Fqdn, address_of_reverse};
 use crate::zone::{Service, Zone};
 
 /// Whether a name exists.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Standing {
+pub enum NameStatus {
     /// It exists, with or without records.
     Exists,
     /// NXDOMAIN.
     Nothing,
-    /// It lies outside: it is forwarded, or REFUSED.
+    /// The name is outside the zone. Queries for it are forwarded or REFUSED.
     NotOurs,
 }
 
 impl Zone {
-    /// Whether a name exists, and all its records, each type in order.
+    /// Returns whether a name exists, and all its records grouped by type.
     #[must_use]
-    pub fn describe(&self, name: &Fqdn) -> (Standing, Vec<Record>) {
+    pub fn describe(&self, name: &Fqdn) -> (NameStatus, Vec<Record>) {
         let Some(labels) = name.within(&self.origin) else {
-            let of = |wanted: &Wanted| match self.apart(name, *wanted) {
+            let of = |wanted: &QueryType| match self.answer_outside(name, *wanted) {
                 Answer::Found { answers, .. } => answers,
                 Answer::NoData(_) | Answer::NoName(_) | Answer::NotOurs => Vec::new(),
             };
             let records: Vec<Record> = TYPES.iter().flat_map(of).collect();
-            return (if records.is_empty() { Standing::NotOurs } else { Standing::Exists }, records);
+            return (if records.is_empty() { NameStatus::NotOurs } else { NameStatus::Exists }, records);
         };
         let found = self.find(labels);
-        let of = |wanted: &Wanted| self.records(name, &found, *wanted).0;
+        let of = |wanted: &QueryType| self.records(name, &found, *wanted).0;
         match found {
-            Found::Nothing => (Standing::Nothing, Vec::new()),
-            _ => (Standing::Exists, TYPES.iter().flat_map(of).collect()),
+            Found::Nothing => (NameStatus::Nothing, Vec::new()),
+            _ => (NameStatus::Exists, TYPES.iter().flat_map(of).collect()),
         }
     }
 
-    /// The service that a name leads to, or would lead to if it had instances: its name and its stack's, case-folded.
+    /// The lowercase service and stack names that `name` belongs to, even if the service has no instances.
     #[must_use]
     pub fn service_of(&self, name: &Fqdn) -> Option<(String, String)> {
         let (held, _) = self.subject(name.within(&self.origin)?)?;
         Some((String::from(held.service()), String::from(held.stack())))
     }
 
-    /// The service that labels lead to, and where its own begin.
+    /// The service that `labels` belong to, and the index at which the service's own labels start.
     pub(crate) fn subject(&self, labels: &[String]) -> Option<(&Service, usize)> {
         let (front, service) = match labels {
             [below @ .., stack, _, last] if last == "node" && !below.is_empty() => self.split_service(below, stack)?,
@@ -59,10 +59,10 @@ impl Zone {
         Some((service, front.len()))
     }
 
-    /// A name as people type it: what does not end with a dot and lies outside is meant within the zone. A service or a
-    /// replica may be written as it is everywhere else, `shop/web` or `shop/web.1`.
+    /// Parses a name that a user typed. A name without a final dot is relative to the zone, unless it is a reverse name
+    /// or already in the zone. The forms `shop/web` and `shop/web.1` of other commands are accepted too.
     #[must_use]
-    pub fn typed(&self, text: &str) -> Fqdn {
+    pub fn parse_input(&self, text: &str) -> Fqdn {
         let name = Fqdn::parse(text);
         let is_whole =
             text.ends_with('.') || name.within(&self.origin).is_some() || address_of_reverse(&name).is_some();
@@ -74,7 +74,7 @@ impl Zone {
         self.origin.prefixed(&labels)
     }
 
-    /// The name, within the zone, of what is written `stack/service` or `stack/service.slot`.
+    /// Converts `stack/service` or `stack/service.slot` to a name relative to the zone.
     fn replica(&self, text: &str) -> Option<Fqdn> {
         let (stack, rest) = text.split_once('/')?;
         let splits = rest.rmatch_indices('.').filter_map(|(at, _)| Some((rest.get(..at)?, rest.get(at + 1..)?)));

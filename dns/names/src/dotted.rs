@@ -1,6 +1,6 @@
 //! Services with dots in their names, such as `laravel.test`.
 //!
-//! The table keeps such a name as one label. Clients ask for it as several labels, and answers name it that way too.
+//! The zone stores such a name as one label. Queries and answers use several labels for it.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 use crate::name::Fqdn;
 use crate::zone::{Service, Zone};
 
-/// The names above dotted services, such as `test` above `laravel.test`: by stack and name, how many services each has.
+/// The parent names of dotted services, such as `test` for `laravel.test`. Counts the services per stack and parent.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Parents(Arc<BTreeMap<(String, String), usize>>);
 

@@ -1,8 +1,11 @@
-//! The zone as a zone file (RFC 1035 section 5), for other servers, for comparing, and for looking at.
+//! Exports the zone as a zone file (RFC 1035 section 5), for other servers, comparisons and inspection.
 //!
-//! What depends on chance has no place in one: names with `rr` are left out. So are ports and slots below `nearest`, labels and
-//! nodes, but for the targets of records: they would be many, and say nothing new. And so are reverse names: each is a zone of its
-//! own. Records that would break a limit of DNS are in no answer ([`Zone::records`]), and so not here: no server would load them.
+//! The export omits:
+//!
+//! - Names with `rr`, because their answers are random.
+//! - Ports and slots below `nearest`, labels and nodes, except record targets. They are numerous and redundant.
+//! - Reverse names, because each is a separate zone.
+//! - Records that exceed a DNS limit. No answer has them ([`Zone::records`]), and no server would load them.
 
 use alloc::collections::BTreeSet;
 use alloc::string::{String, ToString};
@@ -11,7 +14,7 @@ use alloc::vec::Vec;
 use core::fmt;
 use core::net::IpAddr;
 
-use crate::answer::{Data, Record, TYPES, Wanted};
+use crate::answer::{Data, QueryType, Record, TYPES};
 use crate::find::{HTTPS, is_https};
 use crate::name::Fqdn;
 use crate::quick::{SOA_MINIMUM, SOA_TIMERS};
@@ -30,7 +33,7 @@ impl Zone {
         for name in &names {
             let Some(labels) = name.within(&self.origin) else { continue };
             let found = self.find(labels);
-            for wanted in TYPES.iter().filter(|wanted| **wanted != Wanted::Soa) {
+            for wanted in TYPES.iter().filter(|wanted| **wanted != QueryType::Soa) {
                 out.extend(self.records(name, &found, *wanted).0);
             }
         }
@@ -90,7 +93,7 @@ impl Zone {
     }
 }
 
-/// A text that can be a label as it is.
+/// True if `text` is a valid DNS label without escaping.
 fn is_plain(text: &str) -> bool {
     (1..64).contains(&text.len()) && text.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_'))
 }
@@ -113,7 +116,7 @@ impl fmt::Display for Data {
                 let kind = if *is_https { "HTTPS" } else { "SVCB" };
                 write!(f, "{kind} {priority} {target}")?;
                 if !alpn.is_empty() {
-                    write!(f, " alpn={}", listed(alpn))?;
+                    write!(f, " alpn={}", format_list(alpn))?;
                 }
                 write!(f, " port={port}")?;
                 let family = |hint: &IpAddr| if hint.is_ipv4() { "ipv4hint" } else { "ipv6hint" };
@@ -134,8 +137,8 @@ impl fmt::Display for Data {
     }
 }
 
-/// A list in a parameter of HTTPS and SVCB (RFC 9460 appendix A.1). A backslash is escaped for the list, and that for the file.
-fn listed(items: &[String]) -> String {
+/// Formats an HTTPS or SVCB value list (RFC 9460 appendix A.1). A backslash is escaped twice: for list and file.
+fn format_list(items: &[String]) -> String {
     let mut out = String::new();
     for byte in items.join(",").bytes() {
         match byte {

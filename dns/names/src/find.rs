@@ -1,7 +1,7 @@
-//! What stands at a name, read from the right: stack, service, which of its instances, in which order, which port.
+//! Name lookup, from right to left: stack, service, instance filter, order, port.
 //!
-//! `[_<port>._<proto>.][nearest.|rr.][<slot>.|<value>.<key>.|<tag>.]<service>.<stack>[.<node>.node]`. Whatever stands below an
-//! existing name and is none of these forms does not exist; whatever stands above an existing one does (RFC 8020).
+//! The grammar is `[_<port>._<proto>.][nearest.|rr.][<slot>.|<value>.<key>.|<tag>.]<service>.<stack>[.<node>.node]`.
+//! Any other name below an existing name does not exist. Every ancestor of an existing name exists (RFC 8020).
 
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -9,42 +9,42 @@ use alloc::vec::Vec;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Protocol, PublishedPort, Slot};
 
-use crate::change::{About, Instance};
-use crate::stacks::may_speak;
+use crate::change::{Instance, ServiceInfo};
+use crate::stacks::may_have_protocol;
 use crate::zone::{Host, Service, Zone, fold, slot_label, value};
 
-/// What stands at a name.
+/// The result of a name lookup.
 pub(crate) enum Found<'a> {
     /// The zone itself.
     Apex,
-    /// Exists only because something lies below it.
+    /// An empty non-terminal: the name exists only because names below it do.
     Empty,
-    /// The node that answers.
+    /// The local node.
     Here,
     /// A node.
     Host(&'a Host),
-    /// Instances.
-    Service(Asked<'a>),
+    /// Instances of a service.
+    Service(Selection<'a>),
     /// No such name.
     Nothing,
 }
 
-/// Which instances of a service, and which of their ports.
-pub(crate) struct Asked<'a> {
+/// The instances and ports of a service that a name selects.
+pub(crate) struct Selection<'a> {
     pub(crate) service: &'a Service,
     pub(crate) instances: Vec<&'a Instance>,
-    /// Left out of them: their nodes are suspect, and others remain.
-    pub(crate) doubted: Vec<&'a Instance>,
+    /// Instances excluded because their nodes are suspect and others remain.
+    pub(crate) suspects: Vec<&'a Instance>,
     pub(crate) port: Port<'a>,
     pub(crate) order: Order,
-    /// What its texts tell.
+    /// Determines what the name's TXT records describe.
     pub(crate) subject: Subject,
-    /// So many records that lead to instances are enough.
-    pub(crate) most: usize,
+    /// Maximum number of records with targets to build.
+    pub(crate) limit: usize,
 }
 
-impl<'a> Asked<'a> {
-    /// What is suspect is judged last, by what the name has chosen: a replica's own name leads to it while it may run.
+impl<'a> Selection<'a> {
+    /// Filters suspect instances last, so that a replica's own name still resolves while its node is suspect.
     fn of(
         service: &'a Service,
         mut instances: Vec<&'a Instance>,
@@ -53,30 +53,30 @@ impl<'a> Asked<'a> {
         subject: Subject,
     ) -> Self {
         let fits = |instance: &Instance| instance.ports.iter().any(|held| port.fits(service, instance, held));
-        let others_remain = instances.iter().any(|instance| !instance.doubtful && fits(instance));
-        let doubted = instances.extract_if(.., |instance| others_remain && instance.doubtful).collect();
-        Self { service, instances, doubted, port, order, subject, most: usize::MAX }
+        let others_remain = instances.iter().any(|instance| !instance.is_suspect && fits(instance));
+        let suspects = instances.extract_if(.., |instance| others_remain && instance.is_suspect).collect();
+        Self { service, instances, suspects, port, order, subject, limit: usize::MAX }
     }
 }
 
-/// What the name stands for.
+/// Whether a name refers to a service or to one slot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Subject {
-    /// A service, or some of it.
+    /// A service, or a subset of its instances.
     Service,
     /// One slot.
     Slot,
 }
 
-/// A filter of ports.
+/// A port filter.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Port<'a> {
     /// No port is named.
     Any,
-    /// `_<port>._<proto>`, by the port's name or its inner number; without a port, all of the protocol.
+    /// `_<port>._<proto>`, with the port's name or inner number. Without a port it matches the whole protocol.
     Named(Option<&'a str>, &'a str),
-    /// `_<port>._https`, where a URL names a port (RFC 9460 section 2.3): by the number inside or on the node; without one, all
-    /// that speak HTTPS.
+    /// `_<port>._https`, for a URL with a port (RFC 9460 section 2.3). It matches the inner or the published number.
+    /// Without a number it matches all HTTPS ports.
     Https(Option<&'a str>),
 }
 
@@ -100,14 +100,14 @@ impl Port<'_> {
     }
 }
 
-/// Which of the instances that fit are answered with.
+/// Which of the matching instances the answer includes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Order {
     /// All.
     All,
-    /// The nearest: this node's, else this zone's, else those with the shortest round trips.
+    /// The nearest: on this node, else with the same `zone` label, else with the shortest round trips.
     Near,
-    /// One, drawn anew each time.
+    /// One, chosen at random for each query.
     One,
 }
 
@@ -120,15 +120,17 @@ impl Zone {
             [front @ .., last] if last == "node" => self.find_on_node(front),
             [stack] | [_, stack] if !self.stacks.has(stack) => Found::Nothing,
             [_] => Found::Empty,
-            [proto, stack] if protocol(proto).is_some_and(|proto| self.stacks.may_speak(stack, proto)) => Found::Empty,
+            [proto, stack] if protocol(proto).is_some_and(|proto| self.stacks.may_have_protocol(stack, proto)) => {
+                Found::Empty
+            }
             [service, proto, stack] if service.starts_with('_') && protocol(proto).is_some() => {
                 let named = service.get(1..).and_then(|service| self.service(service, stack));
                 let (Some(held), Some(proto)) = (named, protocol(proto)) else { return Found::Nothing };
-                if !may_speak(held.instances(), proto) {
+                if !may_have_protocol(held.instances(), proto) {
                     return Found::Nothing;
                 }
                 let (port, instances) = (Port::Named(None, proto), held.instances().iter().collect());
-                Found::Service(Asked::of(held, instances, port, Order::All, Subject::Service))
+                Found::Service(Selection::of(held, instances, port, Order::All, Subject::Service))
             }
             [below @ .., stack] => {
                 let found = self.split_service(below, stack);
@@ -139,7 +141,7 @@ impl Zone {
         }
     }
 
-    /// `<node>`, or `[...]<service>.<stack>.<node>`: what runs there.
+    /// Looks up `<node>` or `[...]<service>.<stack>.<node>`, which selects the instances on that node.
     fn find_on_node<'a>(&'a self, labels: &'a [String]) -> Found<'a> {
         let [front @ .., name] = labels else { return Found::Empty };
         let (Some(id), Some(host)) = (self.node_names.get(name), self.node_by_name(name)) else {
@@ -169,8 +171,8 @@ impl Zone {
         }
     }
 
-    /// What the labels in front of a service choose among its instances, or among those on a node. Of the whole service the
-    /// replicas that it shall have exist, and the labels that it declares, whether there are such instances or not.
+    /// Filters `instances` by the labels in `front`. `is_whole` is false below a node's name. If it is true, the names
+    /// of desired replicas and declared labels exist even without a matching instance.
     fn find_instances<'a>(
         &'a self,
         front: &'a [String],
@@ -184,18 +186,18 @@ impl Zone {
         if let [left @ .., last] = rest
             && is_selection(last)
         {
-            let is_named = slots_named(self, last);
+            let is_named = slot_matcher(self, last);
             let in_slot = |instance: &&Instance| is_named(instance.slot);
             if instances.iter().any(in_slot) {
                 instances.retain(in_slot);
                 (rest, subject) = (left, Subject::Slot);
-            } else if is_whole && self.shall_have(held.about(), last) {
+            } else if is_whole && self.is_desired_replica(held.about(), last) {
                 instances.clear();
                 rest = left;
             } else {
                 let (wanted, left) = match left {
                     [left @ .., value] if is_selection(value) => (&**value, left),
-                    // A label without a value is chosen by its key alone, as one chooses by tags.
+                    // A label without a value is a tag, selected by its key alone.
                     _ => ("", left),
                 };
                 let exists = |fits: &dyn Fn(&str) -> bool| {
@@ -237,32 +239,32 @@ impl Zone {
             },
             _ => return Found::Nothing,
         };
-        Found::Service(Asked::of(held, instances, port, order, subject))
+        Found::Service(Selection::of(held, instances, port, order, subject))
     }
 
-    /// A service shall have a replica that is called so: a numbered one, or a global service's on a node.
-    fn shall_have(&self, about: &About, label: &str) -> bool {
-        // `01` and `+1` are numbers, and name nothing.
+    /// True if `label` names a desired replica: a slot number, or a node for a global service.
+    fn is_desired_replica(&self, about: &ServiceInfo, label: &str) -> bool {
+        // `01` and `+1` parse as numbers but are not slot names.
         let is_number = |n: u32| (1..=about.replicas).contains(&n) && n.to_string() == label;
         label.parse::<u32>().is_ok_and(is_number) || about.is_global() && self.node_names.contains_key(label)
     }
 
-    /// A node's label, by its key in any case.
+    /// A node's label, with a case-insensitive key.
     pub(crate) fn label(&self, node: NodeId, key: &str) -> Option<&str> {
         value(&self.nodes.get(&node)?.labels, key)
     }
 
-    /// A label of an instance: its own, else its node's.
+    /// An instance's label: from its revision, or else from its node.
     pub(crate) fn label_of<'a>(&'a self, service: &'a Service, instance: &Instance, key: &str) -> Option<&'a str> {
         service.label(instance, key).or_else(|| self.label(instance.node, key))
     }
 }
 
-/// Tells the slots that a label names, as [`slot_label`] writes them; the label is read once.
-fn slots_named<'a>(zone: &'a Zone, label: &'a str) -> impl Fn(Slot) -> bool + 'a {
+/// Returns a predicate for the slots that `label` names in the format of [`slot_label`]. Parses the label once.
+fn slot_matcher<'a>(zone: &'a Zone, label: &'a str) -> impl Fn(Slot) -> bool + 'a {
     let run = |(time, n): (&str, &str)| Some(Slot::Run(time.parse().ok()?, n.parse().ok()?));
     let slot = label.parse().map(Slot::Number).ok().or_else(|| label.split_once('-').and_then(run));
-    // `01` and `+1` are numbers, and name nothing.
+    // `01` and `+1` parse as numbers but are not slot names.
     let slot = slot.filter(|slot| slot_label(zone, *slot) == label);
     move |other| match other {
         Slot::Number(_) | Slot::Run(..) => slot == Some(other),
@@ -273,31 +275,31 @@ fn slots_named<'a>(zone: &'a Zone, label: &'a str) -> impl Fn(Slot) -> bool + 'a
     }
 }
 
-/// True if an instance has such a port, or if there is none that could tell: which ports a service has, its instances say.
+/// True if an instance has a matching port. Also true without instances, because the ports are then unknown.
 fn has_port(service: &Service, instances: &[&Instance], port: Port<'_>) -> bool {
     let has = |instance: &&Instance| instance.ports.iter().any(|held| port.fits(service, instance, held));
     instances.is_empty() || instances.iter().any(has)
 }
 
-/// What the two labels of a port ask for, or the second of them alone.
+/// Parses `_<port>._<proto>`, or `_<proto>` alone, into a port filter.
 fn port_of<'a>(port: Option<&'a str>, proto: &'a str) -> Option<Port<'a>> {
     let https = || (proto == "_https").then_some(Port::Https(port));
     protocol(proto).map(|proto| Port::Named(port, proto)).or_else(https)
 }
 
-/// The name of a port that gets HTTPS records. Not `http`: an HTTPS record tells browsers never to speak plain HTTP.
+/// The port name that gets HTTPS records. `http` gets none, because they stop browsers from using plain HTTP.
 pub(crate) const HTTPS: &str = "https";
-/// The label that names, with commas between them, ports of other names that get them too.
+/// The label with a comma-separated list of further port names that get HTTPS records.
 const ALSO_HTTPS: &str = "dns-https";
 
-/// True if a port has that name, or is the one for it and got no name: then its number is its name. Or if its revision says so.
+/// True if the port is named `https`, is an unnamed TCP port 443, or is listed in the label `dns-https`.
 pub(crate) fn is_https(service: &Service, instance: &Instance, port: &PublishedPort) -> bool {
     let is_named = |names: &str| names.split(',').any(|name| port.name.eq_ignore_ascii_case(name));
     let is_called = port.name.eq_ignore_ascii_case(HTTPS) || port.name == "443" && port.protocol == Protocol::Tcp;
     is_called || service.label(instance, ALSO_HTTPS).is_some_and(is_named)
 }
 
-/// `_tcp` or `_udp`, without its sign.
+/// Parses `_tcp` or `_udp`, and returns it without the underscore.
 pub(crate) fn protocol(label: &str) -> Option<&str> {
     label.strip_prefix('_').filter(|name| matches!(*name, "tcp" | "udp"))
 }

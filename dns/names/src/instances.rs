@@ -1,6 +1,6 @@
-//! A service's records: addresses, SRV, HTTPS and SVCB, texts.
+//! Builds a service's records: A, AAAA, SRV, HTTPS, SVCB and TXT.
 //!
-//! A name answers only with addresses on which a port can be reached: an instance without one is left out.
+//! Answers omit the addresses of instances that have no reachable port.
 
 use alloc::string::{String, ToString};
 use alloc::vec;
@@ -11,128 +11,133 @@ use core::ops::RangeInclusive;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{PublishedPort, Slot};
 
-use crate::answer::{Data, Record, Wanted, is_of_family};
+use crate::answer::{Data, QueryType, Record, is_of_family};
 use crate::change::Instance;
-use crate::find::{Asked, Order, Port, Subject, is_https};
+use crate::find::{Order, Port, Selection, Subject, is_https};
 use crate::name::Fqdn;
 use crate::zone::{Service, Zone, slot_label};
 
-/// The label by which SRV records are weighted: a node's, times a service's.
+/// The label for the SRV weight. The node's value is multiplied by the service's.
 const WEIGHT: &str = "dns-weight";
-/// The label that says which instances clients turn to only when those with lower numbers are gone: a service's, else a node's.
+/// The label for the SRV priority, from the service or else the node. Clients try lower numbers first.
 const PRIORITY: &str = "dns-priority";
-/// The label that names, with commas between them, the protocols that a service's ports speak (ALPN, RFC 9460 section 7.1).
+/// The label with the comma-separated protocols of a service's ports (ALPN, RFC 9460 section 7.1).
 const ALPN: &str = "dns-alpn";
-/// How long the name of a protocol may be, in bytes: a record has no room for others.
+/// The length in bytes that a record allows for a protocol name.
 const PROTOCOL: RangeInclusive<usize> = 1..=255;
-/// The label of a node that says in which zone it is.
+/// The node label that gives the node's location.
 const ZONE: &str = "zone";
-/// No message holds so many records that lead to instances: it has 64 KiB at most, and each of them 25 bytes at least.
-pub(crate) const MOST: usize = 2_622;
+/// An upper bound on records with targets in one message: 64 KiB, at 25 bytes or more per record.
+pub(crate) const MAX_TARGETS: usize = 2_622;
 
-/// What to write instead of a label's value that names could not read, and would pass over without a word; none if they
-/// can, or if the label says nothing to them. Whoever takes labels of nodes or services refuses them by this.
+/// Validates the value of a `dns-*` label that the zone would otherwise ignore silently. Returns a remedy if it is
+/// invalid. Code that accepts node or service labels calls this to reject them.
 #[must_use]
 pub fn unreadable_label(key: &str, value: &str) -> Option<&'static str> {
     let is = |known: &str| key.eq_ignore_ascii_case(known);
     if (is(WEIGHT) || is(PRIORITY)) && value.parse::<u16>().is_err() {
         Some("write a number from 0 to 65535")
     } else if is(ALPN) && value.split(',').any(|protocol| !PROTOCOL.contains(&protocol.trim().len())) {
-        Some("write names of protocols, 1 to 255 bytes each, with commas between them: h2,h3")
+        Some("write comma-separated protocol names of 1 to 255 bytes each, such as h2,h3")
     } else {
         None
     }
 }
 
 impl Service {
-    /// A record of one of its names.
+    /// Builds a record with the service's TTL.
     fn record(&self, name: &Fqdn, data: Data) -> Record {
         Record { name: name.clone(), ttl: self.about().naming.ttl, data }
     }
 }
 
 impl Zone {
-    /// The records of one type of what was asked for, and the addresses of the targets.
-    pub(crate) fn service_records(&self, name: &Fqdn, asked: &Asked<'_>, wanted: Wanted) -> (Vec<Record>, Vec<Record>) {
-        let is_web = matches!(asked.port, Port::Https(_));
+    /// The records of one type for the selected instances, and the address records of their targets.
+    pub(crate) fn service_records(
+        &self,
+        name: &Fqdn,
+        selection: &Selection<'_>,
+        wanted: QueryType,
+    ) -> (Vec<Record>, Vec<Record>) {
+        let is_web = matches!(selection.port, Port::Https(_));
         match wanted {
-            Wanted::A | Wanted::Aaaa if asked.port == Port::Any => {
+            QueryType::A | QueryType::Aaaa if selection.port == Port::Any => {
                 let is_wanted = |address: &IpAddr| is_of_family(*address, wanted);
                 let fits =
                     |instance: &Instance| !instance.ports.is_empty() && instance.addresses().any(|at| is_wanted(&at));
-                let near = self.nearest(asked, fits);
+                let near = self.nearest(selection, fits);
                 let mut addresses: Vec<_> = near.into_iter().flat_map(Instance::addresses).filter(is_wanted).collect();
                 addresses.sort_unstable();
                 addresses.dedup();
-                (addresses.into_iter().map(|at| asked.service.record(name, Data::Address(at))).collect(), vec![])
+                (addresses.into_iter().map(|at| selection.service.record(name, Data::Address(at))).collect(), vec![])
             }
-            Wanted::Srv if !is_web => self.targets(
+            QueryType::Srv if !is_web => self.targets(
                 name,
-                asked,
+                selection,
                 |_, _| true,
                 |priority, instance, port, target| {
-                    let weight = self.weight(asked.service, instance);
+                    let weight = self.weight(selection.service, instance);
                     Data::Srv { priority, weight, port: port.outer, target }
                 },
             ),
-            Wanted::Https if is_web || asked.port == Port::Any => {
-                let fits = |instance: &Instance, port: &PublishedPort| is_https(asked.service, instance, port);
-                self.targets(name, asked, fits, |near, instance, port, target| {
-                    binding(true, near, asked.service, instance, port, target)
+            QueryType::Https if is_web || selection.port == Port::Any => {
+                let fits = |instance: &Instance, port: &PublishedPort| is_https(selection.service, instance, port);
+                self.targets(name, selection, fits, |near, instance, port, target| {
+                    binding(true, near, selection.service, instance, port, target)
                 })
             }
-            Wanted::Svcb if matches!(asked.port, Port::Named(..)) => self.targets(
+            QueryType::Svcb if matches!(selection.port, Port::Named(..)) => self.targets(
                 name,
-                asked,
+                selection,
                 |_, _| true,
-                |near, instance, port, target| binding(false, near, asked.service, instance, port, target),
+                |near, instance, port, target| binding(false, near, selection.service, instance, port, target),
             ),
-            Wanted::Txt if asked.port == Port::Any => (self.texts(name, asked), vec![]),
-            Wanted::A
-            | Wanted::Aaaa
-            | Wanted::Srv
-            | Wanted::Https
-            | Wanted::Svcb
-            | Wanted::Txt
-            | Wanted::Soa
-            | Wanted::Ns
-            | Wanted::Ptr
-            | Wanted::Any
-            | Wanted::Other => (vec![], vec![]),
+            QueryType::Txt if selection.port == Port::Any => (self.texts(name, selection), vec![]),
+            QueryType::A
+            | QueryType::Aaaa
+            | QueryType::Srv
+            | QueryType::Https
+            | QueryType::Svcb
+            | QueryType::Txt
+            | QueryType::Soa
+            | QueryType::Ns
+            | QueryType::Ptr
+            | QueryType::Any
+            | QueryType::Other => (vec![], vec![]),
         }
     }
 
-    /// A record for each port that fits, and the addresses of their targets. Where fewer are enough, they are those of
-    /// the first instances, or of the nearest.
+    /// Builds a record for each matching port, and the address records of the targets. Stops at the selection's limit,
+    /// taking the nearest instances first for `nearest` names.
     fn targets(
         &self,
         name: &Fqdn,
-        asked: &Asked<'_>,
+        selection: &Selection<'_>,
         fits: impl Fn(&Instance, &PublishedPort) -> bool,
         data: impl Fn(u16, &Instance, &PublishedPort, Fqdn) -> Data,
     ) -> (Vec<Record>, Vec<Record>) {
         let (mut answers, mut additional) = (Vec::new(), Vec::new());
-        let far = |instance: &Instance| if asked.order == Order::Near { self.distance(instance.node) } else { 0 };
-        let mut instances: Vec<_> = asked.instances.iter().map(|instance| (far(instance), *instance)).collect();
+        let far = |instance: &Instance| if selection.order == Order::Near { self.distance(instance.node) } else { 0 };
+        let mut instances: Vec<_> = selection.instances.iter().map(|instance| (far(instance), *instance)).collect();
         instances.sort_by_key(|(far, _)| *far);
         for (far, instance) in instances {
-            if answers.len() >= asked.most {
+            if answers.len() >= selection.limit {
                 break;
             }
             let is_meant =
-                |port: &&PublishedPort| asked.port.fits(asked.service, instance, port) && fits(instance, port);
+                |port: &&PublishedPort| selection.port.fits(selection.service, instance, port) && fits(instance, port);
             let mut ports = instance.ports.iter().filter(is_meant).peekable();
             if ports.peek().is_none() {
                 continue;
             }
-            let priority = match asked.order {
+            let priority = match selection.order {
                 Order::Near => far,
-                Order::All | Order::One => self.number(asked.service, instance, PRIORITY).unwrap_or(0),
+                Order::All | Order::One => self.number(selection.service, instance, PRIORITY).unwrap_or(0),
             };
-            let target = self.target(asked.service, instance);
+            let target = self.target(selection.service, instance);
             for port in ports {
-                answers.push(asked.service.record(name, data(priority, instance, port, target.clone())));
-                additional.extend(instance.addresses().map(|at| asked.service.record(&target, Data::Address(at))));
+                answers.push(selection.service.record(name, data(priority, instance, port, target.clone())));
+                additional.extend(instance.addresses().map(|at| selection.service.record(&target, Data::Address(at))));
             }
         }
         for list in [&mut answers, &mut additional] {
@@ -142,8 +147,8 @@ impl Zone {
         (answers, additional)
     }
 
-    /// A name that leads to this instance and no other. During a failover or a start-first rollout a slot has two, with other
-    /// ports at other addresses; on one node it has one address.
+    /// A name that resolves to this instance only. It includes the node, because during a failover or a start-first
+    /// rollout a slot has two instances with different addresses and ports.
     pub(crate) fn target(&self, service: &Service, instance: &Instance) -> Fqdn {
         let slot = slot_label(self, instance.slot);
         let of_slot = |base: &Fqdn| service.name_below(base).prefixed(&[&slot]);
@@ -151,38 +156,38 @@ impl Zone {
             self.nodes.get(&instance.node).filter(|host| self.node_names.get(&host.name) == Some(&instance.node));
         match (instance.slot, host) {
             (Slot::Number(_) | Slot::Run(..), Some(host)) => of_slot(&self.node_fqdn(&host.name)),
-            // A node's own slot is there only; who has no name of its own cannot be told apart.
+            // A global slot already names its node. A node without a unique name cannot be included.
             (Slot::Node(_), _) | (_, None) => of_slot(&self.origin),
         }
     }
 
-    fn texts(&self, name: &Fqdn, asked: &Asked<'_>) -> Vec<Record> {
-        if asked.subject == Subject::Service {
+    fn texts(&self, name: &Fqdn, selection: &Selection<'_>) -> Vec<Record> {
+        if selection.subject == Subject::Service {
             let texts = vec![
-                alloc::format!("stack={}", asked.service.stack()),
-                alloc::format!("service={}", asked.service.service()),
-                alloc::format!("kind={}", asked.service.about().kind.as_str()),
-                alloc::format!("instances={}", asked.instances.len()),
+                alloc::format!("stack={}", selection.service.stack()),
+                alloc::format!("service={}", selection.service.service()),
+                alloc::format!("kind={}", selection.service.about().kind.as_str()),
+                alloc::format!("instances={}", selection.instances.len()),
             ];
-            return vec![asked.service.record(name, Data::Txt(texts))];
+            return vec![selection.service.record(name, Data::Txt(texts))];
         }
         let text = |instance: &&Instance| {
             let host = self.nodes.get(&instance.node);
             let node = host.map(|host| alloc::format!("node={}", host.name));
             let port =
                 |port: &PublishedPort| alloc::format!("port.{}={}/{}", port.name, port.outer, port.protocol.as_str());
-            let labels = asked.service.about().labels.get(&instance.revision).into_iter().flatten();
+            let labels = selection.service.about().labels.get(&instance.revision).into_iter().flatten();
             let labels = labels.map(|(key, value)| alloc::format!("label.{key}={value}"));
             let texts = node.into_iter().chain(instance.ports.iter().map(port)).chain(labels).collect();
-            asked.service.record(name, Data::Txt(texts))
+            selection.service.record(name, Data::Txt(texts))
         };
-        asked.instances.iter().map(text).collect()
+        selection.instances.iter().map(text).collect()
     }
 
-    /// Of the instances that fit, those that the order asked for answers with.
-    pub(crate) fn nearest<'a>(&self, asked: &Asked<'a>, fits: impl Fn(&Instance) -> bool) -> Vec<&'a Instance> {
-        let mut list: Vec<_> = asked.instances.iter().copied().filter(|instance| fits(instance)).collect();
-        if asked.order == Order::Near {
+    /// The instances that match `fits`. For a `nearest` name, only the nearest of them.
+    pub(crate) fn nearest<'a>(&self, selection: &Selection<'a>, fits: impl Fn(&Instance) -> bool) -> Vec<&'a Instance> {
+        let mut list: Vec<_> = selection.instances.iter().copied().filter(|instance| fits(instance)).collect();
+        if selection.order == Order::Near {
             let far: Vec<u16> = list.iter().map(|instance| self.distance(instance.node)).collect();
             let (best, mut far) = (far.iter().min().copied(), far.iter().copied());
             list.retain(|_| far.next() == best);
@@ -190,7 +195,7 @@ impl Zone {
         list
     }
 
-    /// 0 for the node that answers, 1 for others of its zone, 2 and more for the rest, by their round trips.
+    /// 0 for the local node, 1 for nodes with the same `zone` label, and 2 plus the RTT class for the rest.
     fn distance(&self, node: NodeId) -> u16 {
         let Some(here) = self.here else { return 2 };
         let zone_of = |node| self.label(node, ZONE);
@@ -198,11 +203,11 @@ impl Zone {
         match node == here {
             true => 0,
             false if own.is_some() && zone == own => 1,
-            false => 2 + self.far.of(node, |other| zone.is_some() && zone_of(other) == zone),
+            false => 2 + self.rtt_classes.of(node, |other| zone.is_some() && zone_of(other) == zone),
         }
     }
 
-    /// How strong its node is, times how much its revision shall get.
+    /// The SRV weight: the node's `dns-weight` times the revision's.
     fn weight(&self, service: &Service, instance: &Instance) -> u16 {
         let number = |label: Option<&str>| label.and_then(|text| text.parse::<u16>().ok()).unwrap_or(1);
         let of_node = number(self.label(instance.node, WEIGHT));
@@ -229,8 +234,8 @@ fn binding(
     Data::Service { is_https, priority, alpn, port: port.outer, target, hints }
 }
 
-/// The protocols that a port speaks. What the label says of a service with HTTPS is meant for its ports that speak it: the others
-/// have no TLS in which a protocol could be chosen.
+/// The ALPN protocols of a port. If the instance has HTTPS ports, the label applies only to those, because its other
+/// ports have no TLS to negotiate a protocol.
 fn alpn(service: &Service, instance: &Instance, port: &PublishedPort) -> Vec<String> {
     let speaks_https = |port: &PublishedPort| is_https(service, instance, port);
     if !speaks_https(port) && instance.ports.iter().any(speaks_https) {

@@ -1,8 +1,8 @@
-//! Names: from what the flock runs to DNS records to answers, without I/O.
+//! The cluster's DNS zone: turns services and nodes into DNS records and answers queries, without I/O.
 //!
-//! The node's core says what may be answered with ([`NameChange`]); [`Zone`] keeps it and answers questions, twice over: in
-//! full ([`Zone::answer`]), and for the commonest questions from packet to packet ([`Zone::quick`]). This crate never judges
-//! health, reads a clock or touches a socket.
+//! The node core reports which instances may appear in answers ([`NameChange`]). [`Zone`] stores them and has two ways
+//! to answer: the full path ([`Zone::answer`]), and a quick path that works directly on packets for the most common
+//! queries ([`Zone::quick`]). This crate does not evaluate health, read a clock or use a socket.
 #![no_std]
 #![forbid(unsafe_code)]
 
@@ -10,9 +10,9 @@ extern crate alloc;
 
 mod answer;
 mod change;
-mod choice;
 mod describe;
 mod dotted;
+mod explain;
 mod export;
 mod find;
 mod instances;
@@ -24,20 +24,20 @@ mod stacks;
 mod table;
 mod zone;
 
-pub use answer::{Answer, Data, Record, Wanted};
-pub use change::{About, Instance, NameChange, Pending, answered, restate};
-pub use choice::Choice;
-pub use describe::Standing;
+pub use answer::{Answer, Data, QueryType, Record};
+pub use change::{Instance, NameChange, PendingChanges, ServiceInfo, answerable, replace_instances};
+pub use describe::NameStatus;
+pub use explain::Explanation;
 pub use instances::unreadable_label;
 pub use name::{Fqdn, address_of_reverse, reverse};
-pub use quick::{MAX_PAYLOAD, MIN_PAYLOAD, Quick, SOA_MINIMUM, SOA_TIMERS};
+pub use quick::{MAX_PAYLOAD, MIN_PAYLOAD, QuickAnswer, SOA_MINIMUM, SOA_TIMERS};
 pub use zone::{RESERVED, Zone};
 
-/// How long an instance that no node answers with any more runs on for those who still have its address: the TTL. Older nodes took
-/// specifications with longer ones than are waited for.
+/// How long an instance keeps running after it has left all DNS answers, for clients that cached its address. This is
+/// the TTL, capped at `MAX_TTL` because older nodes accepted longer TTLs.
 #[must_use]
-pub fn overtime(naming: dunlin_gossip::model::Naming) -> core::time::Duration {
-    core::time::Duration::from_secs(naming.ttl.min(dunlin_gossip::model::Naming::MAX_TTL).into())
+pub fn stop_delay(naming: dunlin_gossip::model::DnsPolicy) -> core::time::Duration {
+    core::time::Duration::from_secs(naming.ttl.min(dunlin_gossip::model::DnsPolicy::MAX_TTL).into())
 }
 
 #[cfg(test)]

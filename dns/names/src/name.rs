@@ -1,24 +1,24 @@
-//! Domain names in the one form that is compared: lower case, labels without dots, no root label.
+//! Domain names in canonical form: lowercase labels, without the root label.
 
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::fmt;
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// A case-folded, fully qualified domain name. Comparing two compares what DNS compares (RFC 4343).
+/// A lowercase, fully qualified domain name. Equality matches DNS name comparison (RFC 4343).
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Fqdn(Vec<String>);
 
 impl Fqdn {
-    /// From labels, the leftmost first; folds case.
+    /// Builds a name from labels, leftmost first, and lowercases them.
     #[must_use]
     pub fn from_labels<'a>(labels: impl IntoIterator<Item = &'a [u8]>) -> Self {
         let fold = |label: &[u8]| String::from_utf8_lossy(label).to_ascii_lowercase();
         Self(labels.into_iter().filter(|l| !l.is_empty()).map(fold).collect())
     }
 
-    /// From text as in a zone file (RFC 1035 section 5.1): `\.` is a dot within a label, `\DDD` the byte of that number. A final dot
-    /// is allowed.
+    /// Parses zone file syntax (RFC 1035 section 5.1): `\.` is a dot within a label, and `\DDD` is a decimal byte. A
+    /// final dot is optional.
     #[must_use]
     pub fn parse(text: &str) -> Self {
         let (mut labels, mut label, mut rest) = (Vec::new(), Vec::new(), text.as_bytes());
@@ -27,7 +27,7 @@ impl Fqdn {
             match first {
                 b'.' => labels.push(core::mem::take(&mut label)),
                 b'\\' => {
-                    let (byte, length) = escaped(after);
+                    let (byte, length) = unescape(after);
                     label.push(byte);
                     rest = after.get(length..).unwrap_or_default();
                 }
@@ -44,14 +44,14 @@ impl Fqdn {
         &self.0
     }
 
-    /// True if it keeps to the limits of DNS (RFC 1035 section 2.3.4): 63 bytes a label, 254 in all without the root's zero.
+    /// True if within the DNS limits (RFC 1035 section 2.3.4): 63 bytes per label, 254 in total without the root.
     #[must_use]
     pub fn fits(&self) -> bool {
         let lengths = self.0.iter().map(String::len);
         lengths.clone().all(|length| (1..64).contains(&length)) && lengths.map(|length| length + 1).sum::<usize>() < 255
     }
 
-    /// The name as it stands in a packet, without the root's zero; none if it breaks a limit of DNS.
+    /// The wire format without the root's zero byte, or `None` if the name exceeds a DNS limit.
     #[must_use]
     pub fn wire(&self) -> Option<Vec<u8>> {
         if !self.fits() {
@@ -65,7 +65,7 @@ impl Fqdn {
         Some(wire)
     }
 
-    /// The labels left of `zone`; none if this name does not lie in it.
+    /// The labels left of `zone`, or `None` if this name is not in that zone.
     #[must_use]
     pub fn within(&self, zone: &Self) -> Option<&[String]> {
         self.0.strip_suffix(zone.0.as_slice())
@@ -78,8 +78,8 @@ impl Fqdn {
     }
 }
 
-/// What a backslash and the bytes after it stand for, and how many of these; a backslash at the end for itself.
-fn escaped(after: &[u8]) -> (u8, usize) {
+/// Decodes the escape after a backslash. Returns the byte and the length consumed. A final backslash is literal.
+fn unescape(after: &[u8]) -> (u8, usize) {
     let digits = after.first_chunk::<3>().filter(|digits| digits.iter().all(u8::is_ascii_digit));
     let number = digits.and_then(|digits| core::str::from_utf8(digits).ok()?.parse::<u8>().ok());
     number.map(|number| (number, 3)).or_else(|| Some((*after.first()?, 1))).unwrap_or((b'\\', 0))
@@ -92,7 +92,7 @@ impl fmt::Display for Fqdn {
         }
         for label in &self.0 {
             for letter in label.chars() {
-                // What a zone file gives a meaning is escaped (RFC 1035 section 5.1).
+                // Escape the characters that are special in a zone file (RFC 1035 section 5.1).
                 if matches!(letter, '.' | '\\' | '"' | ';' | '(' | ')' | '@' | '$') {
                     f.write_str("\\")?;
                 }
@@ -104,7 +104,7 @@ impl fmt::Display for Fqdn {
     }
 }
 
-/// The name under which an address is looked up in reverse (RFC 1035 section 3.5, RFC 3596 section 2.5).
+/// The reverse lookup name of an address (RFC 1035 section 3.5, RFC 3596 section 2.5).
 #[must_use]
 pub fn reverse(address: IpAddr) -> Fqdn {
     match address {
@@ -121,12 +121,12 @@ pub fn reverse(address: IpAddr) -> Fqdn {
     }
 }
 
-/// The address that a complete reverse name stands for.
+/// Parses a complete reverse lookup name into its address.
 #[must_use]
 pub fn address_of_reverse(name: &Fqdn) -> Option<IpAddr> {
     match name.labels() {
         [d, c, b, a, zone, arpa] if zone == "in-addr" && arpa == "arpa" => {
-            // `01` and `+1` are numbers, and no octets of a name.
+            // `01` and `+1` parse as numbers but are not valid octets in a name.
             let octet = |l: &String| l.parse::<u8>().ok().filter(|octet| octet.to_string() == *l);
             Some(IpAddr::V4(Ipv4Addr::new(octet(a)?, octet(b)?, octet(c)?, octet(d)?)))
         }
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn escaped_letters_are_read_as_they_are_written() {
+    fn escaped_characters_round_trip() {
         for (text, label) in [
             (r"1\.2.x", "1.2"),
             (r"1\0462.x", "1.2"),
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn reverse_names_come_back() {
+    fn reverse_names_round_trip_and_reject_noncanonical_labels() {
         for text in ["192.0.2.17", "2001:db8::567:89ab", "::1"] {
             let address: IpAddr = text.parse().unwrap();
             assert_eq!(address_of_reverse(&reverse(address)), Some(address));

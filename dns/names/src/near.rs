@@ -1,24 +1,24 @@
-//! How far nodes are, by the round trips that the transport measures.
+//! The distance to other nodes, from the round-trip times (RTT) that the transport measures.
 //!
-//! Only links are measured, to some of the nodes. A node without a measurement is held to be as far as the nearest measured
-//! node of its zone: what stands in one place is equally far. Round trips count in classes, each twice as wide as the one
-//! before, and a node leaves its class only when it is clearly out of it: answers must not change with every packet.
+//! Only linked nodes are measured. An unmeasured node gets the distance of the nearest measured node with the same
+//! `zone` label. RTTs are grouped into classes that double in width. A node changes its class only when its RTT is
+//! clearly outside it, so that answers stay stable.
 
 use alloc::collections::BTreeMap;
 use core::time::Duration;
 
 use dunlin_gossip::id::NodeId;
 
-/// Classes: below 1 ms, below 2 ms, below 4 ms, and so on; the last has no end.
+/// The highest class, which has no upper bound. The classes are below 1 ms, below 2 ms, below 4 ms, and so on.
 const LAST: u16 = 13;
 
-/// The classes of the nodes that are measured.
+/// The RTT class of each measured node.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Classes(BTreeMap<NodeId, u16>);
 
 impl Classes {
-    /// The classes after a look at all round trips; a node that is not among them is not measured any more.
-    pub(crate) fn after(&self, round_trips: &BTreeMap<NodeId, Duration>) -> Self {
+    /// Returns the classes updated with `round_trips`. Nodes missing from it become unmeasured.
+    pub(crate) fn updated_with(&self, round_trips: &BTreeMap<NodeId, Duration>) -> Self {
         let class = |(node, rtt): (&NodeId, &Duration)| {
             let held = self.0.get(node).copied();
             let stays = held.filter(|held| (class_of(*rtt * 4 / 5)..=class_of(*rtt * 5 / 4)).contains(held));
@@ -27,8 +27,8 @@ impl Classes {
         Self(round_trips.iter().map(class).collect())
     }
 
-    /// The class of a node, or if it is not measured that of the nearest one that is `like` it, or else one beyond all. Where
-    /// nothing is measured, all are alike.
+    /// The class of `node`. An unmeasured node gets the lowest class among the nodes that match `like`, or else one
+    /// above `LAST`. If no node is measured, all get class 0.
     pub(crate) fn of(&self, node: NodeId, like: impl Fn(NodeId) -> bool) -> u16 {
         if self.0.is_empty() {
             return 0;
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn classes_double_and_are_left_only_when_it_is_clear() {
+    fn rtt_classes_double_and_change_with_hysteresis() {
         let us = Duration::from_micros;
         let class = |rtt| class_of(us(rtt));
         assert_eq!([0, 999, 1_000, 1_999, 2_000, 100_000].map(class), [0, 0, 1, 1, 2, 7]);
@@ -56,11 +56,11 @@ mod tests {
         let node = NodeId([1; 16]);
         let mut held = Classes::default();
         for (rtt, class) in [(900, 0), (1_100, 0), (1_300, 1), (900, 1), (700, 0), (5_000, 3)] {
-            held = held.after(&BTreeMap::from([(node, us(rtt))]));
+            held = held.updated_with(&BTreeMap::from([(node, us(rtt))]));
             assert_eq!(held.of(node, |_| false), class, "{rtt} us");
         }
         assert_eq!(held.of(NodeId([2; 16]), |_| false), LAST + 1);
         assert_eq!(held.of(NodeId([2; 16]), |other| other == node), 3);
-        assert_eq!(held.after(&BTreeMap::new()).of(node, |_| false), 0, "nothing is measured");
+        assert_eq!(held.updated_with(&BTreeMap::new()).of(node, |_| false), 0, "nothing is measured");
     }
 }

@@ -1,24 +1,24 @@
-//! A service's addresses as they stand in an answer, so that the quick path only copies.
+//! A service's address records in wire format, so that the quick path only has to copy them.
 //!
-//! Each record begins with a pointer to the question's name, which every message has at the same offset.
+//! Each record starts with a compression pointer to the query name, which has the same offset in every message.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::net::IpAddr;
 
-use crate::change::{Instance, answered};
+use crate::change::{Instance, answerable};
 
 /// Bytes of an A record whose name is a pointer.
 pub(crate) const A_LEN: usize = 16;
 /// Bytes of an AAAA record whose name is a pointer.
 pub(crate) const AAAA_LEN: usize = 28;
-/// The question's name: offset 12 of every message.
+/// A compression pointer to the query name at offset 12.
 const QUESTION: [u8; 2] = [0xc0, 12];
 
-/// The key of a service and its records, sorted by address, each once; in one piece, so that a search that has found the
-/// key has the answer at hand: each further place in memory costs more than all that is done there.
+/// A service's key and its sorted, deduplicated address records. They share one allocation, because another cache miss
+/// after finding the key would cost more than building the answer.
 ///
-/// First stands where the A and the AAAA records begin, then the key, then the records.
+/// Layout: the offsets of the A and the AAAA records, the key, the records.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Packed(Arc<[u8]>);
 
@@ -26,11 +26,11 @@ pub(crate) struct Packed(Arc<[u8]>);
 const OFFSETS: usize = 8;
 
 impl Packed {
-    /// What is answered for all of these instances: those with a port that can be reached.
+    /// Packs the addresses of the answerable instances that have a reachable port.
     pub(crate) fn of(key: &[u8], instances: &[Instance], ttl: u32) -> Self {
-        let reachable = answered(instances).filter(|instance| !instance.ports.is_empty());
+        let reachable = answerable(instances).filter(|instance| !instance.ports.is_empty());
         let mut addresses: Vec<IpAddr> = reachable.flat_map(Instance::addresses).collect();
-        // Those of version 4 come first.
+        // IPv4 addresses sort first.
         addresses.sort_unstable();
         addresses.dedup();
         let mut bytes = [&[0; OFFSETS][..], key].concat();
@@ -51,7 +51,7 @@ impl Packed {
         Self(bytes.into())
     }
 
-    /// Where the A and the AAAA records begin.
+    /// The offsets of the A and the AAAA records.
     fn offsets(&self) -> (usize, usize) {
         let Some([a0, a1, a2, a3, b0, b1, b2, b3]) = self.0.first_chunk::<OFFSETS>() else { return (0, 0) };
         let place = |bytes| u32::from_ne_bytes(bytes) as usize;
@@ -71,7 +71,7 @@ impl Packed {
         self.0.get(self.offsets().1..).unwrap_or_default()
     }
 
-    /// The two labels of the key.
+    /// The key's two labels: service and stack.
     pub(crate) fn labels(&self) -> (&str, &str) {
         let text = |bytes| core::str::from_utf8(bytes).unwrap_or_default();
         let first = self.key().first().map_or(0, |length| usize::from(*length)) + 1;

@@ -1,4 +1,4 @@
-//! What names need to know of a stack as a whole, without a look at all its services.
+//! Per-stack counters, so that a lookup need not scan all services of a stack.
 
 use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
@@ -8,28 +8,28 @@ use dunlin_gossip::model::Protocol;
 
 use crate::change::Instance;
 
-/// How many services there are, and how many of them may have a port of each of [`PROTOCOLS`].
+/// The number of services, and for each of [`PROTOCOLS`] the number that may have a port of it.
 type Counts = [usize; 3];
 
 const PROTOCOLS: [Protocol; 2] = [Protocol::Tcp, Protocol::Udp];
 
-/// Stacks by name, case-folded; copies share them.
+/// The counters by lowercase stack name. Clones share them.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Stacks(Arc<BTreeMap<String, Counts>>);
 
 impl Stacks {
-    /// There is such a stack.
+    /// True if the stack exists.
     pub(crate) fn has(&self, stack: &str) -> bool {
         self.0.contains_key(stack)
     }
 
-    /// A service of the stack may have a port of a protocol.
-    pub(crate) fn may_speak(&self, stack: &str, protocol: &str) -> bool {
+    /// True if a service of the stack may have a port of `protocol`.
+    pub(crate) fn may_have_protocol(&self, stack: &str, protocol: &str) -> bool {
         let counts = self.0.get(stack).into_iter().flat_map(|[_, counts @ ..]| counts);
         counts.zip(PROTOCOLS).any(|(count, held)| *count > 0 && held.as_str() == protocol)
     }
 
-    /// A service of a stack has these instances in the place of those; none: there is no such service.
+    /// Updates the counters when a service's instances change. `None` means that the service does not exist.
     pub(crate) fn change(&mut self, stack: &str, before: Option<&[Instance]>, after: Option<&[Instance]>) {
         let [before, after] = [before, after].map(|instances| instances.map(counts).unwrap_or_default());
         if before == after {
@@ -46,14 +46,14 @@ impl Stacks {
     }
 }
 
-/// What one service adds.
+/// One service's contribution to the counters.
 fn counts(instances: &[Instance]) -> Counts {
-    let [tcp, udp] = PROTOCOLS.map(|protocol| usize::from(may_speak(instances, protocol.as_str())));
+    let [tcp, udp] = PROTOCOLS.map(|protocol| usize::from(may_have_protocol(instances, protocol.as_str())));
     [1, tcp, udp]
 }
 
-/// A service has a port of a protocol, or no instance that could tell: which ports it has, its instances say.
-pub(crate) fn may_speak(instances: &[Instance], protocol: &str) -> bool {
+/// True if an instance has a port of `protocol`. Also true without instances, because the ports are then unknown.
+pub(crate) fn may_have_protocol(instances: &[Instance], protocol: &str) -> bool {
     let mut ports = instances.iter().flat_map(|instance| &instance.ports);
     instances.is_empty() || ports.any(|port| port.protocol.as_str() == protocol)
 }

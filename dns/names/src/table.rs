@@ -1,29 +1,29 @@
-//! A map by hash whose copies share what they have in common: a copy costs one reference, a change copies one leaf and the
-//! way to it. So every change of a name can be published as a snapshot, however many names there are.
+//! A persistent hash map. A clone costs one reference, and a change copies one leaf and the path to it. Every change
+//! can therefore be published as a snapshot, whatever the number of names.
 //!
-//! Never: an order that means something; who lists, sorts.
+//! The iteration order has no meaning. Callers that list entries must sort them.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use dunlin_gossip::hash::hash64;
 
-/// Children of each of the two levels above the leaves: 16,384 leaves, some 6 entries each with 100,000 names.
+/// The fan-out of both levels above the leaves. That gives 16,384 leaves, with about 6 entries each at 100,000 names.
 const FAN: usize = 128;
-/// Bits of the hash that choose among them.
+/// Hash bits used per level.
 const BITS: u32 = 7;
 
-/// What carries its own key, so that the key is held once and lies beside what is read next.
+/// A value that contains its key, so that the key is stored once and next to the data that is read after it.
 pub(crate) trait Keyed {
     /// The key.
     fn key(&self) -> &[u8];
 }
 
-/// Entries with the hashes of their keys, in one piece: a search looks at one entry, not at all of the leaf.
+/// Entries stored contiguously with their key hashes, so that a lookup dereferences only the matching entry.
 type Leaf<V> = Arc<[(u64, V)]>;
 type Branch<V> = Vec<Leaf<V>>;
 
-/// The map.
+/// The persistent hash map.
 #[derive(Debug)]
 pub(crate) struct Table<V> {
     /// Empty until something is inserted, so that an empty table costs nothing.
@@ -43,28 +43,28 @@ impl<V> Default for Table<V> {
     }
 }
 
-/// Which branch of the root, and which leaf of the branch.
-fn way(hash: u64) -> (usize, usize) {
+/// The branch and leaf indices for a hash.
+fn indices(hash: u64) -> (usize, usize) {
     let pick = |shift: u32| usize::try_from((hash >> shift) & (FAN as u64 - 1)).unwrap_or(0);
     (pick(0), pick(BITS))
 }
 
 impl<V> Table<V> {
-    /// How many entries there are.
+    /// The number of entries.
     pub(crate) const fn len(&self) -> usize {
         self.len
     }
 
-    /// All entries, in no order that means anything.
+    /// All entries, in hash order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &V> {
         self.root.iter().flat_map(|branch| branch.iter()).flat_map(|leaf| leaf.iter()).map(|(_, value)| value)
     }
 }
 
 impl<V> Table<V> {
-    /// A value by the hash of its key: for what points to it and is checked otherwise.
+    /// Finds a value by its key's hash alone. The caller must verify the match.
     pub(crate) fn by_hash(&self, hash: u64) -> Option<&V> {
-        let (branch, leaf) = way(hash);
+        let (branch, leaf) = indices(hash);
         let leaf = self.root.get(branch)?.get(leaf)?;
         leaf.iter().find(|(other, _)| *other == hash).map(|(_, value)| value)
     }
@@ -74,7 +74,7 @@ impl<V: Keyed> Table<V> {
     /// The value of a key.
     pub(crate) fn get(&self, key: &[u8]) -> Option<&V> {
         let hash = hash64(key);
-        let (branch, leaf) = way(hash);
+        let (branch, leaf) = indices(hash);
         let leaf = self.root.get(branch)?.get(leaf)?;
         leaf.iter().find(|(other, value)| *other == hash && value.key() == key).map(|(_, value)| value)
     }
@@ -88,11 +88,11 @@ impl<V: Clone + Keyed> Table<V> {
             let branch: Arc<Branch<V>> = Arc::new((0..FAN).map(|_| Arc::clone(&leaf)).collect());
             root.extend((0..FAN).map(|_| Arc::clone(&branch)));
         }
-        let (branch, leaf) = way(hash);
+        let (branch, leaf) = indices(hash);
         &mut Arc::make_mut(&mut root[branch])[leaf]
     }
 
-    /// Puts a value in the place of the last one with its key.
+    /// Inserts a value, replacing any with the same key.
     pub(crate) fn insert(&mut self, value: V) {
         let hash = hash64(value.key());
         let leaf = self.leaf(hash);
@@ -105,7 +105,7 @@ impl<V: Clone + Keyed> Table<V> {
         }
     }
 
-    /// Takes a key out, and says what it had.
+    /// Removes a key and returns its value.
     pub(crate) fn remove(&mut self, key: &[u8]) -> Option<V> {
         let value = self.get(key)?.clone();
         let hash = hash64(key);
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn it_holds_what_a_sorted_map_holds_and_copies_stay_as_they_were() {
+    fn table_matches_a_btree_map_and_clones_are_unaffected_by_changes() {
         let mut rng = Seed(3).rng();
         let (mut table, mut oracle) = (Table::<Entry>::default(), BTreeMap::new());
         let (mut old, mut old_oracle) = (table.clone(), oracle.clone());

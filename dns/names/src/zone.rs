@@ -1,7 +1,7 @@
-//! The name table: what is known of services and nodes, kept from changes.
+//! The zone's data: services and nodes, maintained from [`NameChange`]s.
 //!
-//! Applying the same changes in any order that keeps each subject's last statement gives the same table. It never judges
-//! health: who may be answered with is decided before, by the node's core.
+//! The result depends only on each subject's last change, not on the order between subjects. The node core decides
+//! which instances are answerable; this module does not evaluate health.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
@@ -14,7 +14,7 @@ use dunlin_gossip::hash::{hash64, hash64_with};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{ServiceKey, Slot};
 
-use crate::change::{About, Instance, NameChange, restate};
+use crate::change::{Instance, NameChange, ServiceInfo, replace_instances};
 use crate::dotted::Parents;
 use crate::name::Fqdn;
 use crate::near::Classes;
@@ -22,10 +22,10 @@ use crate::packed::Packed;
 use crate::stacks::Stacks;
 use crate::table::{Keyed, Table};
 
-/// Labels that no stack may have as its name: they have a meaning of their own.
+/// Labels with a special meaning, which no stack may use as its name.
 pub const RESERVED: [&str; 3] = ["node", "rr", "nearest"];
 
-/// A node as names see it.
+/// A node in the zone.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Host {
     pub(crate) name: String,
@@ -40,37 +40,37 @@ impl Host {
     }
 }
 
-/// A service as names see it; copies share all of it.
+/// A service in the zone. Clones share its data.
 #[derive(Clone, Debug)]
 pub(crate) struct Service {
-    told: Arc<Told>,
-    /// Its names and addresses as they are sent.
+    data: Arc<ServiceData>,
+    /// Its key and address records in wire format.
     pub(crate) packed: Packed,
 }
 
-/// What was told of a service.
+/// A service's state as the node core reported it.
 #[derive(Debug)]
-struct Told {
-    /// Its name, letter by letter.
+struct ServiceData {
+    /// Its name in the original letter case.
     key: ServiceKey,
-    about: About,
+    about: ServiceInfo,
     instances: Vec<Instance>,
 }
 
 impl Service {
-    /// Who may be answered with.
+    /// The answerable instances.
     pub(crate) fn instances(&self) -> &[Instance] {
-        &self.told.instances
+        &self.data.instances
     }
 
-    /// What it is.
-    pub(crate) fn about(&self) -> &About {
-        &self.told.about
+    /// The service's metadata.
+    pub(crate) fn about(&self) -> &ServiceInfo {
+        &self.data.about
     }
 
-    /// A label of an instance's revision, by its key in any case.
+    /// A label of an instance's revision, with a case-insensitive key.
     pub(crate) fn label(&self, instance: &Instance, key: &str) -> Option<&str> {
-        value(self.told.about.labels.get(&instance.revision)?, key)
+        value(self.data.about.labels.get(&instance.revision)?, key)
     }
 
     /// Its name, case-folded.
@@ -90,7 +90,7 @@ impl Keyed for Service {
     }
 }
 
-/// Who has an address.
+/// The instances that have an address, for reverse lookups.
 #[derive(Clone, Debug)]
 pub(crate) struct Owners {
     address: AddressKey,
@@ -106,56 +106,56 @@ impl Keyed for Owners {
 
 /// How many instances of a stack a node runs.
 #[derive(Clone, Debug)]
-pub(crate) struct Runs {
-    /// The hash of both stands for them: there are far fewer than would make two alike.
+pub(crate) struct InstanceCount {
+    /// The hash of node and stack. There are too few pairs for a collision to be likely.
     key: [u8; 8],
     count: u32,
 }
 
-impl Runs {
+impl InstanceCount {
     fn key_of(node: NodeId, stack: &str) -> [u8; 8] {
         hash64_with(stack.as_bytes(), hash64(&node.0)).to_ne_bytes()
     }
 }
 
-impl Keyed for Runs {
+impl Keyed for InstanceCount {
     fn key(&self) -> &[u8] {
         &self.key
     }
 }
 
-/// The table. Cheap to clone, whatever its size: entries are shared.
+/// The DNS zone. Cloning is cheap at any size, because clones share their entries.
 #[derive(Clone, Debug)]
 pub struct Zone {
     pub(crate) origin: Fqdn,
-    /// The origin as it stands in a packet, without the root's zero.
+    /// The origin in wire format, without the root's zero byte.
     pub(crate) origin_wire: Arc<[u8]>,
-    /// The node that answers; names that say "here" or "near" are seen from it.
+    /// The local node. `ns` resolves to it, and `nearest` is measured from it.
     pub(crate) here: Option<NodeId>,
     pub(crate) cluster: String,
     pub(crate) ttl: u32,
     pub(crate) serial: u32,
-    /// By service and stack as they stand in a packet, case-folded.
+    /// Keyed by the lowercase service and stack labels in wire format.
     pub(crate) services: Table<Service>,
     pub(crate) stacks: Stacks,
     pub(crate) parents: Parents,
-    /// What names below a node need to know without looking at all services.
-    runs: Table<Runs>,
+    /// Lets lookups below a node's name avoid a scan of all services.
+    counts: Table<InstanceCount>,
     pub(crate) nodes: Arc<BTreeMap<NodeId, Arc<Host>>>,
     pub(crate) node_names: Arc<BTreeMap<String, NodeId>>,
-    /// Where nodes are.
+    /// An index from address to node.
     node_addresses: Arc<BTreeSet<(IpAddr, NodeId)>>,
-    /// Instances by an address of their own (not their node's).
+    /// Instances by their own address. Those that use their node's address are not listed.
     pub(crate) reverse: Table<Owners>,
-    /// How far nodes are from here.
-    pub(crate) far: Arc<Classes>,
+    /// The RTT class of each measured node.
+    pub(crate) rtt_classes: Arc<Classes>,
     /// Addresses of nodes at which servers of this zone were seen to answer on port 53.
     pub(crate) answering: Arc<BTreeSet<IpAddr>>,
 }
 
 impl Zone {
-    /// An empty zone, for example `dunlin.internal`, of the named cluster, with this TTL in seconds on all records
-    /// but those of services, which have their own.
+    /// Creates an empty zone such as `dunlin.internal`. `ttl` is in seconds and applies to all records except those of
+    /// services, which have their own.
     #[must_use]
     pub fn new(domain: &str, cluster: &str, ttl: u32) -> Self {
         let origin = Fqdn::parse(domain);
@@ -170,17 +170,17 @@ impl Zone {
             services: Table::default(),
             stacks: Stacks::default(),
             parents: Parents::default(),
-            runs: Table::default(),
+            counts: Table::default(),
             nodes: Arc::default(),
             node_names: Arc::default(),
             node_addresses: Arc::default(),
             reverse: Table::default(),
-            far: Arc::default(),
+            rtt_classes: Arc::default(),
             answering: Arc::default(),
         }
     }
 
-    /// As this node sees it: `nearest` is seen from there.
+    /// Sets the local node, from which `nearest` is measured.
     #[must_use]
     pub const fn seen_from(mut self, here: NodeId) -> Self {
         self.here = Some(here);
@@ -193,40 +193,39 @@ impl Zone {
         &self.origin
     }
 
-    /// How many services have names.
+    /// The number of services.
     #[must_use]
     pub const fn services(&self) -> usize {
         self.services.len()
     }
 
-    /// What a service's names may be answered with; none if there is no such service.
+    /// A service's answerable instances, or `None` if the service does not exist.
     #[must_use]
     pub fn instances(&self, service: &ServiceKey) -> Option<&[Instance]> {
-        self.told(service).map(Service::instances)
+        self.exact_service(service).map(Service::instances)
     }
 
-    /// A service by its own letters: one that differs in their case alone has the same names, and may have come since.
-    fn told(&self, service: &ServiceKey) -> Option<&Service> {
-        self.services.get(&service_key(service)).filter(|held| held.told.key == *service)
+    /// Finds a service by its exact name. One that differs only in letter case may have replaced it in the table.
+    fn exact_service(&self, service: &ServiceKey) -> Option<&Service> {
+        self.services.get(&service_key(service)).filter(|held| held.data.key == *service)
     }
 
-    /// The addresses of nodes other than the one that answers: the first of each, and that of the other family. They
-    /// begin behind that one, so that those who ask the first few do not all ask the same.
+    /// The first and second address of each other node. The list starts after the local node, so that nodes that use
+    /// only the first few entries spread their load.
     #[must_use]
-    pub fn others(&self) -> Vec<(IpAddr, Option<IpAddr>)> {
+    pub fn peer_addresses(&self) -> Vec<(IpAddr, Option<IpAddr>)> {
         let here = self.here.unwrap_or(NodeId([0; 16]));
         let others = self.nodes.range(here..).chain(self.nodes.range(..here)).filter(|(id, _)| Some(**id) != self.here);
         others.filter_map(|(_, host)| Some((host.address?, host.second))).collect()
     }
 
-    /// The addresses of the node that answers.
-    pub fn own(&self) -> impl Iterator<Item = IpAddr> {
+    /// The local node's addresses.
+    pub fn own_addresses(&self) -> impl Iterator<Item = IpAddr> {
         self.here.and_then(|here| self.nodes.get(&here)).into_iter().flat_map(|host| host.addresses())
     }
 
-    /// Takes the addresses at which servers of this zone answer on port 53: NS records name the nodes that have them. True if that
-    /// changes something.
-    pub fn delegate(&mut self, answering: BTreeSet<IpAddr>) -> bool {
+    /// Sets the addresses at which this zone is served on port 53. NS records list their nodes. True if they changed.
+    pub fn set_name_servers(&mut self, answering: BTreeSet<IpAddr>) -> bool {
         let differs = *self.answering != answering;
         if differs {
             self.answering = Arc::new(answering);
@@ -235,29 +234,29 @@ impl Zone {
         differs
     }
 
-    /// Takes the round trips from here to other nodes, by which `nearest` orders nodes of other zones. True if that changes an
-    /// answer; a node that is not among them is not measured any more.
-    pub fn measure(&mut self, round_trips: &BTreeMap<NodeId, Duration>) -> bool {
-        let after = self.far.after(round_trips);
-        let differs = *self.far != after;
+    /// Sets the round-trip times by which `nearest` ranks nodes. Nodes that are missing become unmeasured. True if any
+    /// RTT class changed.
+    pub fn set_round_trips(&mut self, round_trips: &BTreeMap<NodeId, Duration>) -> bool {
+        let after = self.rtt_classes.updated_with(round_trips);
+        let differs = *self.rtt_classes != after;
         if differs {
-            self.far = Arc::new(after);
+            self.rtt_classes = Arc::new(after);
             self.serial = self.serial.wrapping_add(1).max(1);
         }
         differs
     }
 
-    /// Applies one change. The serial grows with each, as secondaries and caches expect (RFC 1982).
+    /// Applies one change and increments the serial, as secondaries and caches expect (RFC 1982).
     pub fn apply(&mut self, change: &NameChange) {
         self.serial = self.serial.wrapping_add(1).max(1);
         match change {
             NameChange::Service { service, about, instances } => {
                 self.set_service(service, about.clone(), instances.clone());
             }
-            NameChange::Places { service, places, instances } => {
-                if let Some(held) = self.told(service) {
+            NameChange::Partial { service, places, instances } => {
+                if let Some(held) = self.exact_service(service) {
                     let (about, mut list) = (held.about().clone(), held.instances().to_vec());
-                    restate(&mut list, places, instances);
+                    replace_instances(&mut list, places, instances);
                     self.set_service(service, about, list);
                 }
             }
@@ -270,7 +269,7 @@ impl Zone {
                 }
                 self.remove_node(*node, Some(&host.name));
                 let names = Arc::make_mut(&mut self.node_names);
-                // Two nodes of one name: the lower id keeps it, so that every node answers the same.
+                // If two nodes share a name, the lower id gets it, so that all nodes give the same answer.
                 let owner = names.get(&host.name).map_or(*node, |other| *node.min(other));
                 names.insert(host.name.clone(), owner);
                 Arc::make_mut(&mut self.node_addresses).extend(host.addresses().map(|at| (at, *node)));
@@ -280,7 +279,7 @@ impl Zone {
         }
     }
 
-    fn set_service(&mut self, service: &ServiceKey, about: About, mut instances: Vec<Instance>) {
+    fn set_service(&mut self, service: &ServiceKey, about: ServiceInfo, mut instances: Vec<Instance>) {
         let (key, stack) = (service_key(service), fold(service.stack.as_str()));
         let held = self.services.get(&key).cloned();
         self.recount(&stack, held.as_ref().map(Service::instances).unwrap_or_default(), &instances);
@@ -304,47 +303,47 @@ impl Zone {
         }
         let packed = Packed::of(&key, &instances, about.naming.ttl);
         instances.shrink_to_fit();
-        let service = Service { told: Arc::new(Told { key: service.clone(), about, instances }), packed };
+        let service = Service { data: Arc::new(ServiceData { key: service.clone(), about, instances }), packed };
         if held.is_none() {
             self.parents.add(&service);
         }
         self.services.insert(service);
     }
 
-    /// Keeps how many instances of a stack each node runs.
+    /// Updates the per-node instance counts of a stack.
     fn recount(&mut self, stack: &str, before: &[Instance], after: &[Instance]) {
         let mut changes: BTreeMap<NodeId, i32> = BTreeMap::new();
         for (list, by) in [(before, -1), (after, 1)] {
             list.iter().for_each(|instance| *changes.entry(instance.node).or_default() += by);
         }
         for (node, by) in changes.into_iter().filter(|(_, by)| *by != 0) {
-            let key = Runs::key_of(node, stack);
-            let held = self.runs.get(&key).map_or(0, |runs| runs.count);
+            let key = InstanceCount::key_of(node, stack);
+            let held = self.counts.get(&key).map_or(0, |counts| counts.count);
             match held.saturating_add_signed(by) {
-                0 => drop(self.runs.remove(&key)),
-                count => self.runs.insert(Runs { key, count }),
+                0 => drop(self.counts.remove(&key)),
+                count => self.counts.insert(InstanceCount { key, count }),
             }
         }
     }
 
-    /// A node runs something of a stack.
+    /// True if the node runs an instance of the stack.
     pub(crate) fn runs_on(&self, node: NodeId, stack: &str) -> bool {
-        self.runs.get(&Runs::key_of(node, stack)).is_some()
+        self.counts.get(&InstanceCount::key_of(node, stack)).is_some()
     }
 
-    /// An address of a node names the node, not what runs there.
+    /// True unless the instance uses its node's address, whose reverse name belongs to the node.
     fn has_own_address(&self, instance: &Instance) -> bool {
         self.nodes.get(&instance.node).is_none_or(|host| host.addresses().all(|at| at != instance.address))
     }
 
-    /// Takes out the addresses that instances had and have no more.
+    /// Removes the reverse entries of addresses that are in `before` but not in `after`.
     fn forget_addresses(&mut self, key: &[u8], before: &[Instance], after: &[Instance]) {
         let kept = |old: &Instance| {
             let same_slot = after.partition_point(|new| new.slot < old.slot);
             let same_slot = after.iter().skip(same_slot).take_while(|new| new.slot == old.slot);
             same_slot.into_iter().any(|new| new.address == old.address)
         };
-        // Most changes touch few; those that stand at the same place in both lists are the same.
+        // Most changes affect few instances, so first compare the entries at the same index.
         for (at, old) in before.iter().enumerate() {
             if after.get(at) == Some(old) || self.reverse.len() == 0 || kept(old) {
                 continue;
@@ -361,7 +360,7 @@ impl Zone {
     }
 
     fn remove_service(&mut self, service: &ServiceKey) {
-        let Some(held) = self.told(service).cloned() else { return };
+        let Some(held) = self.exact_service(service).cloned() else { return };
         self.services.remove(held.packed.key());
         self.parents.remove(&held);
         self.forget_addresses(held.packed.key(), held.instances(), &[]);
@@ -369,8 +368,8 @@ impl Zone {
         self.stacks.change(held.stack(), Some(held.instances()), None);
     }
 
-    /// Takes a node out. If it is called otherwise next, or is gone, another one of its name gets that. Only then: who
-    /// looks for an heir looks at all nodes, and thousands may go down at once.
+    /// Removes a node. If it is gone or renamed, another node with its name takes the name over. The search for that
+    /// node is skipped otherwise, because it scans all nodes and thousands may go down at once.
     fn remove_node(&mut self, node: NodeId, next_name: Option<&str>) {
         let Some(old) = Arc::make_mut(&mut self.nodes).remove(&node) else { return };
         for address in old.addresses() {
@@ -379,9 +378,9 @@ impl Zone {
         if next_name == Some(old.name.as_str()) || self.node_names.get(&old.name) != Some(&node) {
             return;
         }
-        let heir = self.nodes.iter().find(|(_, host)| host.name == old.name).map(|(id, _)| *id);
+        let successor = self.nodes.iter().find(|(_, host)| host.name == old.name).map(|(id, _)| *id);
         let names = Arc::make_mut(&mut self.node_names);
-        match heir {
+        match successor {
             Some(id) => names.insert(old.name.clone(), id),
             None => names.remove(&old.name),
         };
@@ -393,12 +392,12 @@ impl Zone {
         self.node_addresses.range((address, first)..=(address, last)).map(|(_, node)| *node)
     }
 
-    /// The node at an address; of several the one with the lowest id.
+    /// The node at an address. If there are several, the one with the lowest id.
     fn node_at(&self, address: IpAddr) -> Option<&Host> {
         self.nodes.get(&self.nodes_at(address).next()?).map(|host| &**host)
     }
 
-    /// A node that is not down has this address.
+    /// True if a node that is not down has this address.
     #[must_use]
     pub fn has_node_at(&self, address: IpAddr) -> bool {
         self.node_at(address).is_some()
@@ -412,8 +411,8 @@ impl Zone {
         self.services.get(&key_of(service, stack))
     }
 
-    /// The names that an address leads back to, and their TTL: a node's, else those of the instances that have it for themselves.
-    /// Of several services the shortest TTL counts, since records of one name have one (RFC 2181 section 5.2).
+    /// The PTR targets of an address and their TTL: the node's name, or else the instances that own the address. With
+    /// several services the shortest TTL applies, because one name has one TTL (RFC 2181 section 5.2).
     pub(crate) fn names_of(&self, address: IpAddr) -> (Vec<Fqdn>, u32) {
         if let Some(host) = self.node_at(address) {
             return (alloc::vec![self.origin.prefixed(&[&host.name, "node"])], self.ttl);
@@ -425,7 +424,7 @@ impl Zone {
             .flat_map(|owners| owners.list.iter())
             .filter_map(|(hash, slot)| {
                 let held = self.services.by_hash(*hash)?;
-                // An instance without a reachable port has no name either.
+                // An instance without a reachable port has no PTR record.
                 held.instances().iter().find(|i| i.slot == *slot && i.address == address && !i.ports.is_empty())?;
                 ttl = ttl.min(held.about().naming.ttl);
                 Some(held.name_below(&self.origin).prefixed(&[&slot_label(self, *slot)]))
@@ -436,7 +435,7 @@ impl Zone {
     }
 }
 
-/// A service's key: its two labels as they stand in a packet, case-folded.
+/// A service's key: its lowercase service and stack labels in wire format.
 pub(crate) fn key_of(service: &str, stack: &str) -> Vec<u8> {
     let mut key = Vec::with_capacity(service.len() + stack.len() + 2);
     for label in [service, stack] {
@@ -475,7 +474,7 @@ impl AddressKey {
     }
 }
 
-/// A label's value, by its key in any case.
+/// A label's value, with a case-insensitive key.
 pub(crate) fn value<'a>(labels: &'a BTreeMap<String, String>, key: &str) -> Option<&'a str> {
     let exact = labels.get(key).map(String::as_str);
     exact.or_else(|| labels.iter().find(|(held, _)| held.eq_ignore_ascii_case(key)).map(|(_, value)| &**value))

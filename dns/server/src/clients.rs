@@ -1,7 +1,7 @@
-//! Upstream resolvers of single clients: a container with `dns` in its Compose file has its own.
+//! Per-client upstream resolvers, for containers with `dns` in their Compose file.
 //!
-//! The zone is answered alike for all clients. Only names outside it go to a client's own resolvers, through a
-//! forwarder and a cache of its own.
+//! They do not affect the zone. Only names outside it go to a client's own resolvers, through a separate forwarder and
+//! cache.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -14,21 +14,21 @@ use dunlin_gossip::rng::Seed;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
 
-use crate::forward::{Forwarder, Way};
-use crate::reply::{Asker, Shared};
+use crate::forward::{Forwarder, ReplyChannel};
+use crate::reply::{ClientQuery, Shared};
 use crate::resolver::Upstream;
 use crate::tally::Tally;
 
 /// How long a query waits for an expected client's address: less than the second after which workloads retry.
 const MAX_DELAY: Duration = Duration::from_millis(700);
-/// Queries that wait so at a time. Further ones go to the default resolvers at once.
+/// Maximum delayed queries. Further ones go to the default resolvers at once.
 const MAX_DELAYED: usize = 256;
 
 /// The table of clients that have their own resolvers. The server reads it, and the container driver fills it.
 #[derive(Debug)]
 pub struct ClientUpstreams {
     routes: ArcSwap<BTreeMap<IpAddr, Arc<Route>>>,
-    /// How many clients are starting whose addresses are not known yet.
+    /// The number of starting clients whose addresses are not known yet.
     expected: watch::Sender<usize>,
     /// The runtime of the first caller. The server's UDP threads have none.
     runtime: OnceLock<Handle>,
@@ -154,26 +154,26 @@ impl Shared {
         self.forwarder.get().is_some() || self.clients.table.route(client).is_some()
     }
 
-    /// Passes a query to its client's own resolvers, or to the default ones.
-    pub(crate) fn forward(self: &Arc<Self>, asker: Asker, way: Way) {
+    /// Forwards a query to its client's own resolvers, or to the default ones.
+    pub(crate) fn forward(self: &Arc<Self>, incoming: ClientQuery, channel: ReplyChannel) {
         let Clients { table, delayed, .. } = &self.clients;
-        let turn = table.may_be_expected(asker.address).then(|| Arc::clone(delayed).try_acquire_owned().ok());
-        let Some((turn, runtime)) = turn.flatten().zip(table.runtime.get()) else {
-            return self.forward_now(asker, way);
+        let permit = table.may_be_expected(incoming.address).then(|| Arc::clone(delayed).try_acquire_owned().ok());
+        let Some((permit, runtime)) = permit.flatten().zip(table.runtime.get()) else {
+            return self.forward_now(incoming, channel);
         };
         let (shared, mut expected) = (Arc::clone(self), table.expected.subscribe());
         runtime.spawn(async move {
-            let is_settled = |count: &usize| *count == 0 || shared.clients.table.route(asker.address).is_some();
+            let is_settled = |count: &usize| *count == 0 || shared.clients.table.route(incoming.address).is_some();
             drop(tokio::time::timeout(MAX_DELAY, expected.wait_for(is_settled)).await);
-            shared.forward_now(asker, way);
-            drop(turn);
+            shared.forward_now(incoming, channel);
+            drop(permit);
         });
     }
 
-    fn forward_now(&self, asker: Asker, way: Way) {
-        let own = self.clients.forwarder(asker.address);
+    fn forward_now(&self, incoming: ClientQuery, channel: ReplyChannel) {
+        let own = self.clients.forwarder(incoming.address);
         if let Some(forwarder) = own.as_ref().or_else(|| self.forwarder.get()) {
-            forwarder.ask(asker, way);
+            forwarder.submit(incoming, channel);
         }
     }
 }

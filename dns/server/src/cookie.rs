@@ -1,7 +1,7 @@
-//! DNS cookies (RFC 7873): a client that sends back what it was given has proved its address, and is not rate limited.
+//! DNS cookies (RFC 7873). A client that returns a valid cookie has proved its address and is not rate limited.
 //!
-//! A server cookie is laid out as RFC 9018 says (version, three reserved bytes, time, eight bytes of hash), but hashed with
-//! HMAC-SHA-256: only the node that made it has to recognise it. The secret lives as long as the process.
+//! The server cookie has the layout of RFC 9018: version, three reserved bytes, time, eight bytes of hash. The hash is
+//! HMAC-SHA-256, since only the issuing node has to verify it. The secret lasts as long as the process.
 
 use std::net::IpAddr;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -9,31 +9,31 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use dunlin_gossip::rng::Rng;
 use ring::hmac;
 
-/// Bytes of a client's part.
+/// Bytes of a client cookie.
 const CLIENT: usize = 8;
-/// Bytes of our part.
+/// Bytes of a server cookie.
 const SERVER: usize = 16;
-/// The option's lengths with a server's part (RFC 7873 section 4).
+/// The valid lengths of an option that includes a server cookie (RFC 7873 section 4).
 const WITH_SERVER: std::ops::RangeInclusive<usize> = 16..=40;
-/// How old a cookie may be, and how far ahead of our clock, in seconds (RFC 9018 section 4.3).
+/// A cookie's maximum age, and how far its time may be in the future, in seconds (RFC 9018 section 4.3).
 const OLDEST: u32 = 3_600;
 const AHEAD: u32 = 300;
 
-/// Makes and recognises cookies.
+/// Issues and verifies cookies.
 #[derive(Debug)]
 pub(crate) struct Cookies {
     key: hmac::Key,
 }
 
-/// What a client's cookie is worth.
+/// The result of verifying a cookie.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Judged {
-    /// Its length is none that a cookie can have: FORMERR.
+pub(crate) enum CookieStatus {
+    /// The option has an invalid length, which gets FORMERR.
     Malformed,
-    /// The address is not proved.
-    Unproved([u8; CLIENT]),
-    /// It was given to that address.
-    Proved([u8; CLIENT]),
+    /// The server cookie is missing, expired or wrong.
+    Unverified([u8; CLIENT]),
+    /// The cookie was issued to this address.
+    Verified([u8; CLIENT]),
 }
 
 impl Cookies {
@@ -42,25 +42,27 @@ impl Cookies {
         Self { key: hmac::Key::new(hmac::HMAC_SHA256, &secret) }
     }
 
-    pub(crate) fn judge(&self, option: &[u8], from: IpAddr) -> Judged {
-        let Some((client, server)) = option.split_first_chunk::<CLIENT>() else { return Judged::Malformed };
+    pub(crate) fn verify(&self, option: &[u8], from: IpAddr) -> CookieStatus {
+        let Some((client, server)) = option.split_first_chunk::<CLIENT>() else { return CookieStatus::Malformed };
         if server.is_empty() {
-            return Judged::Unproved(*client);
+            return CookieStatus::Unverified(*client);
         }
         if !WITH_SERVER.contains(&option.len()) {
-            return Judged::Malformed;
+            return CookieStatus::Malformed;
         }
         let time = server.get(4..8).and_then(|bytes| bytes.try_into().ok()).map(u32::from_be_bytes);
         let age = time.map(|time| now().wrapping_sub(time));
-        // Serial arithmetic: what is ahead is a huge age.
+        // The subtraction wraps, so a time in the future gives a huge age.
         let is_fresh = age.is_some_and(|age| age <= OLDEST || age.wrapping_neg() <= AHEAD);
         match time {
-            Some(time) if is_fresh && self.server_part(client, time, from) == *server => Judged::Proved(*client),
-            Some(_) | None => Judged::Unproved(*client),
+            Some(time) if is_fresh && self.server_part(client, time, from) == *server => {
+                CookieStatus::Verified(*client)
+            }
+            Some(_) | None => CookieStatus::Unverified(*client),
         }
     }
 
-    /// The whole option for an answer.
+    /// The cookie option for an answer: the client cookie followed by a new server cookie.
     pub(crate) fn option(&self, client: [u8; CLIENT], to: IpAddr) -> Vec<u8> {
         let mut option = client.to_vec();
         option.extend_from_slice(&self.server_part(&client, now(), to));
@@ -95,21 +97,21 @@ mod tests {
     use dunlin_gossip::rng::Seed;
 
     #[test]
-    fn a_cookie_proves_the_address_that_it_was_given_to_and_no_other() {
+    fn cookie_is_valid_only_for_the_address_it_was_issued_to() {
         let cookies = Cookies::new(&mut Seed(1).rng());
         let (here, there): (IpAddr, IpAddr) = ("192.0.2.1".parse().unwrap(), "2001:db8::1".parse().unwrap());
-        assert_eq!(cookies.judge(&[7; 8], here), Judged::Unproved([7; 8]));
+        assert_eq!(cookies.verify(&[7; 8], here), CookieStatus::Unverified([7; 8]));
         let given = cookies.option([7; 8], here);
         assert_eq!(given.len(), 24);
-        assert_eq!(cookies.judge(&given, here), Judged::Proved([7; 8]));
-        assert_eq!(cookies.judge(&given, there), Judged::Unproved([7; 8]));
-        assert_eq!(Cookies::new(&mut Seed(2).rng()).judge(&given, here), Judged::Unproved([7; 8]));
+        assert_eq!(cookies.verify(&given, here), CookieStatus::Verified([7; 8]));
+        assert_eq!(cookies.verify(&given, there), CookieStatus::Unverified([7; 8]));
+        assert_eq!(Cookies::new(&mut Seed(2).rng()).verify(&given, here), CookieStatus::Unverified([7; 8]));
         let mut old = given.clone();
         old[12] ^= 0x80;
-        assert_eq!(cookies.judge(&old, here), Judged::Unproved([7; 8]));
+        assert_eq!(cookies.verify(&old, here), CookieStatus::Unverified([7; 8]));
         for wrong in [0, 7, 9, 15, 41, 60] {
-            assert_eq!(cookies.judge(&vec![7; wrong], here), Judged::Malformed, "{wrong} bytes");
+            assert_eq!(cookies.verify(&vec![7; wrong], here), CookieStatus::Malformed, "{wrong} bytes");
         }
-        assert_eq!(cookies.judge(&[7; 40], here), Judged::Unproved([7; 8]));
+        assert_eq!(cookies.verify(&[7; 40], here), CookieStatus::Unverified([7; 8]));
     }
 }

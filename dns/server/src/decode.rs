@@ -1,22 +1,22 @@
-//! Messages of clients in hickory's types.
+//! Decodes client messages into hickory's types.
 
 use hickory_proto::op::Message;
 
 const HEADER: usize = 12;
-/// Type, class, TTL and length, which stand between a record's name and its data.
+/// Bytes between a record's name and its data: type, class, TTL and length.
 const FIXED: usize = 10;
-/// The type of the record that holds options.
+/// The record type OPT.
 const OPT: [u8; 2] = [0, 41];
-/// The option that tells a client's subnet (RFC 7871).
+/// The EDNS option code for the client subnet (RFC 7871).
 const SUBNET: [u8; 2] = [0, 8];
 
-/// A message; none if it is malformed. Of the options that we do not speak, which are to be ignored whatever they hold (RFC 6891 section
-/// 6.1.2), hickory reads the client's subnet, and fails where it does not know the family. So what fails is tried without subnets.
+/// Decodes a message, or returns `None` if it is malformed. Unsupported options must be ignored (RFC 6891 section
+/// 6.1.2), but hickory fails on a client subnet of an unknown family. A failure is therefore retried without subnets.
 pub(crate) fn decode(message: &[u8]) -> Option<Message> {
     Message::from_vec(message).ok().or_else(|| Message::from_vec(&without_subnets(message)?).ok())
 }
 
-/// The message with option 0, which means nothing, in the place of each subnet; none if it has no options.
+/// A copy of the message with each subnet option's code set to the reserved code 0. `None` if it has no OPT record.
 fn without_subnets(message: &[u8]) -> Option<Vec<u8>> {
     let kind = opt_at(message)?;
     let (mut out, mut option) = (message.to_vec(), kind + FIXED);
@@ -31,7 +31,7 @@ fn without_subnets(message: &[u8]) -> Option<Vec<u8>> {
     Some(out)
 }
 
-/// Where the OPT record of a message has its type, which follows the name; none if there is no such record.
+/// The offset of the type field of the message's OPT record, if it has one.
 pub(crate) fn opt_at(message: &[u8]) -> Option<usize> {
     let mut at = HEADER;
     for _ in 0..number(message, 4)? {
@@ -56,7 +56,7 @@ fn end_of_name(message: &[u8], mut at: usize) -> Option<usize> {
             0 => return Some(at + 1),
             label @ 1..64 => at += 1 + usize::from(label),
             64..192 => return None,
-            // It goes on elsewhere.
+            // A compression pointer ends the name.
             192.. => return Some(at + 2),
         }
     }

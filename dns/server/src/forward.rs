@@ -1,7 +1,7 @@
-//! Names of other zones: asked of resolvers that others run, once for all who ask at the same time, and kept.
+//! Forwards queries for names outside the zone to upstream resolvers. It merges identical queries and caches answers.
 //!
-//! It forwards, it does not resolve: no delegation is followed and nothing is validated. Our own zone is never asked
-//! elsewhere. A resolver that asks us what we ask it is found by a probe and left out: the loop would feed itself.
+//! It is not a recursive resolver: it follows no delegations and does no DNSSEC validation. Names in the zone are never
+//! forwarded. A probe detects resolvers that forward back to this server, and they are skipped to prevent a loop.
 
 use std::collections::HashMap;
 use std::net::UdpSocket;
@@ -18,43 +18,43 @@ use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
-use crate::cache::{Cache, Kept, Key, STALE_TTL};
-use crate::gate::{Place, Places};
+use crate::cache::{Cache, CachedResponse, Key, STALE_TTL};
+use crate::limits::{ConcurrencyLimit, Permit};
 use crate::mmsg::{Peer, send_one};
-use crate::reply::{Asker, Sections};
+use crate::reply::{ClientQuery, Sections};
 use crate::resolver::{Resolver, Upstream};
 use crate::tally::{Forwarded, Tally, add};
-use crate::tcp::Room;
+use crate::tcp::Reservation;
 
-/// Questions under way, askers of all of them, and those from one client: names whose servers are silent take seconds each.
-const MOST_FLIGHTS: usize = 1_024;
-const MOST_WAITING: usize = 4_096;
-const MOST_OF_ONE: usize = 512;
-/// How long clients wait for a better answer than an old one (the client response timer of RFC 8767 section 5): less than
-/// the second after which impatient ones ask their next server.
-const CLIENTS_WAIT: Duration = Duration::from_millis(800);
-/// How often resolvers are asked for one question.
+/// Limits on upstream lookups, on waiting queries, and on those per client. A lookup that times out takes seconds.
+const MAX_FLIGHTS: usize = 1_024;
+const MAX_WAITING: usize = 4_096;
+const MAX_PER_CLIENT: usize = 512;
+/// How long a client waits before it gets a stale answer (the client response timer of RFC 8767 section 5). It is below
+/// one second, after which some clients try their next server.
+const STALE_AFTER: Duration = Duration::from_millis(800);
+/// Maximum upstream attempts per lookup.
 const TRIES: usize = 3;
-/// The next one is asked too if those before said nothing for so long: who asks us has a patience of its own, often of a second.
+/// The delay before the next resolver is queried in parallel. Clients often time out after one second.
 const NEXT_AFTER: Duration = Duration::from_millis(300);
-/// Between two looks for loops, and for a loop to show.
+/// The interval between loop probes, and a probe's timeout.
 const PROBE_EVERY: Duration = Duration::from_secs(300);
-const PROBE_PATIENCE: Duration = Duration::from_secs(2);
-/// Stands in the zone that a resolver is asked for, where no such name exists; that we are asked for it at all says who asks.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The label of the nonexistent name that a loop probe queries. If that query comes back here, the resolver loops.
 const PROBE: &str = "dunlin-loop-probe";
 
-/// How an answer gets to who asked.
-pub(crate) enum Way {
+/// The channel over which an answer returns to its client.
+pub(crate) enum ReplyChannel {
     Udp(Arc<UdpSocket>, Box<Peer>),
-    Tcp(Room),
+    Tcp(Reservation),
 }
 
-impl Way {
+impl ReplyChannel {
     fn fits(&mut self, length: usize) -> bool {
         match self {
-            // What the client takes is known, and was kept to.
+            // The answer is already truncated to the client's payload size.
             Self::Udp(..) => true,
-            Self::Tcp(room) => room.fits(length),
+            Self::Tcp(reservation) => reservation.fits(length),
         }
     }
 
@@ -65,20 +65,20 @@ impl Way {
                     tracing::debug!(%error, to = %peer.ip(), "a DNS answer could not be sent");
                 }
             }
-            Self::Tcp(room) => {
-                let _unless_it_is_gone = room.send(bytes);
+            Self::Tcp(reservation) => {
+                let _unless_closed = reservation.send(bytes);
             }
         }
     }
 }
 
-/// A resolver as it is asked for one zone: it may ask us back for some zones, and not for others.
+/// A resolver's state for one zone. A resolver may loop for some zones and not for others.
 #[derive(Debug)]
 struct Member {
     resolver: Arc<Resolver>,
-    /// What it was last asked to tell a loop by.
+    /// The random number in its last loop probe.
     probe: AtomicU64,
-    /// It asks us what we ask it.
+    /// True if it forwards this zone's queries back to this server.
     loops: AtomicBool,
     is_fallback: bool,
 }
@@ -89,7 +89,7 @@ impl Member {
     }
 }
 
-/// Resolvers for a zone, or for all that no other group takes.
+/// The resolvers of one zone, or the default resolvers if `zone` is `None`.
 #[derive(Debug)]
 struct Group {
     zone: Option<Fqdn>,
@@ -97,14 +97,14 @@ struct Group {
 }
 
 impl Group {
-    /// The resolvers to ask: those that do not loop, and fallbacks only if there are no others.
+    /// The resolvers to query: those that do not loop, and fallbacks only if there are no others.
     fn usable(&self) -> Vec<&Arc<Resolver>> {
         let members = self.members.iter().filter(|member| !member.loops.load(Ordering::Relaxed));
         let (fallbacks, others): (Vec<_>, Vec<_>) = members.partition(|member| member.is_fallback);
         if others.is_empty() { fallbacks } else { others }.into_iter().map(|member| &member.resolver).collect()
     }
 
-    /// The name by which a loop is told.
+    /// The name for a loop probe.
     fn probe(&self, number: u64) -> Option<Name> {
         let zone = self.zone.as_ref().map_or_else(String::new, ToString::to_string);
         Name::from_ascii(format!("{number:x}.{PROBE}.{zone}")).ok()
@@ -114,12 +114,12 @@ impl Group {
 #[derive(Default)]
 struct State {
     cache: Cache,
-    /// Who waits for what, and since when.
-    flights: HashMap<Key, Vec<(Asker, Way, Instant, Place)>>,
+    /// The clients that wait for each lookup, with their arrival times.
+    flights: HashMap<Key, Vec<(ClientQuery, ReplyChannel, Instant, Permit)>>,
 }
 
-/// Resolvers by zone, the longest zones first; who was asked before keeps how it fared.
-fn grouped(upstreams: &[Upstream], known: &[Group]) -> Vec<Group> {
+/// Groups resolvers by zone, longest zone first. Resolvers in `known` keep their health state.
+fn group_by_zone(upstreams: &[Upstream], known: &[Group]) -> Vec<Group> {
     let mut groups: Vec<Group> = Vec::new();
     for upstream in upstreams {
         let zone = upstream.zone.as_deref().map(Fqdn::parse);
@@ -141,19 +141,19 @@ fn grouped(upstreams: &[Upstream], known: &[Group]) -> Vec<Group> {
     groups
 }
 
-/// The resolvers for a name; none if all are for other zones.
+/// The group with the longest zone that contains `name`, if any.
 fn group_of<'a>(groups: &'a [Group], name: &Fqdn) -> Option<&'a Group> {
     groups.iter().find(|group| group.zone.as_ref().is_none_or(|zone| name.within(zone).is_some()))
 }
 
-/// The forwarder.
+/// Forwards queries to a set of upstream resolvers and caches their answers.
 pub(crate) struct Forwarder {
-    /// The longest zones first.
+    /// Sorted by zone, longest first.
     groups: ArcSwap<Vec<Group>>,
-    /// There are resolvers that were not looked at for loops yet.
+    /// Notified when new resolvers need a loop probe.
     has_new: Arc<Notify>,
     state: Mutex<State>,
-    waiting: Arc<Places>,
+    waiting: Arc<ConcurrencyLimit>,
     rng: Mutex<Rng>,
     runtime: Handle,
     tally: Arc<Tally>,
@@ -164,13 +164,13 @@ pub(crate) struct Forwarder {
 }
 
 impl Forwarder {
-    /// Begins to forward, and to look for loops. Only within a tokio runtime.
+    /// Creates the forwarder and starts its loop probes. Needs a tokio runtime.
     pub(crate) fn start(upstreams: &[Upstream], seed: Seed, tally: Arc<Tally>) -> Arc<Self> {
         let forwarder = Arc::new(Self {
-            groups: ArcSwap::from_pointee(grouped(upstreams, &[])),
+            groups: ArcSwap::from_pointee(group_by_zone(upstreams, &[])),
             has_new: Arc::default(),
             state: Mutex::default(),
-            waiting: Places::new(MOST_WAITING, MOST_OF_ONE),
+            waiting: ConcurrencyLimit::new(MAX_WAITING, MAX_PER_CLIENT),
             rng: Mutex::new(seed.rng()),
             runtime: Handle::current(),
             tally,
@@ -191,24 +191,24 @@ impl Forwarder {
         self.rng.lock().unwrap_or_else(PoisonError::into_inner).next_u64()
     }
 
-    /// Asks these from now on, and no others. What those before said is forgotten: another network has other names.
-    pub(crate) fn ask_others(&self, upstreams: &[Upstream]) {
-        self.groups.store(Arc::new(grouped(upstreams, &self.groups.load())));
+    /// Replaces the resolvers and clears the cache, because another network may resolve names differently.
+    pub(crate) fn set_upstreams(&self, upstreams: &[Upstream]) {
+        self.groups.store(Arc::new(group_by_zone(upstreams, &self.groups.load())));
         self.state().cache = Cache::default();
         self.has_new.notify_one();
     }
 
-    /// There is somebody to ask for this name.
-    pub(crate) fn takes(&self, name: &Fqdn) -> bool {
+    /// True if a resolver is configured for `name`.
+    pub(crate) fn handles(&self, name: &Fqdn) -> bool {
         group_of(&self.groups.load(), name).is_some()
     }
 
-    /// There is somebody to ask for all names.
-    pub(crate) fn takes_all(&self) -> bool {
+    /// True if a default resolver is configured, so that every name can be forwarded.
+    pub(crate) fn has_default(&self) -> bool {
         self.groups.load().iter().any(|group| group.zone.is_none())
     }
 
-    /// What was done so far.
+    /// The forwarder's counters.
     pub(crate) fn sum(&self) -> Forwarded {
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let (now, groups) = (Instant::now(), self.groups.load());
@@ -224,45 +224,45 @@ impl Forwarder {
         }
     }
 
-    /// Takes a question; its answer goes the given way, at once or later.
-    pub(crate) fn ask(self: &Arc<Self>, mut asker: Asker, way: Way) {
-        let Some(query) = &asker.query else { return };
+    /// Handles a query. The answer is sent over `channel`, immediately or after an upstream lookup.
+    pub(crate) fn submit(self: &Arc<Self>, mut incoming: ClientQuery, channel: ReplyChannel) {
+        let Some(query) = &incoming.query else { return };
         let key = Key {
             name: query.name().to_lowercase(),
             kind: query.query_type(),
-            wants_dnssec: asker.wants_dnssec(),
-            checking_disabled: asker.head.checking_disabled,
+            wants_dnssec: incoming.wants_dnssec(),
+            checking_disabled: incoming.head.checking_disabled,
         };
         let now = Instant::now();
-        if self.is_own_probe(&key.name) || !self.takes(&Fqdn::from_labels(key.name.iter())) {
-            return self.tell(&asker, way, Sections::error(ResponseCode::Refused), now);
+        if self.is_own_probe(&key.name) || !self.handles(&Fqdn::from_labels(key.name.iter())) {
+            return self.respond(&incoming, channel, Sections::error(ResponseCode::Refused), now);
         }
-        // For this name there is, whoever is asked for others.
-        asker.offers_recursion = true;
+        // Recursion is available for this name, even if it is not for others.
+        incoming.offers_recursion = true;
         let mut state = self.state();
-        if let Some(kept) = state.cache.fresh(&key, now) {
+        if let Some(cached) = state.cache.fresh(&key, now) {
             drop(state);
             add(&self.hits);
-            let sections = told(&kept, &asker, now, None);
-            return self.tell(&asker, way, sections, now);
+            let sections = cached_sections(&cached, &incoming, now, None);
+            return self.respond(&incoming, channel, sections, now);
         }
-        if let Some(kept) = state.cache.excused(&key, now) {
+        if let Some(cached) = state.cache.stale_after_failure(&key, now) {
             drop(state);
             add(&self.stale);
-            let sections = told(&kept, &asker, now, Some(STALE_TTL));
-            return self.tell(&asker, way, sections, now);
+            let sections = cached_sections(&cached, &incoming, now, Some(STALE_TTL));
+            return self.respond(&incoming, channel, sections, now);
         }
         let is_new = !state.flights.contains_key(&key);
-        let has_room = !is_new || state.flights.len() < MOST_FLIGHTS;
-        let Some(place) = Place::take(&self.waiting, asker.address).filter(|_| has_room) else {
+        let has_room = !is_new || state.flights.len() < MAX_FLIGHTS;
+        let Some(permit) = Permit::take(&self.waiting, incoming.address).filter(|_| has_room) else {
             let stale = state.cache.stale(&key, now);
             drop(state);
             add(if stale.is_some() { &self.stale } else { &self.failed });
             let failure = || Sections::error(ResponseCode::ServFail);
-            let sections = stale.map_or_else(failure, |stale| told(&stale, &asker, now, Some(STALE_TTL)));
-            return self.tell(&asker, way, sections, now);
+            let sections = stale.map_or_else(failure, |stale| cached_sections(&stale, &incoming, now, Some(STALE_TTL)));
+            return self.respond(&incoming, channel, sections, now);
         };
-        state.flights.entry(key.clone()).or_default().push((asker, way, now, place));
+        state.flights.entry(key.clone()).or_default().push((incoming, channel, now, permit));
         drop(state);
         if is_new {
             add(&self.misses);
@@ -271,17 +271,17 @@ impl Forwarder {
         }
     }
 
-    fn tell(&self, asker: &Asker, mut way: Way, sections: Sections, since: Instant) {
-        let whole = asker.finish(sections, &self.tally).filter(|bytes| way.fits(bytes.len()));
-        // Who leaves long answers unread gets a short one: each question has room for that.
-        let failure = || asker.finish(Sections::error(ResponseCode::ServFail), &self.tally);
+    fn respond(&self, incoming: &ClientQuery, mut channel: ReplyChannel, sections: Sections, since: Instant) {
+        let whole = incoming.finish(sections, &self.tally).filter(|bytes| channel.fits(bytes.len()));
+        // A TCP client with a full backlog gets SERVFAIL, which always fits the space reserved for its query.
+        let failure = || incoming.finish(Sections::error(ResponseCode::ServFail), &self.tally);
         if let Some(bytes) = whole.or_else(failure) {
-            way.send(bytes);
+            channel.send(bytes);
             self.tally.forwarded_times.add(since.elapsed(), 1);
         }
     }
 
-    /// The name is one that we asked a resolver to tell a loop by.
+    /// True if `name` is one of this forwarder's loop probes. If so, marks the probed resolver as looping.
     fn is_own_probe(&self, name: &Name) -> bool {
         let mut labels = name.iter();
         let (number, mark) = (labels.next().unwrap_or_default(), labels.next().unwrap_or_default());
@@ -296,18 +296,18 @@ impl Forwarder {
         {
             let resolver = member.resolver.address;
             if !member.is_fallback && members().any(|other| other.is_fallback) {
-                tracing::debug!(%resolver, %zone, "this resolver forwards back to us; its fallbacks are asked");
+                tracing::debug!(%resolver, %zone, "resolver forwards back to this node; using its fallbacks");
             } else {
                 tracing::error!(%resolver, %zone,
-                    "this resolver asks us what we ask it for this zone: it is left out there; make it forward only our zone to us");
+                    "forwarding loop: skipping this resolver; make it forward only the cluster's zone here");
             }
         }
         asked.is_some()
     }
 
-    /// Asks the resolvers for a name, the healthy ones first; the first answer, a failure that one of them told, or none. Who is
-    /// silent may still answer while the next is asked; nobody is asked twice before all have failed.
-    async fn fetch(&self, groups: &[Group], key: &Key) -> Option<Kept> {
+    /// Queries the resolvers, healthy ones first. Returns the first answer, or else the last error response, if any. A
+    /// slow resolver may still answer while the next is queried. None is retried until all have failed.
+    async fn fetch(&self, groups: &[Group], key: &Key) -> Option<CachedResponse> {
         let group = group_of(groups, &Fqdn::from_labels(key.name.iter()))?;
         let now = Instant::now();
         let mut order = group.usable();
@@ -318,7 +318,7 @@ impl Forwarder {
             if asked < most && (asked < order.len() || under_way.is_empty()) {
                 let (resolver, key) = (Arc::clone(order[asked % order.len()]), key.clone());
                 let id = u16::try_from(self.draw() & 0xffff).unwrap_or(0);
-                under_way.spawn(async move { resolver.ask(&key, id).await });
+                under_way.spawn(async move { resolver.query(&key, id).await });
                 asked += 1;
             }
             let ended = tokio::select! {
@@ -327,22 +327,22 @@ impl Forwarder {
             };
             let Some(ended) = ended else { return failure };
             let Some((message, bytes)) = ended.ok().flatten() else { continue };
-            let kept = Kept::new(message, bytes, Instant::now());
-            if kept.is_answer() {
-                // How the others fare is still of interest.
+            let cached = CachedResponse::new(message, bytes, Instant::now());
+            if cached.is_answer() {
+                // Let the other attempts finish, so that they update their resolvers' health.
                 under_way.detach_all();
-                return Some(kept);
+                return Some(cached);
             }
-            failure = Some(kept);
+            failure = Some(cached);
         }
     }
 }
 
-/// A question under way. Whatever happens, its askers are answered and its place is free afterwards.
+/// An upstream lookup in progress. Its entry in `flights` is removed even if the task is dropped.
 struct Flight {
     forwarder: Arc<Forwarder>,
     key: Key,
-    /// It has given its place back: who waits there now waits for another.
+    /// True once its entry is removed. A later entry with the same key belongs to another lookup.
     has_ended: bool,
 }
 
@@ -351,58 +351,58 @@ impl Flight {
         let forwarder = &self.forwarder;
         let groups = forwarder.groups.load_full();
         let mut fetch = std::pin::pin!(forwarder.fetch(&groups, &self.key));
-        let kept = match tokio::time::timeout(CLIENTS_WAIT, &mut fetch).await {
-            Ok(kept) => kept,
+        let cached = match tokio::time::timeout(STALE_AFTER, &mut fetch).await {
+            Ok(cached) => cached,
             Err(_) => {
-                self.tell_old();
+                self.serve_stale();
                 fetch.await
             }
         };
-        let kept = kept.map(Arc::new);
+        let cached = cached.map(Arc::new);
         let now = Instant::now();
         let mut state = forwarder.state();
-        let stale = match kept.as_deref() {
-            Some(kept) if kept.is_answer() => None,
+        let stale = match cached.as_deref() {
+            Some(cached) if cached.is_answer() => None,
             _ => state.cache.stale(&self.key, now),
         };
         if stale.is_some() {
-            state.cache.failed(&self.key, now);
+            state.cache.record_failure(&self.key, now);
         }
-        // What was asked of others than are asked now is told, and not kept.
-        if let Some(kept) = kept.as_ref().filter(|_| Arc::ptr_eq(&groups, &forwarder.groups.load())) {
-            state.cache.put(self.key.clone(), Arc::clone(kept));
+        // If the resolvers changed in the meantime, the response is served but not cached.
+        if let Some(cached) = cached.as_ref().filter(|_| Arc::ptr_eq(&groups, &forwarder.groups.load())) {
+            state.cache.put(self.key.clone(), Arc::clone(cached));
         }
         let waiting = state.flights.remove(&self.key).unwrap_or_default();
         self.has_ended = true;
         drop(state);
-        for (asker, way, since, _place) in waiting {
-            let sections = match (&stale, &kept) {
+        for (incoming, channel, since, _permit) in waiting {
+            let sections = match (&stale, &cached) {
                 (Some(stale), _) => {
                     add(&forwarder.stale);
-                    told(stale, &asker, now, Some(STALE_TTL))
+                    cached_sections(stale, &incoming, now, Some(STALE_TTL))
                 }
-                (None, Some(kept)) => told(kept, &asker, now, None),
+                (None, Some(cached)) => cached_sections(cached, &incoming, now, None),
                 (None, None) => {
                     add(&forwarder.failed);
                     Sections::error(ResponseCode::ServFail)
                 }
             };
-            forwarder.tell(&asker, way, sections, since);
+            forwarder.respond(&incoming, channel, sections, since);
         }
     }
 
-    /// Whoever waits gets the old answer, if there is one, and who comes later too: the resolvers take their time.
-    fn tell_old(&self) {
+    /// Serves the stale answer, if there is one, to the waiting clients and to later ones, because the lookup is slow.
+    fn serve_stale(&self) {
         let (forwarder, now) = (&self.forwarder, Instant::now());
         let mut state = forwarder.state();
         let Some(stale) = state.cache.stale(&self.key, now) else { return };
-        state.cache.failed(&self.key, now);
+        state.cache.record_failure(&self.key, now);
         let waiting = state.flights.get_mut(&self.key).map(std::mem::take).unwrap_or_default();
         drop(state);
-        for (asker, way, since, _place) in waiting {
+        for (incoming, channel, since, _permit) in waiting {
             add(&forwarder.stale);
-            let sections = told(&stale, &asker, now, Some(STALE_TTL));
-            forwarder.tell(&asker, way, sections, since);
+            let sections = cached_sections(&stale, &incoming, now, Some(STALE_TTL));
+            forwarder.respond(&incoming, channel, sections, since);
         }
     }
 }
@@ -415,10 +415,10 @@ impl Drop for Flight {
     }
 }
 
-/// What is told of a kept answer: as much less to live as it was kept.
-fn told(kept: &Kept, asker: &Asker, now: Instant, ttl: Option<u32>) -> Sections {
-    let age = u32::try_from(now.saturating_duration_since(kept.at).as_secs()).unwrap_or(u32::MAX);
-    let question = asker.query.as_ref().map(|query| query.name());
+/// Builds an answer from a cached response. Its TTLs are reduced by its age, or replaced by `ttl`.
+fn cached_sections(cached: &CachedResponse, incoming: &ClientQuery, now: Instant, ttl: Option<u32>) -> Sections {
+    let age = u32::try_from(now.saturating_duration_since(cached.at).as_secs()).unwrap_or(u32::MAX);
+    let question = incoming.query.as_ref().map(|query| query.name());
     let aged = |records: &[Record]| {
         let aged = records.iter().filter(|record| record.record_type() != RecordType::OPT).map(|record| {
             let mut record = record.clone();
@@ -430,19 +430,19 @@ fn told(kept: &Kept, asker: &Asker, now: Instant, ttl: Option<u32>) -> Sections 
         });
         aged.collect()
     };
-    let message = &kept.message;
+    let message = &cached.message;
     Sections {
         code: message.response_code,
         authoritative: false,
-        // Who wants to know whether it was validated says so (RFC 6840 section 5.7).
-        authentic: message.authentic_data && (asker.head.authentic_data || asker.wants_dnssec()),
+        // Set AD only for clients that set AD or DO (RFC 6840 section 5.7).
+        authentic: message.authentic_data && (incoming.head.authentic_data || incoming.wants_dnssec()),
         answers: aged(&message.answers),
         authorities: aged(&message.authorities),
         additionals: aged(&message.additionals),
     }
 }
 
-/// Asks each resolver for a name that only a loop would ask us for, now and then, as long as there is a forwarder.
+/// Periodically sends each resolver a loop probe, until the forwarder is dropped.
 async fn watch_for_loops(forwarder: Weak<Forwarder>) {
     loop {
         let Some(held) = forwarder.upgrade() else { return };
@@ -456,9 +456,9 @@ async fn watch_for_loops(forwarder: Weak<Forwarder>) {
             let key = Key { name, kind: RecordType::A, wants_dnssec: false, checking_disabled: false };
             let member = Arc::clone(member);
             probes.push(tokio::spawn(async move {
-                let _whatever_it_says = tokio::time::timeout(PROBE_PATIENCE, member.resolver.ask(&key, id)).await;
+                let _ignored = tokio::time::timeout(PROBE_TIMEOUT, member.resolver.query(&key, id)).await;
                 if did_loop && !member.loops.load(Ordering::Relaxed) {
-                    tracing::info!(resolver = %member.resolver.address, "this resolver asks us no more what we ask it");
+                    tracing::info!(resolver = %member.resolver.address, "resolver no longer forwards back to this node");
                 }
             }));
         }
@@ -486,7 +486,7 @@ mod tests {
         Key { name, kind: RecordType::A, wants_dnssec: false, checking_disabled: false }
     }
 
-    /// A forwarder to this resolver, and what its server shares.
+    /// A forwarder to one resolver, and the server state that uses it.
     fn forwarding(address: SocketAddr, rng: &mut Rng) -> (Arc<Forwarder>, Shared) {
         let forwarder =
             Forwarder::start(&[Upstream { zone: None, address, is_fallback: false }], Seed(1), Arc::default());
@@ -495,7 +495,7 @@ mod tests {
         (forwarder, shared)
     }
 
-    fn asker(shared: &Shared, rng: &mut Rng, name: &str, from: usize) -> Asker {
+    fn asker(shared: &Shared, rng: &mut Rng, name: &str, from: usize) -> ClientQuery {
         let mut message = Message::new(1, MessageType::Query, OpCode::Query);
         message.metadata.recursion_desired = true;
         message.add_query(Query::query(Name::from_ascii(name).unwrap(), RecordType::A));
@@ -505,14 +505,14 @@ mod tests {
             is_tcp: true,
         };
         match reply(shared, &message.to_vec().unwrap(), client, rng, &Tally::default()) {
-            Reply::Ask(asker) => *asker,
-            Reply::Send(_) | Reply::Nothing => panic!("{name} is not asked elsewhere"),
+            Reply::Forward(incoming) => *incoming,
+            Reply::Send(_) | Reply::Nothing => panic!("{name} is not forwarded"),
         }
     }
 
     #[tokio::test]
-    async fn who_asks_when_the_same_question_has_just_ended_is_answered() {
-        // It says that there is nothing, and not for how long: that is not kept.
+    async fn query_arriving_just_after_an_identical_lookup_is_answered() {
+        // The resolver sends a negative answer without an SOA, which is not cached.
         let resolver = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let mut rng = Seed(2).rng();
         let (forwarder, shared) = forwarding(resolver.local_addr().unwrap(), &mut rng);
@@ -523,46 +523,46 @@ mod tests {
                 let _gone = resolver.send_to(&buffer[..length], from).await;
             }
         });
-        let (answers, mut told) = mpsc::channel(1);
-        let room = Arc::new(Semaphore::new(Semaphore::MAX_PERMITS));
-        let way = Way::Tcp(Room::take(&room, &answers).await.unwrap());
+        let (answers, mut replies) = mpsc::channel(1);
+        let backlog = Arc::new(Semaphore::new(Semaphore::MAX_PERMITS));
+        let channel = ReplyChannel::Tcp(Reservation::take(&backlog, &answers).await.unwrap());
         drop(answers);
         let mut flight = Flight { forwarder: Arc::clone(&forwarder), key: key("a.example."), has_ended: false };
         flight.run().await;
-        forwarder.ask(asker(&shared, &mut rng, "a.example.", 1), way);
+        forwarder.submit(asker(&shared, &mut rng, "a.example.", 1), channel);
         drop(flight);
-        let (bytes, _room) = told.recv().await.expect("an answer");
+        let (bytes, _room) = replies.recv().await.expect("an answer");
         assert_eq!(Message::from_vec(&bytes).unwrap().response_code, ResponseCode::NoError);
     }
 
-    /// Without a pause in between: no question under way comes to its end.
+    /// The test does not yield between queries, so no lookup completes.
     #[tokio::test]
-    async fn who_comes_when_too_many_wait_is_told_the_old_answer() {
+    async fn stale_answer_is_served_when_too_many_queries_wait() {
         let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
         let mut rng = Seed(2).rng();
         let (forwarder, shared) = forwarding(silent.local_addr().unwrap(), &mut rng);
-        let (answers, mut told) = mpsc::channel(1);
-        let room = Arc::new(Semaphore::new(Semaphore::MAX_PERMITS));
-        let mut ways = Vec::new();
-        for _ in 0..MOST_WAITING + 2 {
-            ways.push(Way::Tcp(Room::take(&room, &answers).await.unwrap()));
+        let (answers, mut replies) = mpsc::channel(1);
+        let backlog = Arc::new(Semaphore::new(Semaphore::MAX_PERMITS));
+        let mut channels = Vec::new();
+        for _ in 0..MAX_WAITING + 2 {
+            channels.push(ReplyChannel::Tcp(Reservation::take(&backlog, &answers).await.unwrap()));
         }
         let mut old = Message::new(1, MessageType::Response, OpCode::Query);
         let address = RData::A(rdata::A::new(192, 0, 2, 1));
         old.add_answer(Record::from_rdata(Name::from_ascii("old.example.").unwrap(), 1, address.clone()));
-        let old = Arc::new(Kept::new(old, 50, Instant::now() - Duration::from_secs(10)));
+        let old = Arc::new(CachedResponse::new(old, 50, Instant::now() - Duration::from_secs(10)));
         forwarder.state().cache.put(key("old.example."), old);
-        let clients = MOST_WAITING / MOST_OF_ONE;
+        let clients = MAX_WAITING / MAX_PER_CLIENT;
         for from in 0..clients {
-            for way in ways.drain(..MOST_OF_ONE) {
-                forwarder.ask(asker(&shared, &mut rng, "new.example.", from), way);
+            for channel in channels.drain(..MAX_PER_CLIENT) {
+                forwarder.submit(asker(&shared, &mut rng, "new.example.", from), channel);
             }
-            assert!(told.try_recv().is_err(), "all of them wait");
-            // At first one client has all that it may have, in the end there is no room for anybody.
+            assert!(replies.try_recv().is_err(), "all of them wait");
+            // The first round reaches the per-client limit, and the last one the global limit.
             let late = if from == 0 { 0 } else { clients };
             if from == 0 || from + 1 == clients {
-                forwarder.ask(asker(&shared, &mut rng, "old.example.", late), ways.pop().unwrap());
-                let (bytes, _room) = told.try_recv().unwrap();
+                forwarder.submit(asker(&shared, &mut rng, "old.example.", late), channels.pop().unwrap());
+                let (bytes, _room) = replies.try_recv().unwrap();
                 assert_eq!(Message::from_vec(&bytes).unwrap().answers[0].data, address);
             }
         }

@@ -1,16 +1,16 @@
-//! The DNS server inside every node: sockets over an immutable snapshot of the name table.
+//! The DNS server of every node. It serves an immutable snapshot of the zone over UDP and TCP.
 //!
-//! Changes come in through [`DnsServer::apply`], which publishes a new snapshot; a query reads one snapshot from beginning to
-//! end and takes no lock. Common questions are answered from packet to packet by [`dunlin_names`], all others by hickory's
-//! types (`reply`), names of other zones by resolvers that others run (`forward`). This crate decides nothing about names:
-//! [`dunlin_names`] does, and [`dunlin_network`] for the members of the service network.
+//! [`DnsServer::apply`] publishes a new snapshot. Each query reads one snapshot and takes no lock. The quick path in
+//! [`dunlin_names`] answers common queries directly on packets, `reply` answers all others with hickory's types, and
+//! `forward` sends names outside the zone to upstream resolvers. This crate does not decide what a name resolves to.
+//! [`dunlin_names`] does, and [`dunlin_network`] does for members of the service network.
 
 mod cache;
 mod clients;
 mod cookie;
 mod decode;
 mod forward;
-mod gate;
+mod limits;
 mod listen;
 mod mmsg;
 mod network;
@@ -23,7 +23,7 @@ mod times;
 mod udp;
 
 pub use clients::{ClientEntry, ClientUpstreams, ExpectedClient};
-pub use gate::Network;
+pub use limits::Network;
 pub use listen::{DnsConfig, DnsError, DnsServer, covers};
 pub use resolver::Upstream;
 pub use tally::{DnsAnswers, Forwarded};

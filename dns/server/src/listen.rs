@@ -1,4 +1,4 @@
-//! Sockets: UDP and TCP on each address, opened before anything is promised.
+//! The server's configuration and handle. It binds UDP and TCP on each address before it reports success.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::Naming;
+use dunlin_gossip::model::DnsPolicy;
 use dunlin_gossip::rng::Seed;
 use dunlin_names::{Fqdn, NameChange, Zone};
 use dunlin_network::NetworkNames;
@@ -22,57 +22,57 @@ use tokio::task::JoinHandle;
 use crate::clients::{ClientUpstreams, Clients};
 use crate::cookie::Cookies;
 use crate::forward::Forwarder;
-use crate::gate::{Buckets, Network};
+use crate::limits::{Buckets, Network};
 use crate::network::ServiceNetwork;
 use crate::reply::Shared;
 use crate::resolver::Upstream;
 use crate::tally::{DnsAnswers, Tally};
 use crate::tcp::{self, Tcp};
-use crate::udp::{self, Udp, Work};
+use crate::udp::{self, Udp, Worker};
 
-/// Sockets of one address at most: beyond, the kernel's own locks cost more than a core gives.
-const MOST_THREADS: usize = 4;
-/// How long a silent TCP client is kept (RFC 7766 section 6.2.3 asks for seconds).
+/// Maximum UDP threads per address. With more, kernel lock contention costs more than another core adds.
+const MAX_THREADS: usize = 4;
+/// The idle timeout of a TCP connection. RFC 7766 section 6.2.3 recommends seconds.
 pub(crate) const TCP_IDLE: Duration = Duration::from_secs(10);
 
-/// How long a server that has come to know its zone denies nothing of it. Who asks for both families at once, as glibc does, and is told
-/// SERVFAIL to the first question and "no" to the second, asks nobody else.
-const NO_DENIALS: Duration = Duration::from_secs(1);
+/// How long negative answers stay SERVFAIL after the zone is ready. glibc sends A and AAAA queries together, and tries
+/// no other server if the first gets SERVFAIL and the second a negative answer.
+const NEGATIVE_DELAY: Duration = Duration::from_secs(1);
 
-/// TCP clients that wait to be taken.
-const TCP_WAITING: u32 = 1_024;
+/// The TCP listen backlog.
+const TCP_BACKLOG: u32 = 1_024;
 
-/// What the server needs.
+/// The server's configuration.
 #[derive(Clone, Debug)]
 pub struct DnsConfig {
-    /// Where to listen, UDP and TCP alike. Port 0 takes a free one.
+    /// The addresses to listen on, for both UDP and TCP. Port 0 picks a free port.
     pub listen: Vec<SocketAddr>,
     /// The zone, for example `dunlin.internal`.
     pub domain: String,
     /// The cluster's id, for the zone's TXT record.
     pub cluster: String,
-    /// The node that answers; what is near is seen from it.
+    /// The local node, from which `nearest` is measured.
     pub here: Option<NodeId>,
-    /// The zone's names are answered from the start. If not, they are SERVFAIL until [`DnsServer::knows_zone`].
+    /// True if the zone is ready from the start. Otherwise its names get SERVFAIL until [`DnsServer::mark_zone_ready`].
     pub knows_zone: bool,
-    /// Who may ask, besides the nodes that the zone knows; everybody else is REFUSED.
+    /// The networks that may query, in addition to the cluster's nodes. All other clients get REFUSED.
     pub allow: Vec<Network>,
-    /// The addresses of this host: it may ask, and as often as it likes.
+    /// This host's addresses. They may always query and are not rate limited.
     pub own: BTreeSet<IpAddr>,
-    /// Datagrams a second that one client may send to one thread; none: no limit.
+    /// Datagrams per second that one client may send to one thread, or `None` for no limit.
     pub rate: Option<u32>,
-    /// Whom to ask for names of other zones; names for which there is nobody are REFUSED.
+    /// The resolvers for names outside the zone. Names without a resolver get REFUSED.
     pub forward: Vec<Upstream>,
     /// Clients that have their own resolvers in place of `forward`.
     pub clients: Arc<ClientUpstreams>,
-    /// How long a silent TCP client is kept.
+    /// The idle timeout of a TCP connection.
     pub tcp_idle: Duration,
-    /// Everything random, cookies among it: it must not be guessed.
+    /// The seed for all randomness, including the cookie secret. It must be unpredictable.
     pub seed: Seed,
 }
 
 impl DnsConfig {
-    /// A server of a zone with nothing but defaults: private networks may ask, nothing is forwarded.
+    /// The default configuration: private networks may query, and nothing is forwarded.
     #[must_use]
     pub fn new(listen: Vec<SocketAddr>, domain: &str, cluster: &str, seed: Seed) -> Self {
         Self {
@@ -91,41 +91,41 @@ impl DnsConfig {
         }
     }
 
-    /// Whether who asks there from this host asks a server that listens at these.
+    /// True if a query from this host to `at` would reach this server, which listens on `listens`.
     fn is_own(&self, listens: &[SocketAddr], at: SocketAddr) -> bool {
         listens.contains(&at) || covers(listens, at) && (at.ip().is_loopback() || self.own.contains(&at.ip()))
     }
 }
 
-/// Whether an address of this host is one at which a server has a port that listens at these. One that listens at all
-/// addresses of a family has each of them; `::` has those of version 4 too.
+/// True if a socket bound to one of `listens` receives traffic for the local address `at`. A wildcard covers all
+/// addresses of its family, and `::` also covers IPv4.
 #[must_use]
 pub fn covers(listens: &[SocketAddr], at: SocketAddr) -> bool {
     let takes = |own: &SocketAddr| own.ip().is_unspecified() && (own.is_ipv6() || at.is_ipv4());
     listens.iter().any(|own| own.port() == at.port() && (own.ip() == at.ip() || takes(own)))
 }
 
-/// Why the server does not start. Nothing is left listening.
+/// Why the server failed to start. No socket stays open.
 #[derive(Debug, thiserror::Error)]
 pub enum DnsError {
     /// A socket could not be opened.
     #[error("cannot listen for DNS on {address} ({protocol}): {source}; {}", remedy(.source))]
     Listen {
-        /// Where.
+        /// The address to bind.
         address: SocketAddr,
         /// `udp` or `tcp`.
         protocol: &'static str,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
-    /// It would ask itself.
-    #[error("--dns-forward {0} is this server itself: name a resolver of the network instead")]
-    AsksItself(SocketAddr),
+    /// An upstream resolver is this server itself.
+    #[error("--dns-forward {0} is this server itself: specify another resolver")]
+    ForwardsToItself(SocketAddr),
 }
 
 fn remedy(error: &io::Error) -> &'static str {
     match error.kind() {
-        io::ErrorKind::AddrInUse => "another program has it: choose another with --dns ADDR:PORT",
+        io::ErrorKind::AddrInUse => "another program uses it: choose another address with --dns ADDR:PORT",
         io::ErrorKind::PermissionDenied => "ports below 1024 need root or CAP_NET_BIND_SERVICE",
         io::ErrorKind::AddrNotAvailable => "no interface of this host has that address",
         _ => "check the address given with --dns",
@@ -149,56 +149,55 @@ impl std::fmt::Debug for DnsServer {
 }
 
 impl DnsServer {
-    /// Opens all sockets and begins to answer, at first with an empty zone. Needs a runtime.
+    /// Opens all sockets and starts serving an empty zone. Needs a tokio runtime.
     ///
     /// # Errors
-    /// [`DnsError`] if a socket cannot be opened, or names would be asked of this server itself.
+    /// [`DnsError`] if a socket cannot be opened, or an upstream resolver is this server itself.
     pub fn start(config: DnsConfig) -> Result<Self, DnsError> {
         if let Some(own) = config.forward.iter().find(|upstream| config.is_own(&config.listen, upstream.address)) {
-            return Err(DnsError::AsksItself(own.address));
+            return Err(DnsError::ForwardsToItself(own.address));
         }
-        let sockets: Result<Vec<Opened>, DnsError> =
+        let sockets: Result<Vec<Sockets>, DnsError> =
             config.listen.iter().map(|address| open(*address, false)).collect();
         let sockets = sockets?;
-        let (shared, tally) = share(&config);
+        let (shared, tally) = new_shared(&config);
         let mut server =
             Self { config, shared, tallies: vec![tally], udp: Vec::new(), tcp: Vec::new(), addresses: Vec::new() };
         for opened in sockets {
-            server.attend(opened)?;
+            server.serve(opened)?;
         }
         Ok(server)
     }
 
-    /// From now on the zone's names are answered by what [`DnsServer::apply`] told. A server that does not know yet what there is
-    /// must not say that something does not exist: who is told SERVFAIL asks the next server, who is told "no" does not. So "no" is
-    /// SERVFAIL for a second more.
-    pub fn knows_zone(&self) {
-        self.shared.denies_from.get_or_init(|| Instant::now() + NO_DENIALS);
+    /// Starts answering the zone's names. Before this call they get SERVFAIL, because a client tries its next server
+    /// after SERVFAIL but not after a negative answer. Negative answers stay SERVFAIL for one more second.
+    pub fn mark_zone_ready(&self) {
+        self.shared.negatives_from.get_or_init(|| Instant::now() + NEGATIVE_DELAY);
     }
 
-    /// Answers at one more address from now on.
+    /// Starts listening on another address.
     ///
     /// # Errors
-    /// [`DnsError`] if a socket cannot be opened; all else goes on.
+    /// [`DnsError`] if a socket cannot be opened. The other addresses are not affected.
     pub fn listen(&mut self, address: SocketAddr) -> Result<(), DnsError> {
-        self.attend(open(address, false)?)
+        self.serve(open(address, false)?)
     }
 
-    /// Answers at one more address as soon as the host has it.
+    /// Starts listening on an address that the host may not have yet (`IP_FREEBIND`).
     ///
     /// # Errors
-    /// [`DnsError`] if a socket cannot be opened; all else goes on.
+    /// [`DnsError`] if a socket cannot be opened. The other addresses are not affected.
     pub fn listen_early(&mut self, address: SocketAddr) -> Result<(), DnsError> {
-        self.attend(open(address, true)?)
+        self.serve(open(address, true)?)
     }
 
-    /// Publishes the names of the service network. Clients that ask at `host_listener` count as this host's members.
+    /// Publishes the service network's names. Clients that query `host_listener` count as members on this host.
     pub fn set_network(&self, names: NetworkNames, host_listener: Option<IpAddr>) {
         self.shared.network.store(Some(Arc::new(ServiceNetwork { names, host_listener })));
     }
 
-    /// Asks these for names of other zones from now on and no others, except addresses of its own. If none is left to ask for all
-    /// zones, those that it asked before stay.
+    /// Replaces the upstream resolvers, skipping this server's own addresses. If no default resolver remains, the
+    /// previous default resolvers stay.
     pub fn forward(&mut self, upstreams: &[Upstream]) {
         let is_other = |upstream: &&Upstream| !self.config.is_own(&self.addresses, upstream.address);
         let mut others: Vec<Upstream> = upstreams.iter().filter(is_other).cloned().collect();
@@ -210,7 +209,7 @@ impl DnsServer {
             return;
         }
         match self.shared.forwarder.get() {
-            Some(forwarder) if self.config.forward != others => forwarder.ask_others(&others),
+            Some(forwarder) if self.config.forward != others => forwarder.set_upstreams(&others),
             Some(_) => {}
             None => {
                 let start = || forwarder(&others, self.config.seed, self.tallies.first());
@@ -220,20 +219,20 @@ impl DnsServer {
         self.config.forward = others;
     }
 
-    /// Somebody is asked for this name, if it lies outside the zone.
+    /// True if a resolver is configured for `name`, assuming that it is outside the zone.
     #[must_use]
     pub fn forwards(&self, name: &Fqdn) -> bool {
-        self.shared.forwarder.get().is_some_and(|forwarder| forwarder.takes(name))
+        self.shared.forwarder.get().is_some_and(|forwarder| forwarder.handles(name))
     }
 
-    fn attend(&mut self, (bound, udp, listener): Opened) -> Result<(), DnsError> {
+    fn serve(&mut self, (bound, udp, listener): Sockets) -> Result<(), DnsError> {
         let serial = self.addresses.len() as u64 + 1;
         let seed = self.config.seed.split("dns-threads").nth(serial);
         let work = |seed: Seed| {
             let tally = Arc::<Tally>::default();
             self.tallies.push(Arc::clone(&tally));
             let buckets = Buckets::new(self.config.rate, self.config.own.clone(), seed.split("buckets").0);
-            Work {
+            Worker {
                 listener: bound.ip(),
                 shared: Arc::clone(&self.shared),
                 tally,
@@ -252,13 +251,13 @@ impl DnsServer {
         Ok(())
     }
 
-    /// Where it listens.
+    /// The addresses that the server listens on.
     #[must_use]
     pub fn addresses(&self) -> &[SocketAddr] {
         &self.addresses
     }
 
-    /// What was answered since the start.
+    /// The server's counters since the start.
     #[must_use]
     pub fn answers(&self) -> DnsAnswers {
         let mut sum = DnsAnswers::default();
@@ -269,13 +268,13 @@ impl DnsServer {
         sum
     }
 
-    /// The names as they are answered now.
+    /// The current snapshot of the zone.
     #[must_use]
     pub fn zone(&self) -> Arc<Zone> {
         self.shared.zone.load_full()
     }
 
-    /// Publishes a snapshot with these changes; all of them or, to a query under way, none.
+    /// Publishes a snapshot with these changes. A query sees either all of them or none.
     pub fn apply(&self, changes: &[NameChange]) {
         if changes.is_empty() {
             return;
@@ -285,27 +284,27 @@ impl DnsServer {
         self.shared.zone.store(Arc::new(next));
     }
 
-    /// Publishes a snapshot with these round trips from here to other nodes, if that changes an answer.
-    pub fn measure(&self, round_trips: &BTreeMap<NodeId, Duration>) {
+    /// Publishes a snapshot with these round-trip times to other nodes, if an RTT class changed.
+    pub fn set_round_trips(&self, round_trips: &BTreeMap<NodeId, Duration>) {
         let mut next = Zone::clone(&self.shared.zone.load());
-        if next.measure(round_trips) {
+        if next.set_round_trips(round_trips) {
             self.shared.zone.store(Arc::new(next));
         }
     }
 
-    /// Publishes a snapshot whose NS records name the nodes that have these addresses, at which servers of the zone answer on port 53.
-    pub fn delegate(&self, answering: BTreeSet<IpAddr>) {
+    /// Publishes a snapshot whose NS records list the nodes at `answering`, which serve the zone on port 53.
+    pub fn set_name_servers(&self, answering: BTreeSet<IpAddr>) {
         let mut next = Zone::clone(&self.shared.zone.load());
-        if next.delegate(answering) {
+        if next.set_name_servers(answering) {
             self.shared.zone.store(Arc::new(next));
         }
     }
 
-    /// Stops listening; answers under way by TCP are cut off.
+    /// Stops listening. TCP answers in progress are cut off.
     pub async fn stop(mut self, within: Duration) {
         for listener in self.tcp.drain(..) {
             listener.abort();
-            // Its socket is closed once it is gone.
+            // The socket closes only when the task has finished.
             let _aborted = listener.await;
         }
         let mut threads = std::mem::take(&mut self.udp);
@@ -322,8 +321,8 @@ impl Drop for DnsServer {
     }
 }
 
-fn share(config: &DnsConfig) -> (Arc<Shared>, Arc<Tally>) {
-    let mut zone = Zone::new(&config.domain, &config.cluster, Naming::default().ttl);
+fn new_shared(config: &DnsConfig) -> (Arc<Shared>, Arc<Tally>) {
+    let mut zone = Zone::new(&config.domain, &config.cluster, DnsPolicy::default().ttl);
     if let Some(here) = config.here {
         zone = zone.seen_from(here);
     }
@@ -335,13 +334,13 @@ fn share(config: &DnsConfig) -> (Arc<Shared>, Arc<Tally>) {
     let shared = Shared {
         zone: ArcSwap::from_pointee(zone),
         network: ArcSwapOption::empty(),
-        denies_from: if config.knows_zone { Instant::now().into() } else { OnceLock::new() },
+        negatives_from: if config.knows_zone { Instant::now().into() } else { OnceLock::new() },
         allow: config.allow.iter().copied().chain(config.own.iter().copied().map(Network::only)).collect(),
         cookies: Cookies::new(&mut config.seed.split("dns-cookies").rng()),
         forwarder: forwarding,
         clients: Clients::new(Arc::clone(&config.clients), config.seed.split("dns-clients"), Arc::clone(&tally)),
         panics: AtomicU64::new(0),
-        turns: Arc::new(Semaphore::new(tcp::TURNS)),
+        full_path_permits: Arc::new(Semaphore::new(tcp::MAX_FULL_PATH)),
     };
     (Arc::new(shared), tally)
 }
@@ -351,13 +350,13 @@ fn forwarder(upstreams: &[Upstream], seed: Seed, tally: Option<&Arc<Tally>>) -> 
 }
 
 /// The sockets of one address.
-type Opened = (SocketAddr, Vec<UdpSocket>, TcpListener);
+type Sockets = (SocketAddr, Vec<UdpSocket>, TcpListener);
 
-/// Opens them. TCP comes first: it is never shared, and so tells whether another program has the address.
-fn open(address: SocketAddr, is_early: bool) -> Result<Opened, DnsError> {
-    let count = std::thread::available_parallelism().map_or(1, usize::from).clamp(1, MOST_THREADS);
+/// Opens the sockets of one address. TCP goes first: it is never shared, so it detects another program on the port.
+fn open(address: SocketAddr, is_early: bool) -> Result<Sockets, DnsError> {
+    let count = std::thread::available_parallelism().map_or(1, usize::from).clamp(1, MAX_THREADS);
     let failed = |protocol, source| DnsError::Listen { address, protocol, source };
-    // A free port of TCP may be taken in UDP; another is as good.
+    // With port 0, the chosen TCP port may be taken for UDP, so retry with another.
     for attempt in 0.. {
         let tcp = listen_tcp(address, is_early).map_err(|source| failed("tcp", source))?;
         let bound = tcp.local_addr().map_err(|source| failed("tcp", source))?;
@@ -371,11 +370,11 @@ fn open(address: SocketAddr, is_early: bool) -> Result<Opened, DnsError> {
     Err(failed("udp", io::ErrorKind::AddrInUse.into()))
 }
 
-/// Bytes of answers in the kernel for one TCP client: one of the greatest length fits. It doubles them, and would go on to some
-/// MiB for clients that do not read.
-const TCP_SENDING: u32 = 64 << 10;
+/// The kernel's send buffer per TCP client, enough for the largest answer. The kernel doubles this value. Without it,
+/// the buffer grows to several MiB for clients that do not read.
+const TCP_SEND_BUFFER: u32 = 64 << 10;
 
-/// As [`TcpListener::bind`] does, for an address that needs no looking up.
+/// A synchronous [`TcpListener::bind`] with this server's socket options.
 fn listen_tcp(address: SocketAddr, is_early: bool) -> io::Result<TcpListener> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     if address.is_ipv6() {
@@ -386,7 +385,7 @@ fn listen_tcp(address: SocketAddr, is_early: bool) -> io::Result<TcpListener> {
     }
     socket.set_reuseaddr(true)?;
     // Connections inherit it.
-    socket.set_send_buffer_size(TCP_SENDING)?;
+    socket.set_send_buffer_size(TCP_SEND_BUFFER)?;
     socket.bind(address)?;
-    socket.listen(TCP_WAITING)
+    socket.listen(TCP_BACKLOG)
 }

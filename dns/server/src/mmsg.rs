@@ -1,7 +1,7 @@
-//! Many datagrams in one call: `recvmmsg` and `sendmmsg`, on buffers that live as long as their thread.
+//! Batched UDP I/O with `recvmmsg` and `sendmmsg`, on buffers that live as long as their thread.
 //!
-//! The only unsafe code of the server. A batch owns all memory that the kernel is told of; pointers into it are made anew
-//! before each call, so that nothing that moved is pointed at.
+//! This is the server's only unsafe code. A batch owns all memory that the kernel accesses. The pointers into it are
+//! rebuilt before each call, so none can dangle after a move.
 
 use std::io;
 use std::mem::{size_of, zeroed};
@@ -10,14 +10,14 @@ use std::os::fd::AsRawFd as _;
 
 use dunlin_names::MAX_PAYLOAD;
 
-/// Datagrams in one call.
+/// Maximum datagrams per call.
 pub(crate) const BATCH: usize = 32;
-/// Bytes of a question; longer ones are not answered.
-const LONGEST: usize = 1_500;
-/// Words of control data: one `in6_pktinfo` and its header fit.
+/// Maximum bytes of a query. Longer ones are not answered.
+const MAX_QUERY: usize = 1_500;
+/// Size of the control buffer in words. It fits one `in6_pktinfo` and its header.
 const CONTROL: usize = 8;
 
-/// Where a datagram came from, and on which of our addresses: its answer leaves from there.
+/// A datagram's source address, and the local address that received it and that the answer is sent from.
 #[derive(Clone, Copy)]
 pub(crate) struct Peer {
     address: libc::sockaddr_storage,
@@ -33,17 +33,17 @@ impl std::fmt::Debug for Peer {
 }
 
 impl Peer {
-    fn nobody() -> Self {
-        // SAFETY: `sockaddr_storage` is plain numbers, for which zeroes are a value.
+    fn empty() -> Self {
+        // SAFETY: `sockaddr_storage` is plain data, for which all zeroes is a valid value.
         let address = unsafe { zeroed() };
         Self { address, address_len: 0, control: [0; CONTROL], control_len: 0 }
     }
 
-    /// The client's address; an IPv4 one in IPv6 clothes as IPv4.
+    /// The client's address. An IPv4-mapped address is converted to IPv4.
     pub(crate) fn ip(&self) -> IpAddr {
         let family = libc::c_int::from(self.address.ss_family);
-        // SAFETY: `sockaddr_storage` is large and aligned enough for each of the types, which are plain numbers; the kernel
-        // wrote the one that the family names.
+        // SAFETY: `sockaddr_storage` has the size and alignment for both types, which are plain data. The kernel wrote
+        // the type that matches the family.
         unsafe {
             let from = &raw const self.address;
             match family {
@@ -58,15 +58,15 @@ impl Peer {
         }
     }
 
-    /// The answer leaves by the interface that the routes name, not by the one that the question came in by. Only an address of
-    /// a link means nothing without it.
+    /// Clears the incoming interface, so that the routing table picks the answer's. A link-local address keeps it,
+    /// because it is ambiguous without one.
     fn forget_interface(&mut self) {
         if self.control_len < size_of::<libc::cmsghdr>() {
             return;
         }
         let header = (&raw mut self.control).cast::<libc::cmsghdr>();
-        // SAFETY: the control data is large and aligned enough for a header and each of the types, which are plain numbers and
-        // follow it; the kernel wrote the one that the header names.
+        // SAFETY: the control buffer has the size and alignment for a header followed by either type, which are plain
+        // data. The kernel wrote the type that the header specifies.
         unsafe {
             let info = header.add(1);
             match ((*header).cmsg_level, (*header).cmsg_type) {
@@ -83,7 +83,7 @@ impl Peer {
     }
 
     fn message(&mut self, part: &mut libc::iovec) -> libc::msghdr {
-        // SAFETY: `msghdr` is numbers and pointers, for which zeroes are a value.
+        // SAFETY: `msghdr` holds integers and pointers, for which all zeroes is a valid value.
         let mut message: libc::msghdr = unsafe { zeroed() };
         message.msg_name = (&raw mut self.address).cast();
         message.msg_namelen = self.address_len;
@@ -95,14 +95,14 @@ impl Peer {
     }
 }
 
-/// Buffers for one call and the answers to it.
+/// The buffers for one batch of queries and their answers.
 pub(crate) struct Batch {
-    questions: Vec<[u8; LONGEST]>,
+    questions: Vec<[u8; MAX_QUERY]>,
     answers: Vec<[u8; MAX_PAYLOAD as usize]>,
     peers: Vec<Peer>,
-    /// Bytes of each question; 0 for what was cut off.
+    /// The length of each query, or 0 if it was truncated.
     lengths: Vec<usize>,
-    /// Bytes of each answer; 0 for none.
+    /// The length of each answer, or 0 if there is none.
     filled: Vec<usize>,
     headers: Vec<libc::mmsghdr>,
     parts: Vec<libc::iovec>,
@@ -111,9 +111,9 @@ pub(crate) struct Batch {
 impl Batch {
     pub(crate) fn new() -> Self {
         Self {
-            questions: vec![[0; LONGEST]; BATCH],
+            questions: vec![[0; MAX_QUERY]; BATCH],
             answers: vec![[0; MAX_PAYLOAD as usize]; BATCH],
-            peers: vec![Peer::nobody(); BATCH],
+            peers: vec![Peer::empty(); BATCH],
             lengths: vec![0; BATCH],
             filled: vec![0; BATCH],
             headers: Vec::with_capacity(BATCH),
@@ -121,19 +121,19 @@ impl Batch {
         }
     }
 
-    /// Waits for datagrams and says how many came. `tells_where` is whether the socket tells on which address.
-    pub(crate) fn receive(&mut self, socket: &UdpSocket, tells_where: bool) -> io::Result<usize> {
+    /// Waits for datagrams and returns their count. `has_pktinfo` is true if the socket reports local addresses.
+    pub(crate) fn receive(&mut self, socket: &UdpSocket, has_pktinfo: bool) -> io::Result<usize> {
         self.parts.clear();
         self.headers.clear();
         for question in &mut self.questions {
-            self.parts.push(libc::iovec { iov_base: question.as_mut_ptr().cast(), iov_len: LONGEST });
+            self.parts.push(libc::iovec { iov_base: question.as_mut_ptr().cast(), iov_len: MAX_QUERY });
         }
         for (peer, part) in self.peers.iter_mut().zip(&mut self.parts) {
             peer.address_len = size_of::<libc::sockaddr_storage>() as libc::socklen_t;
-            peer.control_len = if tells_where { size_of::<[u64; CONTROL]>() } else { 0 };
+            peer.control_len = if has_pktinfo { size_of::<[u64; CONTROL]>() } else { 0 };
             self.headers.push(libc::mmsghdr { msg_hdr: peer.message(part), msg_len: 0 });
         }
-        // SAFETY: the headers point into buffers of `self` of the lengths that they tell, none of which is touched meanwhile.
+        // SAFETY: the headers point to buffers in `self` with the stated lengths, and nothing else uses them meanwhile.
         let count = unsafe {
             libc::recvmmsg(
                 socket.as_raw_fd(),
@@ -147,7 +147,7 @@ impl Batch {
         for at in 0..count {
             let header = &self.headers[at];
             let was_cut = header.msg_hdr.msg_flags & libc::MSG_TRUNC != 0;
-            self.lengths[at] = if was_cut { 0 } else { (header.msg_len as usize).min(LONGEST) };
+            self.lengths[at] = if was_cut { 0 } else { (header.msg_len as usize).min(MAX_QUERY) };
             self.peers[at].address_len = header.msg_hdr.msg_namelen;
             self.peers[at].control_len = header.msg_hdr.msg_controllen.min(size_of::<[u64; CONTROL]>());
             self.peers[at].forget_interface();
@@ -156,18 +156,18 @@ impl Batch {
         Ok(count)
     }
 
-    /// A question and the room for its answer.
+    /// The query at index `at`, its sender, and the buffer for its answer.
     pub(crate) fn pair(&mut self, at: usize) -> (&[u8], &Peer, &mut [u8]) {
         (&self.questions[at][..self.lengths[at]], &self.peers[at], &mut self.answers[at])
     }
 
-    /// Notes how long an answer is.
+    /// Sets the length of the answer at index `at`.
     pub(crate) fn fill(&mut self, at: usize, length: usize) {
         self.filled[at] = length.min(MAX_PAYLOAD.into());
     }
 
-    /// Sends the answers to the first `count` questions; says how many could not be sent. It never waits for room: where answers to
-    /// neighbours that are not there have all of it, that would take the 3 s for which the kernel looks for them.
+    /// Sends the answers to the first `count` queries and returns how many failed. It never blocks: answers to absent
+    /// neighbours can fill the send buffer for the 3 s that the kernel spends on address resolution.
     pub(crate) fn send(&mut self, socket: &UdpSocket, count: usize) -> u64 {
         self.parts.clear();
         self.headers.clear();
@@ -180,7 +180,7 @@ impl Batch {
         }
         let (mut sent, mut lost) = (0, 0);
         while let Some(rest) = self.headers.get_mut(sent..).filter(|rest| !rest.is_empty()) {
-            // SAFETY: as for receiving; `rest` is no longer than it says.
+            // SAFETY: the headers point to buffers in `self` with the stated lengths, and the count is `rest.len()`.
             let done = unsafe {
                 libc::sendmmsg(
                     socket.as_raw_fd(),
@@ -192,7 +192,7 @@ impl Batch {
             match usize::try_from(done) {
                 Ok(done) if done > 0 => sent += done,
                 _ if io::Error::last_os_error().kind() == io::ErrorKind::Interrupted => {}
-                // The first of the rest cannot be sent (no route, no permission, no room): the others may.
+                // Skip the datagram that failed (no route, no permission, full buffer). The others may succeed.
                 _ => (sent, lost) = (sent + 1, lost + 1),
             }
         }
@@ -200,7 +200,7 @@ impl Batch {
     }
 }
 
-/// Sends one answer that took its time. A full socket drops it, as networks do.
+/// Sends one delayed answer without blocking. It is dropped if the send buffer is full.
 pub(crate) fn send_one(socket: &UdpSocket, bytes: &[u8], peer: &Peer) -> io::Result<()> {
     let mut peer = *peer;
     let mut part = libc::iovec { iov_base: bytes.as_ptr().cast_mut().cast(), iov_len: bytes.len() };
@@ -210,22 +210,22 @@ pub(crate) fn send_one(socket: &UdpSocket, bytes: &[u8], peer: &Peer) -> io::Res
     if sent < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
 
-/// Makes a socket tell on which of the host's addresses a datagram came, so that the answer leaves from it.
-pub(crate) fn tell_where(socket: &UdpSocket, bound: SocketAddr) -> io::Result<()> {
+/// Makes a socket report each datagram's local address, so that the answer can be sent from it.
+pub(crate) fn enable_pktinfo(socket: &UdpSocket, bound: SocketAddr) -> io::Result<()> {
     let on: libc::c_int = 1;
     let (level, name) = match bound {
         SocketAddr::V4(_) => (libc::IPPROTO_IP, libc::IP_PKTINFO),
         SocketAddr::V6(_) => (libc::IPPROTO_IPV6, libc::IPV6_RECVPKTINFO),
     };
     let size = size_of::<libc::c_int>() as libc::socklen_t;
-    // SAFETY: the value is a `c_int` of the size told.
+    // SAFETY: the pointer and size describe `on`, which outlives the call.
     let done = unsafe { libc::setsockopt(socket.as_raw_fd(), level, name, (&raw const on).cast(), size) };
     if done < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
 
-/// Wakes whoever waits for datagrams of a socket, for good: the kernel says "not connected" and does it all the same.
+/// Permanently wakes all readers of a socket. `shutdown` fails with "not connected" but still takes effect.
 pub(crate) fn wake(socket: &UdpSocket) {
-    // SAFETY: a call with two numbers.
+    // SAFETY: the call takes only integers.
     let _not_connected = unsafe { libc::shutdown(socket.as_raw_fd(), libc::SHUT_RDWR) };
 }
 
@@ -239,36 +239,36 @@ mod tests {
 
     use super::*;
 
-    /// Where the interface stands in the control data, after the header and a version 6 address, or none.
+    /// Reads the interface index from word `word` of the control data. It follows the header, and for IPv6 the address.
     fn interface(peer: &Peer, word: usize) -> u32 {
         let bytes = peer.control[word].to_ne_bytes();
         u32::from_ne_bytes([bytes[0], bytes[1], bytes[2], bytes[3]])
     }
 
     #[test]
-    fn who_reads_nothing_holds_up_nobody() {
-        // Datagrams within a host wait in the sender's room until they are read, as others do for a neighbour that is not there.
+    fn send_does_not_block_on_a_full_buffer() {
+        // Unread unix datagrams fill the sender's buffer, like UDP datagrams for an absent neighbour.
         let (ours, _theirs) = UnixDatagram::pair().unwrap();
-        let (tell, told) = std::sync::mpsc::channel();
+        let (sender, receiver) = std::sync::mpsc::channel();
         std::thread::spawn(move || {
             let (socket, mut batch) = (UdpSocket::from(OwnedFd::from(ours)), Batch::new());
             let lost = (0..100).map(|_| {
                 (0..BATCH).for_each(|at| batch.fill(at, 1_000));
                 batch.send(&socket, BATCH)
             });
-            tell.send(lost.sum::<u64>())
+            sender.send(lost.sum::<u64>())
         });
-        assert!(told.recv_timeout(Duration::from_secs(10)).is_ok_and(|lost| lost > 0), "it waits for room");
+        assert!(receiver.recv_timeout(Duration::from_secs(10)).is_ok_and(|lost| lost > 0), "the send blocked");
     }
 
     #[test]
-    fn answers_to_one_neighbour_that_is_not_there_leave_room_for_others() {
+    fn send_buffer_exceeds_the_queue_of_one_absent_neighbour() {
         let socket = crate::udp::open("127.0.0.1:0".parse().unwrap(), false, false).unwrap();
         assert!(SockRef::from(&socket).send_buffer_size().unwrap() > 208 << 10);
     }
 
     #[test]
-    fn an_answer_is_bound_to_an_interface_only_if_its_address_is() {
+    fn answer_keeps_its_interface_only_for_link_local_addresses() {
         for (listen, word) in [("0.0.0.0:0", 2), ("[::]:0", 4)] {
             let Ok(socket) = crate::udp::open(listen.parse().unwrap(), false, false) else { continue };
             let client = UdpSocket::bind("127.0.0.1:0").unwrap();

@@ -3,29 +3,29 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use dunlin_gossip::rng::Rng;
-use dunlin_names::{Answer, Data, Fqdn, Record, Wanted, Zone, address_of_reverse};
+use dunlin_names::{Answer, Data, Fqdn, QueryType, Record, Zone, address_of_reverse};
 use dunlin_network::{Asker, NetworkNames, Resolved};
 
 use crate::reply::Client;
 
-/// Seconds for which a member may keep an answer.
+/// The TTL of the service network's answers, in seconds.
 const TTL: u32 = 1;
 
-/// The service network as this server knows it.
+/// The server's view of the service network.
 #[derive(Debug)]
 pub(crate) struct ServiceNetwork {
     pub(crate) names: NetworkNames,
-    /// The address at which this host's processes and host-network containers ask.
+    /// The address that this host's processes and host-network containers send queries to.
     pub(crate) host_listener: Option<IpAddr>,
 }
 
-/// The outcome of a member's question.
+/// The outcome of a member's query.
 pub(crate) enum Outcome {
     /// The network has the answer.
     Answer(Answer),
-    /// The name is not the network's. The zone answers it, or the upstream resolvers if `may_forward`.
+    /// The name is outside the network. The zone answers it, or the upstream resolvers do if `may_forward`.
     Other { may_forward: bool },
-    /// This node has not heard of the container yet. Its own node has, and musl takes the first answer that is no failure.
+    /// This node does not know the container yet. It gets SERVFAIL, so that musl uses the answer of its own node.
     UnknownAsker,
 }
 
@@ -45,14 +45,14 @@ impl ServiceNetwork {
         self.names.is_container_address(address).then_some(address)
     }
 
-    pub(crate) fn answer(&self, zone: &Zone, client: Client, name: &Fqdn, wanted: Wanted, rng: &mut Rng) -> Outcome {
+    pub(crate) fn answer(&self, zone: &Zone, client: Client, name: &Fqdn, wanted: QueryType, rng: &mut Rng) -> Outcome {
         let in_zone = name.within(zone.origin());
         let (asker, may_forward) = match self.container_address(client) {
             Some(address) => match self.names.container(address) {
                 Some(asker) => (Some(asker), !self.names.is_internal(asker)),
                 None => return Outcome::UnknownAsker,
             },
-            // All members on the host's network ask from one address. Their search path names their stack.
+            // All members on the host's network share one address, so their search path identifies their stack.
             None if self.is_member(client) => (in_zone.and_then(|labels| self.host_members(labels)), true),
             None => (None, true),
         };
@@ -68,18 +68,18 @@ impl ServiceNetwork {
     }
 
     fn resolve(&self, asker: &Asker, name: &Fqdn, in_zone: Option<&[String]>) -> Option<Resolved> {
-        // musl and nginx ask for dotted names without the search path.
+        // musl and nginx query dotted names without the search path.
         let Some(labels) = in_zone else { return self.names.resolve(asker, &name.labels().join(".")) };
         let (stack, front) = labels.split_last().filter(|(_, front)| !front.is_empty())?;
         let searched = || self.names.resolve(asker, &front.join("."));
         (*stack == asker.stack()).then(searched).flatten().or_else(|| self.names.resolve(asker, &labels.join(".")))
     }
 
-    fn answer_reverse(&self, zone: &Zone, asker: &Asker, name: &Fqdn, of: IpAddr, wanted: Wanted) -> Option<Answer> {
+    fn answer_reverse(&self, zone: &Zone, asker: &Asker, name: &Fqdn, of: IpAddr, wanted: QueryType) -> Option<Answer> {
         let IpAddr::V4(address) = of else { return None };
         let soa = Record { name: name.clone(), ..zone.soa() };
         Some(match self.names.is_in_pools(address).then(|| self.names.name_of(asker, address))? {
-            Some(target) if matches!(wanted, Wanted::Ptr | Wanted::Any) => {
+            Some(target) if matches!(wanted, QueryType::Ptr | QueryType::Any) => {
                 let record = Record { name: name.clone(), ttl: TTL, data: Data::Ptr(absolute(zone, &target)) };
                 Answer::Found { answers: vec![record], additional: Vec::new() }
             }
@@ -89,8 +89,8 @@ impl ServiceNetwork {
     }
 }
 
-fn answer_addresses(zone: &Zone, name: &Fqdn, wanted: Wanted, resolved: Resolved, rng: &mut Rng) -> Answer {
-    let is_for_addresses = matches!(wanted, Wanted::A | Wanted::Aaaa | Wanted::Any);
+fn answer_addresses(zone: &Zone, name: &Fqdn, wanted: QueryType, resolved: Resolved, rng: &mut Rng) -> Answer {
+    let is_for_addresses = matches!(wanted, QueryType::A | QueryType::Aaaa | QueryType::Any);
     // Records of other types describe published ports, which only the zone knows.
     let zone_name =
         if is_for_addresses { resolved.zone_name.map(|name| absolute(zone, &name)) } else { Some(name.clone()) };
@@ -98,7 +98,7 @@ fn answer_addresses(zone: &Zone, name: &Fqdn, wanted: Wanted, resolved: Resolved
         return found;
     }
     let mut addresses = resolved.addresses;
-    addresses.retain(|address| is_for_addresses && address.is_ipv6() == (wanted == Wanted::Aaaa));
+    addresses.retain(|address| is_for_addresses && address.is_ipv6() == (wanted == QueryType::Aaaa));
     if addresses.is_empty() {
         return Answer::NoData(zone.soa());
     }

@@ -1,37 +1,37 @@
-//! Our names and records in hickory's types.
+//! Converts between the zone's names and records and hickory's types.
 
 use std::net::IpAddr;
 
-use dunlin_names::{Data, Fqdn, Record, SOA_MINIMUM, SOA_TIMERS, Wanted};
+use dunlin_names::{Data, Fqdn, QueryType, Record, SOA_MINIMUM, SOA_TIMERS};
 use hickory_proto::rr::rdata::svcb::{Alpn, IpHint, SVCB, SvcParamKey, SvcParamValue};
 use hickory_proto::rr::rdata::{A, AAAA, HTTPS, NS, PTR, SOA, SRV, TXT};
 use hickory_proto::rr::{Name, RData, Record as Rr, RecordType};
 
-/// What is asked for, in the table's words.
-pub(crate) fn wanted(kind: RecordType) -> Wanted {
+/// Converts hickory's record type to the zone's query type.
+pub(crate) fn wanted(kind: RecordType) -> QueryType {
     match kind {
-        RecordType::A => Wanted::A,
-        RecordType::AAAA => Wanted::Aaaa,
-        RecordType::SRV => Wanted::Srv,
-        RecordType::SOA => Wanted::Soa,
-        RecordType::NS => Wanted::Ns,
-        RecordType::TXT => Wanted::Txt,
-        RecordType::PTR => Wanted::Ptr,
-        RecordType::HTTPS => Wanted::Https,
-        RecordType::SVCB => Wanted::Svcb,
-        RecordType::ANY => Wanted::Any,
-        _ => Wanted::Other,
+        RecordType::A => QueryType::A,
+        RecordType::AAAA => QueryType::Aaaa,
+        RecordType::SRV => QueryType::Srv,
+        RecordType::SOA => QueryType::Soa,
+        RecordType::NS => QueryType::Ns,
+        RecordType::TXT => QueryType::Txt,
+        RecordType::PTR => QueryType::Ptr,
+        RecordType::HTTPS => QueryType::Https,
+        RecordType::SVCB => QueryType::Svcb,
+        RecordType::ANY => QueryType::Any,
+        _ => QueryType::Other,
     }
 }
 
-/// A name of ours; none if it breaks a limit of DNS (a label over 63 bytes, a name over 255).
+/// Converts a name. Returns `None` if it exceeds a DNS limit (63 bytes per label, 255 in total).
 pub(crate) fn name(fqdn: &Fqdn) -> Option<Name> {
     let mut name = Name::from_labels(fqdn.labels().iter().map(|l| l.as_bytes())).ok()?;
     name.set_fqdn(true);
     Some(name)
 }
 
-/// A record of ours; none if one of its names breaks a limit of DNS.
+/// Converts a record. Returns `None` if one of its names exceeds a DNS limit.
 pub(crate) fn record(record: &Record) -> Option<Rr> {
     let data = match &record.data {
         Data::Address(IpAddr::V4(v4)) => RData::A(A(*v4)),
@@ -44,7 +44,7 @@ pub(crate) fn record(record: &Record) -> Option<Rr> {
             };
             let alpn = (!alpn.is_empty()).then(|| (SvcParamKey::Alpn, SvcParamValue::Alpn(Alpn(alpn.clone()))));
             let port = (SvcParamKey::Port, SvcParamValue::Port(*port));
-            // By the numbers of their keys, as they have to stand.
+            // Parameters must be in ascending key order.
             let parameters = alpn.into_iter().chain([port]).chain(hints.iter().map(hint)).collect();
             let svcb = SVCB::new(*priority, name(target)?, parameters);
             if *is_https { RData::HTTPS(HTTPS(svcb)) } else { RData::SVCB(svcb) }
@@ -55,14 +55,14 @@ pub(crate) fn record(record: &Record) -> Option<Rr> {
             RData::SOA(SOA::new(name(primary)?, person, *serial, refresh, retry, expire, SOA_MINIMUM))
         }
         Data::Ns(host) => RData::NS(NS(name(host)?)),
-        Data::Txt(texts) => RData::TXT(TXT::new(texts.iter().map(|text| fitting(text)).collect())),
+        Data::Txt(texts) => RData::TXT(TXT::new(texts.iter().map(|text| truncate_txt(text)).collect())),
         Data::Ptr(host) => RData::PTR(PTR(name(host)?)),
     };
     Some(Rr::from_rdata(name(&record.name)?, record.ttl, data))
 }
 
-/// As much of a text as one string of a TXT record holds: 255 bytes.
-fn fitting(text: &str) -> String {
+/// Truncates `text` to the 255 bytes that one TXT string can hold.
+fn truncate_txt(text: &str) -> String {
     let mut end = text.len().min(255);
     while !text.is_char_boundary(end) {
         end -= 1;

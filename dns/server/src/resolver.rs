@@ -1,5 +1,5 @@
-//! A resolver that others run, as this server asks it: over UDP from a new port each time, over TCP when an answer is cut,
-//! with a memory of how it fared.
+//! The client for one upstream resolver. It queries over UDP from a new port each time, retries truncated answers over
+//! TCP, and tracks the resolver's health.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::str::FromStr;
@@ -16,29 +16,29 @@ use tokio::time::{MissedTickBehavior, interval_at, timeout};
 
 use crate::cache::Key;
 
-/// For one answer.
-const PATIENCE: Duration = Duration::from_millis(1_500);
-/// An unanswered datagram is sent again after this time, so that one lost packet does not use up a client's patience.
+/// The timeout of one UDP or TCP exchange.
+const TIMEOUT: Duration = Duration::from_millis(1_500);
+/// An unanswered datagram is resent after this time, so that one lost packet does not make the client time out.
 const RESEND: Duration = Duration::from_millis(500);
-/// A resolver that failed so often in a row is asked last for a while.
-const PATIENT_WITH: u32 = 2;
-const REST: Duration = Duration::from_secs(10);
-/// For how long a resolver that does not know EDNS is asked without it.
+/// After this many consecutive failures, a resolver is queried last for the backoff time.
+const MAX_FAILURES: u32 = 2;
+const BACKOFF: Duration = Duration::from_secs(10);
+/// How long a resolver that does not support EDNS is queried without it.
 const PLAIN: Duration = Duration::from_secs(300);
-/// Questions that one resolver may owe an answer to; beyond, others are asked at once.
-const MOST_OWED: usize = 1_024;
-/// Datagrams that answer another question, before an exchange is given up.
-const STRANGERS: usize = 16;
+/// Maximum outstanding queries per resolver. Further ones go to the next resolver at once.
+const MAX_OUTSTANDING: usize = 1_024;
+/// Maximum mismatched responses before an exchange is abandoned.
+const MAX_MISMATCHES: usize = 16;
 const PORT: u16 = 53;
 
-/// Where to ask for names, and for which: `192.0.2.53`, `192.0.2.53:5353`, `corp.example=10.0.0.53`.
+/// An upstream resolver, optionally for one zone: `192.0.2.53`, `192.0.2.53:5353`, `corp.example=10.0.0.53`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Upstream {
-    /// Only for names in this zone; none: for all that no other takes.
+    /// The zone that it resolves, or `None` for a default resolver.
     pub zone: Option<String>,
-    /// Where.
+    /// The resolver's address.
     pub address: SocketAddr,
-    /// True if it is asked only while all other resolvers of its zone forward back to this server.
+    /// True if it is queried only while all other resolvers of its zone forward back to this server.
     pub is_fallback: bool,
 }
 
@@ -48,7 +48,9 @@ impl FromStr for Upstream {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let (zone, address) = text.split_once('=').map_or((None, text), |(zone, address)| (Some(zone), address));
         let wrong = || {
-            format!("{text} is no resolver: expected [ZONE=]ADDRESS[:PORT], as 192.0.2.53 or corp.example=10.0.0.53")
+            format!(
+                "{text} is not a resolver: expected [ZONE=]ADDRESS[:PORT], such as 192.0.2.53 or corp.example=10.0.0.53"
+            )
         };
         let address = match address.parse::<SocketAddr>() {
             Ok(address) => address,
@@ -62,19 +64,19 @@ impl FromStr for Upstream {
     }
 }
 
-/// A resolver and how it fared.
+/// An upstream resolver and its health state.
 #[derive(Debug)]
 pub(crate) struct Resolver {
     pub(crate) address: SocketAddr,
     start: Instant,
     /// Failures since the last answer.
     failures: AtomicU32,
-    /// Milliseconds since the start until which it is asked last.
-    rests_until: AtomicU64,
-    /// Milliseconds since the start until which it is asked without EDNS.
+    /// It is queried last until this time, in milliseconds since `start`.
+    backoff_until: AtomicU64,
+    /// It is queried without EDNS until this time, in milliseconds since `start`.
     plain_until: AtomicU64,
-    /// For questions under way: each has a socket.
-    places: Semaphore,
+    /// Limits the outstanding queries, each of which holds a socket.
+    permits: Semaphore,
 }
 
 impl Resolver {
@@ -83,9 +85,9 @@ impl Resolver {
             address,
             start: Instant::now(),
             failures: AtomicU32::new(0),
-            rests_until: AtomicU64::new(0),
+            backoff_until: AtomicU64::new(0),
             plain_until: AtomicU64::new(0),
-            places: Semaphore::new(MOST_OWED),
+            permits: Semaphore::new(MAX_OUTSTANDING),
         }
     }
 
@@ -94,71 +96,71 @@ impl Resolver {
     }
 
     pub(crate) fn is_healthy(&self, now: Instant) -> bool {
-        self.rests_until.load(Ordering::Relaxed) <= self.millis(now)
+        self.backoff_until.load(Ordering::Relaxed) <= self.millis(now)
     }
 
-    /// Asks; whatever comes back in time and answers the question is the answer, with its length.
-    pub(crate) async fn ask(&self, key: &Key, id: u16) -> Option<(Message, usize)> {
-        let _place = self.places.try_acquire().ok()?;
+    /// Sends a query. Returns the matching response and its length, or `None` if none arrives in time.
+    pub(crate) async fn query(&self, key: &Key, id: u16) -> Option<(Message, usize)> {
+        let _permit = self.permits.try_acquire().ok()?;
         let answer = self.exchange(key, id).await;
         if answer.is_some() {
             self.failures.store(0, Ordering::Relaxed);
-            self.rests_until.store(0, Ordering::Relaxed);
-        } else if self.failures.fetch_add(1, Ordering::Relaxed) + 1 >= PATIENT_WITH {
-            let rests_until = self.millis(Instant::now() + REST);
-            if self.rests_until.swap(rests_until, Ordering::Relaxed) == 0 {
-                tracing::warn!(resolver = %self.address, "a resolver does not answer; others are asked first");
+            self.backoff_until.store(0, Ordering::Relaxed);
+        } else if self.failures.fetch_add(1, Ordering::Relaxed) + 1 >= MAX_FAILURES {
+            let backoff_until = self.millis(Instant::now() + BACKOFF);
+            if self.backoff_until.swap(backoff_until, Ordering::Relaxed) == 0 {
+                tracing::warn!(resolver = %self.address, "resolver does not reply; trying others first");
             }
         }
         answer
     }
 
-    /// Asks with EDNS, and again without if that is not understood (RFC 6891 section 7).
+    /// Queries with EDNS, and retries without it if the resolver does not support it (RFC 6891 section 7).
     async fn exchange(&self, key: &Key, id: u16) -> Option<(Message, usize)> {
-        let is_lost = |(message, _): &(Message, usize)| {
+        let is_unsupported = |(message, _): &(Message, usize)| {
             matches!(message.response_code, ResponseCode::FormErr | ResponseCode::NotImp)
         };
         let has_edns = self.plain_until.load(Ordering::Relaxed) <= self.millis(Instant::now());
-        let answer = self.exchange_so(key, id, has_edns).await?;
-        if !has_edns || !is_lost(&answer) {
+        let answer = self.exchange_once(key, id, has_edns).await?;
+        if !has_edns || !is_unsupported(&answer) {
             return Some(answer);
         }
-        let plain = self.exchange_so(key, id, false).await.filter(|plain| !is_lost(plain));
+        let plain = self.exchange_once(key, id, false).await.filter(|plain| !is_unsupported(plain));
         if plain.is_some() {
             self.plain_until.store(self.millis(Instant::now() + PLAIN), Ordering::Relaxed);
         }
         plain.or(Some(answer))
     }
 
-    async fn exchange_so(&self, key: &Key, id: u16, has_edns: bool) -> Option<(Message, usize)> {
+    async fn exchange_once(&self, key: &Key, id: u16, has_edns: bool) -> Option<(Message, usize)> {
         let question = question(key, id, has_edns)?;
-        let (message, length) = timeout(PATIENCE, self.by_udp(&question, key, id)).await.ok()??;
+        let (message, length) = timeout(TIMEOUT, self.by_udp(&question, key, id)).await.ok()??;
         if !message.truncation {
             return Some((message, length));
         }
-        timeout(PATIENCE, self.by_tcp(&question, key, id)).await.ok()?
+        timeout(TIMEOUT, self.by_tcp(&question, key, id)).await.ok()?
     }
 
     async fn by_udp(&self, question: &[u8], key: &Key, id: u16) -> Option<(Message, usize)> {
         let any =
             if self.address.is_ipv4() { IpAddr::V4(Ipv4Addr::UNSPECIFIED) } else { IpAddr::V6(Ipv6Addr::UNSPECIFIED) };
-        // The kernel draws the port: an answer cannot be forged without guessing it, too (RFC 5452).
+        // The kernel picks a random port, which a spoofed answer must also guess (RFC 5452).
         let socket = UdpSocket::bind(SocketAddr::new(any, 0)).await.ok()?;
         socket.connect(self.address).await.ok()?;
         socket.send(question).await.ok()?;
         let mut buffer = vec![0; 4_096];
         // An answer to any copy counts, since all have the same port and id.
-        let (mut sends, mut strangers) = (interval_at((Instant::now() + RESEND).into(), RESEND), 0);
+        let (mut sends, mut mismatches) = (interval_at((Instant::now() + RESEND).into(), RESEND), 0);
         sends.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        while strangers < STRANGERS {
+        while mismatches < MAX_MISMATCHES {
             tokio::select! {
                 biased;
                 received = socket.recv(&mut buffer) => {
                     let length = received.ok()?;
-                    if let Some(message) = buffer.get(..length).and_then(|bytes| answer(bytes, key, id)) {
+                    if let Some(message) = buffer.get(..length).and_then(|bytes| parse_response(bytes, key, id)) {
                         return Some((message, length));
                     }
-                    strangers += 1;
+                    mismatches += 1;
                 }
                 _ = sends.tick() => {
                     socket.send(question).await.ok()?;
@@ -176,7 +178,7 @@ impl Resolver {
         let length = stream.read_u16().await.ok()?;
         bytes.resize(length.into(), 0);
         stream.read_exact(&mut bytes).await.ok()?;
-        Some((answer(&bytes, key, id)?, length.into()))
+        Some((parse_response(&bytes, key, id)?, length.into()))
     }
 }
 
@@ -186,7 +188,7 @@ fn question(key: &Key, id: u16, has_edns: bool) -> Option<Vec<u8>> {
     message.metadata.checking_disabled = key.checking_disabled;
     message.add_query(Query::query(key.name.clone(), key.kind));
     if has_edns {
-        // Who validates tells only those who ask for it (RFC 6840 section 5.8), and knows EDNS.
+        // A validating resolver sets AD only on request (RFC 6840 section 5.8), and always supports EDNS.
         message.metadata.authentic_data = true;
         let mut edns = Edns::new();
         edns.set_max_payload(MAX_PAYLOAD).set_version(0).set_dnssec_ok(key.wants_dnssec);
@@ -195,10 +197,10 @@ fn question(key: &Key, id: u16, has_edns: bool) -> Option<Vec<u8>> {
     message.to_vec().ok()
 }
 
-/// A message, if it answers this question. Who cannot or will not read a question may leave it out of the answer; who has found
-/// something, or that there is nothing, says of what.
-fn answer(bytes: &[u8], key: &Key, id: u16) -> Option<Message> {
-    // Hickory makes room for as many questions as the header counts.
+/// Parses a response if it matches the query. An error response may omit the question, but NOERROR and NXDOMAIN must
+/// repeat it.
+fn parse_response(bytes: &[u8], key: &Key, id: u16) -> Option<Message> {
+    // Hickory allocates for as many questions as the header claims.
     let has_one_at_most = matches!(bytes.get(4..6), Some([0, 0 | 1]));
     let message =
         has_one_at_most.then(|| std::panic::catch_unwind(|| Message::from_vec(bytes).ok()).ok()).flatten()??;
@@ -222,18 +224,18 @@ mod tests {
     use hickory_proto::rr::RecordType;
 
     #[test]
-    fn without_the_question_only_a_failure_answers_it() {
+    fn response_without_question_matches_only_if_it_is_an_error() {
         let name = Name::from_ascii("a.example.").unwrap();
         let key = Key { name, kind: RecordType::A, wants_dnssec: false, checking_disabled: false };
         for (code, fits) in [(0, false), (1, true), (2, true), (3, false), (4, true), (5, true)] {
             let header = [0, 7, 0x81, 0x80 | code, 0, 0, 0, 0, 0, 0, 0, 0];
-            assert_eq!(answer(&header, &key, 7).is_some(), fits, "code {code}");
-            assert!(answer(&header, &key, 8).is_none(), "another's");
+            assert_eq!(parse_response(&header, &key, 7).is_some(), fits, "code {code}");
+            assert!(parse_response(&header, &key, 8).is_none(), "wrong id");
         }
     }
 
     #[test]
-    fn upstreams_are_read_with_and_without_zone_and_port() {
+    fn upstream_parses_with_optional_zone_and_port() {
         let read = |text: &str| text.parse::<Upstream>();
         let of = |zone: Option<&str>, address: &str| Upstream {
             is_fallback: false,

@@ -1,12 +1,12 @@
-//! Counters of what was asked and answered: each thread has its own, readers add them up.
+//! Query counters. Each thread has its own, and readers sum them.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use dunlin_names::Quick;
+use dunlin_names::QuickAnswer;
 
 use crate::times::{AnswerTimes, Times};
 
-/// Types of questions that are counted by name.
+/// The query types that are counted separately.
 pub(crate) const TYPES: [(&str, u16); 11] = [
     ("A", 1),
     ("AAAA", 28),
@@ -20,7 +20,7 @@ pub(crate) const TYPES: [(&str, u16); 11] = [
     ("ANY", 255),
     ("other", 0),
 ];
-/// Codes of answers that are counted by name.
+/// The response codes that are counted separately.
 pub(crate) const CODES: [(&str, u16); 8] = [
     ("noerror", 0),
     ("nxdomain", 3),
@@ -32,60 +32,60 @@ pub(crate) const CODES: [(&str, u16); 8] = [
     ("other", u16::MAX),
 ];
 
-/// Sums of what the server did since its start.
+/// The server's counters since its start.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct DnsAnswers {
-    /// Answers by type and code; those that were given.
+    /// Answer counts by query type and response code. Zero counts are omitted.
     pub by: Vec<(&'static str, &'static str, u64)>,
-    /// Answers by the quick path, among them.
+    /// The subset of answers that came from the quick path.
     pub quick: u64,
-    /// Questions from networks that may not ask; they were REFUSED.
+    /// Queries that were REFUSED because their network is not allowed.
     pub disallowed: u64,
-    /// Datagrams of clients over their rate: dropped, or told to ask by TCP.
+    /// Datagrams from clients over their rate, which were dropped or redirected to TCP.
     pub limited: u64,
-    /// Messages that no answer is due to, or could not be sent: too short, answers, broken.
+    /// Messages that got no answer: too short, responses, malformed, or the send failed.
     pub ignored: u64,
-    /// Questions that made the full path panic, among the ignored: faults of ours, and survived.
+    /// Queries that made the full path panic, which indicates a bug. They are also counted in `ignored`.
     pub panics: u64,
-    /// TCP connections that were turned away because there were too many.
+    /// TCP connections rejected by the connection limit.
     pub turned_away: u64,
-    /// What became of questions for other zones.
+    /// The counters of forwarded queries.
     pub forwarded: Forwarded,
-    /// From reading a datagram to handing over the answers of all that were read with it.
+    /// The time from receiving a UDP batch to sending its answers.
     pub udp_times: AnswerTimes,
-    /// From reading a question of a connection to putting its answer into the connection's queue.
+    /// The time from reading a TCP query to queueing its answer.
     pub tcp_times: AnswerTimes,
-    /// From taking a question for another zone to sending its answer, from the cache or from elsewhere.
+    /// The time from accepting a query for forwarding to sending its answer, cached or not.
     pub forwarded_times: AnswerTimes,
 }
 
-/// What became of questions for other zones.
+/// The counters of queries for names outside the zone.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Forwarded {
     /// Answered from the cache.
     pub hits: u64,
-    /// Asked elsewhere.
+    /// Sent to an upstream resolver.
     pub misses: u64,
-    /// Answered from the cache although too old, since nobody else answered (RFC 8767).
+    /// Answered with an expired cache entry because no resolver replied in time (RFC 8767).
     pub stale: u64,
-    /// Nobody answered.
+    /// Answered with SERVFAIL because no resolver replied or too many queries were waiting.
     pub failed: u64,
-    /// Answers in the cache now.
+    /// The current number of cache entries.
     pub cached: u64,
-    /// Resolvers that answer, of all that were named.
+    /// The number of healthy resolvers.
     pub healthy: u64,
-    /// Resolvers that were named.
+    /// The number of configured resolvers.
     pub resolvers: u64,
 }
 
 impl DnsAnswers {
-    /// Answers with this code.
+    /// The number of answers with this response code.
     #[must_use]
     pub fn with_code(&self, code: &str) -> u64 {
         self.by.iter().filter(|(_, name, _)| *name == code).map(|(.., count)| count).sum()
     }
 
-    /// All answers.
+    /// The total number of answers.
     #[must_use]
     pub fn all(&self) -> u64 {
         self.by.iter().map(|(.., count)| count).sum()
@@ -114,13 +114,13 @@ impl Tally {
         add(&self.by[kind][code]);
     }
 
-    /// Counts an answer by the quick path.
-    pub(crate) fn count_quick(&self, answer: Quick) {
+    /// Counts an answer from the quick path.
+    pub(crate) fn count_quick(&self, answer: QuickAnswer) {
         add(&self.quick);
         self.count(if answer.is_v6 { 28 } else { 1 }, 0);
     }
 
-    /// Adds to a sum.
+    /// Adds these counters to `sum`.
     pub(crate) fn add_to(&self, sum: &mut DnsAnswers) {
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         for ((kind, _), counters) in TYPES.iter().zip(&self.by) {

@@ -1,5 +1,5 @@
-//! Connections (RFC 7766): many questions one after another, answered as they are ready, each connection and all of them
-//! bounded in number, time and memory.
+//! DNS over TCP (RFC 7766). Queries can be pipelined, and each answer is sent when it is ready. The number, idle time
+//! and memory of connections are bounded.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -13,108 +13,110 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::forward::Way;
-use crate::gate::{Place, Places};
+use crate::forward::ReplyChannel;
+use crate::limits::{ConcurrencyLimit, Permit};
 use crate::reply::{Client, Reply, Shared, reply};
 use crate::tally::{Tally, add};
 
-/// Connections of all clients, and of one, that each listener takes.
-const MOST: usize = 256;
-const MOST_OF_ONE: usize = 32;
-/// Answers that are made at a time besides those of the quick path, for all clients.
-pub(crate) const TURNS: usize = 4;
-/// Bytes of answers that wait for one slow client: 64 MiB for all of them.
+/// Maximum connections per listener: in total, and per client.
+const MAX_CONNECTIONS: usize = 256;
+const MAX_PER_CLIENT: usize = 32;
+/// Maximum TCP queries on the full path at once, across all clients.
+pub(crate) const MAX_FULL_PATH: usize = 4;
+/// Maximum bytes of queued answers per connection. That makes 64 MiB for all connections.
 const BACKLOG: usize = 256 << 10;
-/// So many of them each question has before it is looked at. Few answers of other zones are longer.
-const SURE: u32 = 4 << 10;
-/// An answer takes up so many at least: that bounds their number.
-const LEAST: usize = 512;
-/// Bytes of a question; who sends more is cut off.
-const LONGEST: u16 = 4_096;
-/// For a client to take an answer.
-const PATIENCE: Duration = Duration::from_secs(10);
-/// After an accept that failed for want of descriptors or memory.
+/// Backlog bytes reserved for each query before it is processed. Few forwarded answers are longer.
+const RESERVED: u32 = 4 << 10;
+/// The minimum backlog bytes charged per answer, which bounds the number of queued answers.
+const MIN_CHARGE: usize = 512;
+/// Maximum bytes of a query. A longer one closes the connection.
+const MAX_QUERY: u16 = 4_096;
+/// The timeout for a client to read an answer.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The pause after `accept` fails, for example for lack of descriptors or memory.
 const AFTER_ERROR: Duration = Duration::from_millis(100);
 
-/// What every connection needs.
+/// The state that all connections of a listener share.
 pub(crate) struct Tcp {
     pub(crate) listener: IpAddr,
     pub(crate) shared: Arc<Shared>,
     pub(crate) tally: Arc<Tally>,
-    /// How long a client may be silent (RFC 7766 section 6.2.3 asks for seconds).
+    /// The idle timeout. RFC 7766 section 6.2.3 recommends seconds.
     pub(crate) idle: Duration,
     pub(crate) seed: Seed,
 }
 
 impl Tcp {
-    /// Answers one question: at once by the quick path if that can, else on another thread. All records of a large
-    /// service take milliseconds, and whose thread this is has more to do than to answer.
+    /// Answers one query, inline on the quick path or else on a blocking thread. Building all records of a large
+    /// service takes milliseconds, which would stall the runtime's other tasks.
     pub(crate) async fn answer(&self, question: &[u8], client: Client, rng: &mut Rng) -> Reply {
         if let Some(answer) = self.quick(question, client, rng) {
             return Reply::Send(answer);
         }
-        let Ok(turn) = Arc::clone(&self.shared.turns).acquire_owned().await else { return Reply::Nothing };
+        let Ok(permit) = Arc::clone(&self.shared.full_path_permits).acquire_owned().await else {
+            return Reply::Nothing;
+        };
         let (shared, tally) = (Arc::clone(&self.shared), Arc::clone(&self.tally));
         let (question, mut rng) = (question.to_vec(), Seed(rng.next_u64()).rng());
         let made = tokio::task::spawn_blocking(move || {
-            // Over once the answer is made, also if nobody waits for it any more.
-            let _turn = turn;
+            // Hold the permit until the answer is built, even if the caller has gone.
+            let _permit = permit;
             reply(&shared, &question, client, &mut rng, &tally)
         });
         made.await.unwrap_or(Reply::Nothing)
     }
 
-    /// The answer of the quick path.
+    /// Tries to answer on the quick path.
     fn quick(&self, question: &[u8], client: Client, rng: &mut Rng) -> Option<Vec<u8>> {
         let shared = &self.shared;
-        if !shared.may_tell(true, Instant::now()) || !shared.allows_quick(client) {
+        if !shared.may_answer(true, Instant::now()) || !shared.allows_quick(client) {
             return None;
         }
-        let mut room = vec![0; usize::from(u16::MAX)];
+        let mut buffer = vec![0; usize::from(u16::MAX)];
         let zone = shared.zone.load();
-        let quick = zone.quick(question, client.is_tcp, shared.offers_recursion(), rng, &mut room)?;
+        let quick = zone.quick(question, client.is_tcp, shared.offers_recursion(), rng, &mut buffer)?;
         self.tally.count_quick(quick);
-        // What waits for a slow client is counted by its length.
-        room.truncate(quick.len);
-        room.shrink_to_fit();
-        Some(room)
+        // The backlog charges an answer by its length, so free the spare capacity.
+        buffer.truncate(quick.len);
+        buffer.shrink_to_fit();
+        Some(buffer)
     }
 }
 
-/// An answer, and what it takes up until it is written.
-pub(crate) type Waiting = (Vec<u8>, OwnedSemaphorePermit);
+/// A queued answer and the backlog bytes that it holds until it is written.
+pub(crate) type QueuedAnswer = (Vec<u8>, OwnedSemaphorePermit);
 
-/// Room for the answer to one question, taken before that is looked at: an answer that comes from elsewhere, later, has its place.
-pub(crate) struct Room {
+/// Backlog space for one answer. It is reserved before the query is processed, so a forwarded answer has space too.
+pub(crate) struct Reservation {
     held: OwnedSemaphorePermit,
-    answers: mpsc::Sender<Waiting>,
+    answers: mpsc::Sender<QueuedAnswer>,
 }
 
-impl Room {
-    /// Waits for it; none if the client takes no answers.
-    pub(crate) async fn take(backlog: &Arc<Semaphore>, answers: &mpsc::Sender<Waiting>) -> Option<Self> {
-        let held = timeout(PATIENCE, Arc::clone(backlog).acquire_many_owned(SURE)).await.ok()?.ok()?;
+impl Reservation {
+    /// Waits for backlog space. Returns `None` if the client does not read its answers.
+    pub(crate) async fn take(backlog: &Arc<Semaphore>, answers: &mpsc::Sender<QueuedAnswer>) -> Option<Self> {
+        let held = timeout(WRITE_TIMEOUT, Arc::clone(backlog).acquire_many_owned(RESERVED)).await.ok()?.ok()?;
         (!answers.is_closed()).then(|| Self { held, answers: answers.clone() })
     }
 
-    /// Gives back what an answer of this length leaves free, and says how much it lacks.
-    fn lacks(&mut self, length: usize) -> u32 {
-        let (held, needed) = (self.held.num_permits(), length.max(LEAST));
+    /// Releases the space that an answer of `length` does not need. Returns how many more bytes it needs.
+    fn shrink_to(&mut self, length: usize) -> u32 {
+        let (held, needed) = (self.held.num_permits(), length.max(MIN_CHARGE));
         drop(self.held.split(held.saturating_sub(needed)));
         u32::try_from(needed.saturating_sub(held)).unwrap_or(u32::MAX)
     }
 
-    /// Makes room for an answer of this length; false if there is none now.
+    /// Resizes the reservation for an answer of `length` without waiting. False if the backlog is full.
     pub(crate) fn fits(&mut self, length: usize) -> bool {
-        let lacks = self.lacks(length);
-        let more = Arc::clone(self.held.semaphore()).try_acquire_many_owned(lacks);
+        let missing = self.shrink_to(length);
+        let more = Arc::clone(self.held.semaphore()).try_acquire_many_owned(missing);
         more.map(|more| self.held.merge(more)).is_ok()
     }
 
-    /// The same, and waits for it.
+    /// Resizes the reservation for an answer of `length`, waiting for space. False on timeout.
     async fn grow(&mut self, length: usize) -> bool {
-        let lacks = self.lacks(length);
-        match timeout(PATIENCE, Arc::clone(self.held.semaphore()).acquire_many_owned(lacks)).await {
+        let missing = self.shrink_to(length);
+        match timeout(WRITE_TIMEOUT, Arc::clone(self.held.semaphore()).acquire_many_owned(missing)).await {
             Ok(Ok(more)) => {
                 self.held.merge(more);
                 true
@@ -123,15 +125,15 @@ impl Room {
         }
     }
 
-    /// Hands the answer over; false if nobody takes it any more.
+    /// Queues the answer. False if the connection's writer has stopped.
     pub(crate) fn send(self, bytes: Vec<u8>) -> bool {
         self.answers.try_send((bytes, self.held)).is_ok()
     }
 }
 
-/// Takes connections until it is dropped; then they are gone too.
+/// Accepts connections. Dropping the future closes all of them.
 pub(crate) async fn listen(listener: TcpListener, tcp: Arc<Tcp>) {
-    let places = Places::new(MOST, MOST_OF_ONE);
+    let permits = ConcurrencyLimit::new(MAX_CONNECTIONS, MAX_PER_CLIENT);
     let mut connections = JoinSet::new();
     let mut serial = 0;
     loop {
@@ -144,49 +146,55 @@ pub(crate) async fn listen(listener: TcpListener, tcp: Arc<Tcp>) {
                 let client = from.ip().to_canonical();
                 serial += 1;
                 let rng = tcp.seed.nth(serial).rng();
-                // Who may not ask is told no more than that: all of them have the places of one client.
+                // Disallowed clients only get REFUSED, so they all share the limit of one client.
                 let counted = if tcp.shared.allows(client) { client } else { Ipv4Addr::UNSPECIFIED.into() };
-                match Place::take(&places, counted) {
-                    Some(place) => drop(connections.spawn(connection(stream, client, Arc::clone(&tcp), rng, place))),
+                match Permit::take(&permits, counted) {
+                    Some(permit) => drop(connections.spawn(connection(stream, client, Arc::clone(&tcp), rng, permit))),
                     None => add(&tcp.tally.turned_away),
                 }
             }
             Err(error) => {
-                tracing::debug!(%error, "a DNS connection could not be taken");
+                tracing::debug!(%error, "a DNS connection could not be accepted");
                 tokio::time::sleep(AFTER_ERROR).await;
             }
         }
     }
 }
 
-async fn connection(stream: TcpStream, address: IpAddr, tcp: Arc<Tcp>, rng: Rng, place: Place) {
+async fn connection(stream: TcpStream, address: IpAddr, tcp: Arc<Tcp>, rng: Rng, permit: Permit) {
     let (read, write) = stream.into_split();
-    let (answers, waiting) = mpsc::channel(BACKLOG / LEAST);
-    // The writer ends once nobody can answer any more: a client that is done asking still hears what is under way.
+    let (answers, waiting) = mpsc::channel(BACKLOG / MIN_CHARGE);
+    // The writer runs until all senders are dropped, so a client that has stopped sending still gets its answers.
     tokio::join!(questions(read, address, &tcp, rng, answers), deliver(write, waiting));
-    drop(place);
+    drop(permit);
 }
 
-async fn questions(mut read: OwnedReadHalf, address: IpAddr, tcp: &Tcp, mut rng: Rng, answers: mpsc::Sender<Waiting>) {
+async fn questions(
+    mut read: OwnedReadHalf,
+    address: IpAddr,
+    tcp: &Tcp,
+    mut rng: Rng,
+    answers: mpsc::Sender<QueuedAnswer>,
+) {
     let backlog = Arc::new(Semaphore::new(BACKLOG));
     let mut question = Vec::new();
     while let Ok(Ok(length)) = timeout(tcp.idle, read.read_u16()).await {
-        if length > LONGEST {
+        if length > MAX_QUERY {
             return;
         }
         question.resize(length.into(), 0);
         let Ok(Ok(_)) = timeout(tcp.idle, read.read_exact(&mut question)).await else { return };
         let client = Client { address, listener: tcp.listener, is_tcp: true };
         let since = Instant::now();
-        let Some(mut room) = Room::take(&backlog, &answers).await else { return };
+        let Some(mut reservation) = Reservation::take(&backlog, &answers).await else { return };
         let sent = match tcp.answer(&question, client, &mut rng).await {
             Reply::Send(bytes) => {
-                let sent = room.grow(bytes.len()).await && room.send(bytes);
+                let sent = reservation.grow(bytes.len()).await && reservation.send(bytes);
                 tcp.tally.tcp_times.add(since.elapsed(), u64::from(sent));
                 sent
             }
-            Reply::Ask(asker) => {
-                tcp.shared.forward(*asker, Way::Tcp(room));
+            Reply::Forward(incoming) => {
+                tcp.shared.forward(*incoming, ReplyChannel::Tcp(reservation));
                 true
             }
             Reply::Nothing => false,
@@ -197,13 +205,13 @@ async fn questions(mut read: OwnedReadHalf, address: IpAddr, tcp: &Tcp, mut rng:
     }
 }
 
-async fn deliver(mut write: OwnedWriteHalf, mut waiting: mpsc::Receiver<Waiting>) {
+async fn deliver(mut write: OwnedWriteHalf, mut waiting: mpsc::Receiver<QueuedAnswer>) {
     while let Some((bytes, _held)) = waiting.recv().await {
         let Ok(length) = u16::try_from(bytes.len()) else { continue };
-        // In one write: a length alone in a segment confuses some clients (RFC 7766 section 8).
+        // Use one write, because a length in its own segment confuses some clients (RFC 7766 section 8).
         let mut message = length.to_be_bytes().to_vec();
         message.extend_from_slice(&bytes);
-        if !matches!(timeout(PATIENCE, write.write_all(&message)).await, Ok(Ok(()))) {
+        if !matches!(timeout(WRITE_TIMEOUT, write.write_all(&message)).await, Ok(Ok(()))) {
             return;
         }
     }

@@ -1,4 +1,4 @@
-//! The quick path against the full one: whatever the quick one answers, the full one answers too, record by record.
+//! Unit tests of the server, including a differential test that the quick path answers exactly like the full path.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv6Addr};
@@ -10,27 +10,27 @@ use std::time::{Duration, Instant};
 use arc_swap::ArcSwap;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    Naming, NodeName, Protocol, PublishedPort, Reach, RevisionId, ServiceKey, ServiceName, Slot, StackName,
+    DnsPolicy, NodeName, Protocol, PublishedPort, Reach, RevisionId, ServiceKey, ServiceName, Slot, StackName,
 };
 use dunlin_gossip::rng::{Rng, Seed};
-use dunlin_names::{About, Instance, MAX_PAYLOAD, MIN_PAYLOAD, NameChange, Zone};
+use dunlin_names::{Instance, MAX_PAYLOAD, MIN_PAYLOAD, NameChange, ServiceInfo, Zone};
 use hickory_proto::op::Message;
 use tokio::sync::Semaphore;
 
 use crate::cookie::Cookies;
-use crate::gate::Network;
+use crate::limits::Network;
 use crate::listen::TCP_IDLE;
-use crate::reply::{Client, Reply, Shared, is_proved, reply, slip};
+use crate::reply::{Client, Reply, Shared, has_valid_cookie, redirect_to_tcp, reply};
 use crate::tally::Tally;
-use crate::tcp::{TURNS, Tcp};
+use crate::tcp::{MAX_FULL_PATH, Tcp};
 
 /// Bytes of a header.
 const HEADER: usize = 12;
-/// The flag TC, in the third byte.
+/// The TC flag in the header's third byte.
 const TC: u8 = 0x02;
 
-/// A zone of services with 0 to 90 instances of both families, some without ports, some on suspect nodes; the first has
-/// so many that no datagram holds its addresses.
+/// A zone of services with 0 to 90 instances of both families, some without ports and some on suspect nodes. The first
+/// service has more addresses than fit into a datagram.
 fn zone(rng: &mut Rng) -> Zone {
     let mut zone = Zone::new("dunlin.internal", "c", 1).seen_from(NodeId([1; 16]));
     for n in 0..4 {
@@ -53,7 +53,7 @@ fn zone(rng: &mut Rng) -> Zone {
             let mut rng = Seed(8).rng();
             instances.extend((count..400).map(|i| instance(&mut rng, i)));
         }
-        let about = About { naming: Naming { ttl: [1, 0, 30, 3_600][n % 4] }, ..About::default() };
+        let about = ServiceInfo { naming: DnsPolicy { ttl: [1, 0, 30, 3_600][n % 4] }, ..ServiceInfo::default() };
         zone.apply(&NameChange::Service { about, service, instances });
     }
     zone
@@ -70,7 +70,7 @@ fn instance(rng: &mut Rng, slot: u64) -> Instance {
     Instance {
         slot: Slot::Number(u32::try_from(slot).unwrap()),
         node: NodeId([1; 16]),
-        doubtful: draw.is_multiple_of(3),
+        is_suspect: draw.is_multiple_of(3),
         revision: RevisionId(1),
         address,
         second: address
@@ -102,7 +102,7 @@ fn question(rng: &mut Rng) -> Vec<u8> {
         bytes.extend_from_slice(&[0, 0, [0, 0x80][usize::try_from(rng.below(2)).unwrap()], 0, 0, 0]);
         bytes[11] = 1;
     }
-    // One in four is broken somewhere.
+    // Corrupt one byte in a quarter of the queries.
     if rng.below(4) == 0 {
         let at = usize::try_from(rng.below(bytes.len() as u64)).unwrap();
         bytes[at] = u8::try_from(rng.below(256)).unwrap();
@@ -116,7 +116,7 @@ fn question(rng: &mut Rng) -> Vec<u8> {
     bytes
 }
 
-/// An answer in a form in which neither order matters nor the letters of names (RFC 4343).
+/// Normalizes an answer, so that record order and letter case do not matter (RFC 4343).
 fn plain(bytes: &[u8]) -> (Vec<u8>, [Vec<String>; 4], Option<String>) {
     let message = Message::from_vec(bytes).unwrap();
     let sorted = |records: &[hickory_proto::rr::Record]| {
@@ -130,7 +130,7 @@ fn plain(bytes: &[u8]) -> (Vec<u8>, [Vec<String>; 4], Option<String>) {
     (bytes[..12].to_vec(), [queries, sorted(&m.answers), sorted(&m.authorities), sorted(&m.additionals)], edns)
 }
 
-/// Two cut answers may differ in which records of the whole one they have, and the quick path finds room for more.
+/// Compares two truncated answers. They may hold different subsets of the records, and the quick path may fit more.
 fn is_cut_alike(quick: &[u8], full: &[u8], whole: &[u8]) -> bool {
     let [(some, quick), (least, full)] = [quick, full].map(|bytes| {
         let (mut header, mut sections, edns) = plain(bytes);
@@ -143,7 +143,7 @@ fn is_cut_alike(quick: &[u8], full: &[u8], whole: &[u8]) -> bool {
     quick == full && some.len() == count && some.is_subset(&all) && (least.len()..all.len()).contains(&count)
 }
 
-/// The most bytes that a client with this question may be sent in a datagram.
+/// The maximum UDP answer size for this query.
 fn most(question: &[u8]) -> usize {
     let edns = Message::from_vec(question).unwrap().edns;
     edns.map_or(MIN_PAYLOAD, |edns| edns.max_payload().clamp(MIN_PAYLOAD, MAX_PAYLOAD)).into()
@@ -155,18 +155,18 @@ pub(crate) fn shared(zone: Zone, rng: &mut Rng) -> Shared {
     Shared {
         zone: ArcSwap::from_pointee(zone),
         network: arc_swap::ArcSwapOption::empty(),
-        denies_from: Instant::now().into(),
+        negatives_from: Instant::now().into(),
         allow: Network::private(),
         cookies: Cookies::new(rng),
         forwarder: OnceLock::new(),
         clients: crate::clients::Clients::new(Arc::default(), Seed(1), Arc::default()),
         panics: AtomicU64::new(0),
-        turns: Arc::new(Semaphore::new(TURNS)),
+        full_path_permits: Arc::new(Semaphore::new(MAX_FULL_PATH)),
     }
 }
 
 #[tokio::test]
-async fn what_takes_long_to_answer_by_a_connection_keeps_no_quick_answer_waiting() {
+async fn slow_tcp_query_does_not_block_the_quick_path() {
     let mut rng = Seed(9).rng();
     let shared = Arc::new(shared(zone(&mut rng), &mut rng));
     let tcp =
@@ -176,13 +176,13 @@ async fn what_takes_long_to_answer_by_a_connection_keeps_no_quick_answer_waiting
         let name = b"\x02s0\x04shop\x06dunlin\x08internal\0";
         [&[1, 2, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0][..], name, &[0, kind, 0, 1]].concat()
     });
-    let most = u32::try_from(TURNS).unwrap();
-    let others = Arc::clone(&shared.turns).acquire_many_owned(most).await.unwrap();
+    let most = u32::try_from(MAX_FULL_PATH).unwrap();
+    let others = Arc::clone(&shared.full_path_permits).acquire_many_owned(most).await.unwrap();
     let (mut one, mut other) = (Seed(2).rng(), Seed(3).rng());
     let mut long = pin!(tcp.answer(&srv, client, &mut one));
     let quick = tokio::select! {
         biased;
-        _ = &mut long => panic!("it is not its turn"),
+        _ = &mut long => panic!("the full path ran without a permit"),
         quick = tcp.answer(&a, client, &mut other) => quick,
     };
     drop(others);
@@ -192,70 +192,70 @@ async fn what_takes_long_to_answer_by_a_connection_keeps_no_quick_answer_waiting
 }
 
 #[test]
-fn who_asks_too_often_is_told_to_use_tcp_with_no_more_bytes_unless_its_cookie_proves_it() {
+fn tcp_redirect_is_no_larger_than_the_query_and_cookie_proves_the_address() {
     let mut rng = Seed(6).rng();
     let shared = shared(Zone::new("dunlin.internal", "c", 1), &mut rng);
     let (here, there) = (IpAddr::from([192, 0, 2, 1]), IpAddr::from([192, 0, 2, 2]));
     for _ in 0..20_000 {
         let bytes = question(&mut rng);
-        let Some(told) = slip(&bytes) else { continue };
-        assert!(told.len() <= bytes.len() && told[2] & 0x82 == 0x82 && told[6..11] == [0; 5], "{bytes:?}");
-        assert_eq!(told[..2], bytes[..2]);
-        let end = told.len() - usize::from(told[11]) * 11;
-        assert_eq!(told[HEADER..end], bytes[HEADER..end]);
+        let Some(redirect) = redirect_to_tcp(&bytes) else { continue };
+        assert!(redirect.len() <= bytes.len() && redirect[2] & 0x82 == 0x82 && redirect[6..11] == [0; 5], "{bytes:?}");
+        assert_eq!(redirect[..2], bytes[..2]);
+        let end = redirect.len() - usize::from(redirect[11]) * 11;
+        assert_eq!(redirect[HEADER..end], bytes[HEADER..end]);
     }
-    // Who sends an OPT record gets one (RFC 6891 section 6.1.1), with the flag DO as it was.
+    // A query with an OPT record gets one back (RFC 6891 section 6.1.1), with the same DO flag.
     for dnssec_ok in [0, 0x80] {
         let opt = [0, 0, 41, 4, 208, 0, 0, dnssec_ok, 0, 0, 0];
         let asked = [&[1, 2, 0, 0, 0, 1, 0, 0, 0, 0, 0, 1, 1, b'x', 0, 0, 1, 0, 1][..], &opt].concat();
-        let told = slip(&asked).unwrap();
-        assert_eq!((told[11], &told[HEADER..]), (1, &asked[HEADER..]));
-        assert_eq!(Message::from_vec(&told).unwrap().edns.map(|edns| edns.flags().dnssec_ok), Some(dnssec_ok != 0));
+        let redirect = redirect_to_tcp(&asked).unwrap();
+        assert_eq!((redirect[11], &redirect[HEADER..]), (1, &asked[HEADER..]));
+        assert_eq!(Message::from_vec(&redirect).unwrap().edns.map(|edns| edns.flags().dnssec_ok), Some(dnssec_ok != 0));
     }
     let mut asked = vec![
         1, 2, 0, 0, 0, 1, 0, 0, 0, 0, 0, 1, 1, b'x', 0, 0, 1, 0, 1, 0, 0, 41, 4, 208, 0, 0, 0, 0, 0, 28, 0, 10, 0, 24,
     ];
     asked.extend(shared.cookies.option([7; 8], here));
-    assert!(is_proved(&shared, &asked, here) && !is_proved(&shared, &asked, there));
-    assert!(!is_proved(&shared, &asked[..asked.len() - 1], here));
+    assert!(has_valid_cookie(&shared, &asked, here) && !has_valid_cookie(&shared, &asked, there));
+    assert!(!has_valid_cookie(&shared, &asked[..asked.len() - 1], here));
 }
 
 #[test]
-fn a_server_that_has_just_come_to_know_its_zone_denies_nothing_of_it() {
+fn negative_answers_are_servfail_just_after_the_zone_is_ready() {
     let mut rng = Seed(7).rng();
     let mut shared = shared(zone(&mut rng), &mut rng);
     let client = Client { address: LOOPBACK, listener: LOOPBACK, is_tcp: false };
-    // A and AAAA of a node that has the first only, and a name that is not there.
+    // Query A and AAAA for an IPv4-only node, and a name that does not exist.
     let mut codes = |shared: &Shared| {
         [("n1", 1), ("n1", 28), ("no", 1)].map(|(name, kind)| {
             let name = format!("\x02{name}\x04node\x06dunlin\x08internal\0");
             let asked = [&[1, 2, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0][..], name.as_bytes(), &[0, kind, 0, 1]].concat();
             match reply(shared, &asked, client, &mut rng, &Tally::default()) {
                 Reply::Send(answer) => answer[3] & 0x0f,
-                Reply::Ask(_) | Reply::Nothing => panic!("{name:?} is not answered"),
+                Reply::Forward(_) | Reply::Nothing => panic!("{name:?} is not answered"),
             }
         })
     };
     assert_eq!(codes(&shared), [0, 0, 3]);
     let (now, later) = (Instant::now(), Instant::now() + Duration::from_secs(3_600));
-    shared.denies_from = later.into();
+    shared.negatives_from = later.into();
     assert_eq!(codes(&shared), [0, 2, 2]);
-    assert!(!shared.may_tell(true, now) && shared.may_tell(true, later));
-    shared.denies_from = OnceLock::new();
+    assert!(!shared.may_answer(true, now) && shared.may_answer(true, later));
+    shared.negatives_from = OnceLock::new();
     assert_eq!(codes(&shared), [2, 2, 2]);
 }
 
 #[test]
-fn the_quick_path_answers_as_the_full_one_or_not_at_all() {
+fn quick_path_matches_the_full_path_or_declines() {
     let mut rng = Seed(5).rng();
     let zone = zone(&mut rng);
     let shared = shared(zone.clone(), &mut rng);
-    let mut room = vec![0; u16::MAX.into()];
+    let mut buffer = vec![0; u16::MAX.into()];
     let (mut quick_ones, mut negative, mut cut, mut left) = (0, 0, 0, 0);
     for _ in 0..60_000 {
         let mut bytes = question(&mut rng);
         let is_tcp = rng.below(4) == 0;
-        let Some(quick) = zone.quick(&bytes, is_tcp, false, &mut rng, &mut room) else {
+        let Some(quick) = zone.quick(&bytes, is_tcp, false, &mut rng, &mut buffer) else {
             left += 1;
             continue;
         };
@@ -263,13 +263,13 @@ fn the_quick_path_answers_as_the_full_one_or_not_at_all() {
             let client = Client { address: LOOPBACK, listener: LOOPBACK, is_tcp };
             match reply(&shared, &bytes, client, &mut rng, &Tally::default()) {
                 Reply::Send(full) => full,
-                Reply::Ask(_) | Reply::Nothing => panic!("the full path does not answer {bytes:?}"),
+                Reply::Forward(_) | Reply::Nothing => panic!("the full path does not answer {bytes:?}"),
             }
         };
-        let (quick, same) = (&room[..quick.len], full(is_tcp));
+        let (quick, same) = (&buffer[..quick.len], full(is_tcp));
         if quick[2] & TC == 0 {
             assert_eq!(plain(quick), plain(&same), "asked {bytes:?}");
-            // Hickory repeats a name that differs in letters only; the quick path points to it.
+            // Hickory repeats a name that differs only in letter case, while the quick path compresses it.
             assert!(quick.len() <= same.len(), "asked {bytes:?}");
         } else {
             assert!(is_cut_alike(quick, &same, &full(true)) && quick.len() <= most(&bytes), "asked {bytes:?}");
@@ -277,10 +277,10 @@ fn the_quick_path_answers_as_the_full_one_or_not_at_all() {
         }
         quick_ones += 1;
         negative += usize::from(quick[6..8] == [0, 0]);
-        // Of any class it has another answer, without AA. The class ends four bytes after the name's end, its only zero.
+        // Class ANY needs the full path, which clears AA. The class's low byte is 4 bytes after the name's zero byte.
         let class = HEADER + bytes[HEADER..].iter().position(|byte| *byte == 0).unwrap() + 4;
         assert_eq!(std::mem::replace(&mut bytes[class], 255), 1);
-        assert!(zone.quick(&bytes, is_tcp, false, &mut rng, &mut room).is_none(), "asked {bytes:?}");
+        assert!(zone.quick(&bytes, is_tcp, false, &mut rng, &mut buffer).is_none(), "asked {bytes:?}");
     }
     let all = [quick_ones, negative, cut, left];
     assert!(quick_ones > 1_000 && negative > 100 && cut > 100 && left > 10_000, "{all:?}");

@@ -1,14 +1,14 @@
-//! How long answers took, in a fixed number of buckets. Counting is two additions to counters of the thread's own: no lock, no
-//! allocation, whatever is asked.
+//! A latency histogram with fixed buckets. Recording takes two additions to per-thread counters, without locks or
+//! allocations.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// The upper ends of the buckets, in microseconds; what took longer has one more bucket.
+/// The upper bounds of the buckets in microseconds. One more bucket holds all longer times.
 pub(crate) const BOUNDS_US: [u64; 15] =
     [10, 20, 50, 100, 200, 500, 1_000, 2_000, 5_000, 10_000, 20_000, 50_000, 100_000, 500_000, 2_000_000];
 
-/// Counters of one thread.
+/// The histogram of one thread.
 #[derive(Debug, Default)]
 pub(crate) struct Times {
     buckets: [AtomicU64; BOUNDS_US.len() + 1],
@@ -16,7 +16,7 @@ pub(crate) struct Times {
 }
 
 impl Times {
-    /// So many answers took so long, each.
+    /// Records `count` answers that each took `took`.
     pub(crate) fn add(&self, took: Duration, count: u64) {
         let nanos = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
         let at = BOUNDS_US.partition_point(|bound| bound * 1_000 < nanos);
@@ -24,7 +24,7 @@ impl Times {
         self.nanos.fetch_add(nanos.saturating_mul(count), Ordering::Relaxed);
     }
 
-    /// Adds to a sum.
+    /// Adds this histogram to `sum`.
     pub(crate) fn add_to(&self, sum: &mut AnswerTimes) {
         for (bucket, held) in self.buckets.iter().zip(&mut sum.buckets) {
             *held += bucket.load(Ordering::Relaxed);
@@ -33,16 +33,16 @@ impl Times {
     }
 }
 
-/// How long answers took.
+/// A histogram of answer latencies.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct AnswerTimes {
     buckets: [u64; BOUNDS_US.len() + 1],
-    /// The sum of all, in nanoseconds.
+    /// The sum of all latencies in nanoseconds.
     pub nanos: u64,
 }
 
 impl AnswerTimes {
-    /// Upper ends in microseconds, and how many answers took no longer.
+    /// Each upper bound in microseconds, with the cumulative number of answers up to it.
     pub fn within(&self) -> impl Iterator<Item = (u64, u64)> {
         let mut sum = 0;
         BOUNDS_US.iter().zip(&self.buckets).map(move |(bound, count)| {
@@ -51,7 +51,7 @@ impl AnswerTimes {
         })
     }
 
-    /// How many answers there were.
+    /// The total number of answers.
     #[must_use]
     pub fn count(&self) -> u64 {
         self.buckets.iter().sum()
@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_is_counted_where_it_belongs_and_sums_add_up() {
+    fn latencies_land_in_the_right_buckets_and_sum_up() {
         let (times, mut sum) = (Times::default(), AnswerTimes::default());
         for (nanos, count) in [(0, 1), (10_000, 2), (10_001, 4), (2_000_000_000, 8), (2_000_000_001, 16)] {
             times.add(Duration::from_nanos(nanos), count);

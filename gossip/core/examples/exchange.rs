@@ -1,17 +1,18 @@
-//! What replicated state costs: `cargo run --release -p dunlin-gossip --example exchange`. Prints two tables; decides nothing.
+//! Measures the cost of replicated state and prints two tables:
+//! `cargo run --release -p dunlin-gossip --example exchange`.
 //!
-//! The first is a sync over an established link: 100,000 allocation records on either side, of which 10 differ. Bytes are those
-//! of the frames; time is what both sides compute, reading and writing the messages and merging the records included.
+//! The first table shows memory: the growth of the heap per record, minus the record's own bytes. It includes the
+//! allocator's overhead. A separate column shows the decoded payloads that agents cache because they read them often.
 //!
-//! The second is memory: what the heap grows by while it takes so many records, less the bytes of the records themselves. What the
-//! allocator adds to each allocation is part of it. What agents keep decoded besides, since they read it again and again, stands in a
-//! column of its own.
+//! The second table shows a sync over an established link. Each side has 100,000 allocation records, of which 10
+//! differ. The bytes are those of the frames. The time is the CPU time of both sides, including encoding, decoding and
+//! merging.
 //!
-//! All but the time is a function of the code. `exchange.txt` beside this file is what it came to: with `--as-saved` nothing else is
-//! printed, and the gate shows what a change has changed. After one that is meant, write it anew:
+//! All figures except the time are deterministic. `--as-saved` prints only those, and CI compares them with
+//! `exchange.txt` beside this file. After an intended change, regenerate it:
 //! `cargo run --release -p dunlin-gossip --example exchange -- --as-saved > gossip/core/examples/exchange.txt`.
 
-#![allow(clippy::print_stdout, clippy::disallowed_methods, reason = "a program for people, that measures")]
+#![allow(clippy::print_stdout, clippy::disallowed_methods, reason = "a benchmark prints and reads the clock")]
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::collections::BTreeMap;
@@ -45,7 +46,7 @@ fn node(n: u32) -> NodeId {
     NodeId(((u128::from(seed) << 64) | u128::from(mix(seed, 1))).to_be_bytes())
 }
 
-/// An allocation's record as its owner writes it, at this position in its boot.
+/// Builds an allocation record as its owner would write it, with this sequence number.
 fn allocation(n: u32, sequence: u64) -> Record {
     let owner = node(n % NODES);
     let service = ServiceKey {
@@ -79,7 +80,7 @@ fn allocation(n: u32, sequence: u64) -> Record {
 
 fn state(me: u32, records: &[Record]) -> State {
     let mut state = State::new(Actor { node: node(me), generation: Generation(EPOCH) });
-    // As a node holds them: each read from bytes of its own.
+    // Parse each record from its own copy of the bytes, as a node does.
     for record in records {
         let read = Record::read(record.bytes()).expect("its own bytes");
         state.merge(read, Wall(EPOCH));
@@ -87,7 +88,7 @@ fn state(me: u32, records: &[Record]) -> State {
     state
 }
 
-/// Brings two states together: bytes on the wire, messages, what both sides computed for it.
+/// Syncs two states. Returns the bytes on the wire, the number of frames, and the time that both sides spent.
 fn sync(mine: &mut State, theirs: &mut State) -> (usize, usize, Duration) {
     let (mut bytes, mut frames) = (0, 1);
     let begun = Instant::now();
@@ -119,33 +120,33 @@ fn sync(mine: &mut State, theirs: &mut State) -> (usize, usize, Duration) {
     (bytes, frames, begun.elapsed())
 }
 
-/// The system's allocator, and how much of the heap is taken. Pages of the process would say the same less exactly.
-struct Counting;
+/// Wraps the system allocator and counts the heap bytes in use. This is more exact than the process's page count.
+struct CountingAllocator;
 
-static TAKEN: AtomicUsize = AtomicUsize::new(0);
+static HEAP_BYTES: AtomicUsize = AtomicUsize::new(0);
 
-/// What an allocation takes of the heap as glibc has it: 8 bytes beside its own, in steps of 16, and 32 at least.
-fn taken(layout: Layout) -> usize {
+/// The heap bytes that glibc uses for an allocation: its size plus 8, rounded up to a multiple of 16, and at least 32.
+fn heap_size(layout: Layout) -> usize {
     (layout.size() + 8).next_multiple_of(16).max(32)
 }
 
-// SAFETY: all is left to the system's allocator; counting allocates nothing.
-unsafe impl GlobalAlloc for Counting {
+// SAFETY: every call is forwarded to the system allocator, and counting does not allocate.
+unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        TAKEN.fetch_add(taken(layout), Ordering::Relaxed);
-        // SAFETY: as the caller promises.
+        HEAP_BYTES.fetch_add(heap_size(layout), Ordering::Relaxed);
+        // SAFETY: the caller upholds the contract of `GlobalAlloc::alloc`.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, place: *mut u8, layout: Layout) {
-        TAKEN.fetch_sub(taken(layout), Ordering::Relaxed);
-        // SAFETY: as the caller promises; `alloc` took it from there.
+        HEAP_BYTES.fetch_sub(heap_size(layout), Ordering::Relaxed);
+        // SAFETY: the caller upholds the contract of `GlobalAlloc::dealloc`, and `alloc` got the pointer from `System`.
         unsafe { System.dealloc(place, layout) }
     }
 }
 
 #[global_allocator]
-static ALLOCATOR: Counting = Counting;
+static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 fn member(n: u32) -> [Record; 2] {
     let name = NodeName::new(&format!("host-{n:05}")).expect("a name");
@@ -184,19 +185,19 @@ fn member(n: u32) -> [Record; 2] {
     ]
 }
 
-/// The bytes of the records of each of so many things, made one by one; what it takes in memory beyond them; and what more once
-/// it was read as agents read it.
-fn in_memory(things: u32, make: impl Fn(u32) -> Vec<Record>) -> [usize; 3] {
-    let before = TAKEN.load(Ordering::Relaxed);
+/// Merges the records of `items` items and measures the bytes per item: the records themselves, the overhead in memory,
+/// and the payloads that agents decode and cache.
+fn measure_memory(items: u32, make: impl Fn(u32) -> Vec<Record>) -> [usize; 3] {
+    let before = HEAP_BYTES.load(Ordering::Relaxed);
     let mut state = State::new(Actor { node: node(u32::MAX), generation: Generation(EPOCH) });
     let mut payload = 0;
-    for n in 0..things {
+    for n in 0..items {
         for record in make(n) {
             payload += record.bytes().len();
             state.merge(Record::read(record.bytes()).expect("its own bytes"), Wall(EPOCH));
         }
     }
-    let all = TAKEN.load(Ordering::Relaxed).saturating_sub(before);
+    let all = HEAP_BYTES.load(Ordering::Relaxed).saturating_sub(before);
     for record in state.snapshot().records() {
         match record.id().kind {
             Kind::HEADER => assert!(record.header().is_some(), "a header"),
@@ -204,16 +205,16 @@ fn in_memory(things: u32, make: impl Fn(u32) -> Vec<Record>) -> [usize; 3] {
             _ => {}
         }
     }
-    let decoded = TAKEN.load(Ordering::Relaxed).saturating_sub(before + all);
-    [payload, all.saturating_sub(payload), decoded].map(|bytes| bytes / usize::try_from(things).unwrap_or(1))
+    let decoded = HEAP_BYTES.load(Ordering::Relaxed).saturating_sub(before + all);
+    [payload, all.saturating_sub(payload), decoded].map(|bytes| bytes / usize::try_from(items).unwrap_or(1))
 }
 
 fn main() {
-    let tells_time = std::env::args().all(|word| word != "--as-saved");
+    let prints_time = std::env::args().all(|word| word != "--as-saved");
     println!("| in memory | bytes of its records | beyond them | goal | decoded besides |\n|---|---|---|---|---|");
-    let [payload, beyond, decoded] = in_memory(RECORDS, |n| vec![allocation(n, 1)]);
+    let [payload, beyond, decoded] = measure_memory(RECORDS, |n| vec![allocation(n, 1)]);
     println!("| a replica's record, of {RECORDS} | {payload} | {beyond} | 200 | {decoded} |");
-    let [payload, beyond, decoded] = in_memory(MEMBERS, |n| member(n).into());
+    let [payload, beyond, decoded] = measure_memory(MEMBERS, |n| member(n).into());
     println!("| a member's header and roster entry, of {MEMBERS} | {payload} | {beyond} | 500 | {decoded} |");
 
     let records: Vec<Record> = (0..RECORDS).map(|n| allocation(n, 1)).collect();
@@ -221,7 +222,7 @@ fn main() {
     let (mut bytes, mut frames, mut times) = (0, 0, Vec::new());
     for run in 0..RUNS {
         let mut theirs = base.clone();
-        // Half of what differs is newer on one side, half on the other.
+        // Half of the differing records are newer on one side, half on the other.
         for n in 0..DIFFERENT {
             let changed = allocation(n * 9_973 + run * 31, u64::from(run) + 2);
             let newer = if n % 2 == 0 { &mut theirs } else { &mut mine };
@@ -229,9 +230,12 @@ fn main() {
         }
         let differ = mine.sync_root() != theirs.sync_root();
         let (one_bytes, one_frames, time) = sync(&mut mine, &mut theirs);
-        assert!(differ && mine.sync_root() == theirs.sync_root(), "they differed, and do no more");
-        // What one side has learnt it forgets again, for the next run.
-        mine = state_again(&base, NODES + 1);
+        assert!(
+            differ && mine.sync_root() == theirs.sync_root(),
+            "the states must differ before the sync and match after it"
+        );
+        // Reset this side for the next run.
+        mine = clone_state(&base, NODES + 1);
         (bytes, frames) = (bytes.max(one_bytes), frames.max(one_frames));
         times.push(time);
     }
@@ -239,11 +243,11 @@ fn main() {
     let median = times[times.len() / 2];
     println!("\n| {RECORDS} records, {DIFFERENT} differ | | goal |\n|---|---|---|");
     println!("| on the wire, the most of {RUNS} runs | {bytes} bytes in {frames} frames | 8,192 |");
-    if tells_time {
+    if prints_time {
         println!("| computed by both sides, the median | {:.3} ms | 0.5 |", median.as_secs_f64() * 1_000.0);
     }
 }
 
-fn state_again(base: &State, me: u32) -> State {
+fn clone_state(base: &State, me: u32) -> State {
     base.held_by(Actor { node: node(me), generation: Generation(EPOCH) })
 }

@@ -1,28 +1,27 @@
-//! Planted bugs: real mistakes that somebody could make, one of which can be switched on at a time, to prove that the
-//! simulator's sweep finds it.
+//! Planted bugs: realistic mistakes that can be enabled one at a time, to prove that the simulator finds them.
 //!
-//! A place in the core that a bug changes says `if planted(Bug::X) { wrong } else { right }`. Without the cargo feature
-//! `canary` [`planted`] is a constant, and the wrong half is compiled away; `node/cli` refuses to be built with it, save for
-//! tests. With it the bug is chosen once for the whole process, so that one build tries them all.
+//! Code that a bug changes reads `if planted(Bug::X) { wrong } else { right }`. Without the cargo feature `canary`,
+//! [`planted`] is a constant and the wrong branch is compiled out. `node/cli` refuses to build with the feature, except
+//! for tests. With the feature, the bug is selected at run time for the whole process, so one build can try all bugs.
 //!
-//! Never: a bug that only costs time, a bug that two nodes have and a third has not, a switch that anything but a test sets.
+//! A planted bug must do more than slow things down, and it affects all nodes alike. Only tests enable one.
 
-/// True in a build that can plant bugs. No release may be one.
+/// True if this build can plant bugs. It must be false in releases.
 pub const COMPILED_IN: bool = cfg!(feature = "canary");
 
 macro_rules! bugs {
     ($($(#[$doc:meta])+ $bug:ident = $name:literal,)+) => {
-        /// What can be planted. Each says what it breaks, and which promise should notice.
+        /// A bug that can be planted. Each variant names what it breaks and which invariant (P1...) should catch it.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
         pub enum Bug {
             $($(#[$doc])+ $bug,)+
         }
 
         impl Bug {
-            /// All of them.
+            /// Every bug.
             pub const ALL: &[Self] = &[$(Self::$bug,)+];
 
-            /// Its name in reports.
+            /// The bug's name in reports.
             #[must_use]
             pub const fn name(self) -> &'static str {
                 match self {
@@ -35,207 +34,207 @@ macro_rules! bugs {
 
 bugs! {
     // Jobs.
-    /// That a slot of a job is finished is told by its claim alone: once that is gone it is run again.
+    /// Only the claim records that a job's slot has finished, so the slot runs again once the claim is gone.
     EndUntold = "end-untold",
-    /// A job's slots are all under way at once, whatever its author said.
+    /// All slots of a job run at once, ignoring the job's parallelism limit.
     JobAllAtOnce = "job-all-at-once",
-    /// A run comes due while the one before it is not finished, and both run, though the author forbade it.
+    /// A scheduled run starts while the previous run is unfinished, although the job forbids overlap.
     OverlapAllowed = "overlap-allowed",
-    /// That somebody has begun a run counts for nothing: one whose node goes when it is too late to begin it is given up (P3).
+    /// A started run counts as not started, so it is abandoned if its node dies after the start deadline (P3).
     BegunForgotten = "begun-forgotten",
-    /// A run of which it is not kept any more how it ended is taken for one that nobody has begun.
+    /// A run whose result has dropped out of the history counts as never started.
     CronFloorForgotten = "cron-floor-forgotten",
     // Membership.
-    /// A node that hears that it is suspected does not say that it lives: healthy nodes are given up under loss.
+    /// A suspected node does not refute the suspicion, so packet loss gets healthy nodes declared down.
     RefutationDropped = "refutation-dropped",
-    /// The timer that makes a suspect down is lost: what ran on a dead host is never taken over (P3).
+    /// The suspicion timer never fires, so the replicas of a dead host are never taken over (P3).
     SuspicionTimerLost = "suspicion-timer-lost",
-    /// A suspect is down at once: under loss healthy nodes are given up.
+    /// A suspect is declared down at once, so packet loss gets healthy nodes declared down.
     SuspicionWithoutWait = "suspicion-without-wait",
-    /// That a member is down is noted and not told: its work is never taken over (P3).
+    /// No event reports that a member is down, so its replicas are never taken over (P3).
     DownNotTold = "down-not-told",
-    /// A refusal means down, without the restart window: an agent that restarts loses its work.
+    /// A refused packet marks a member down without the restart window, so a restarting agent loses its replicas.
     RestartWindowSkipped = "restart-window-skipped",
-    /// `TurnUndead` goes to members that have refuted already: healthy nodes renew their identity under loss.
+    /// `Undead` is sent to members that have already refuted, so packet loss makes healthy nodes renew their identity.
     UndeadUnguarded = "undead-unguarded",
-    /// What others tell of the dead is believed at once: after a partition each side's tale kills the other's members.
+    /// Reports that a member is down are not verified, so after a partition each side kills the other's members.
     HearsayBelieved = "hearsay-believed",
-    /// The timer that tries lost members again is not set again: a partition never heals (P1).
+    /// The timer that retries lost members is not rearmed, so a partition never heals (P1).
     HealingTimerLost = "healing-timer-lost",
-    /// What others found of a suspect does not shorten its time: a death is known late.
+    /// Confirmations from other members do not shorten a suspicion, so a dead host is detected late.
     ConfirmationsIgnored = "confirmations-ignored",
-    /// A node accuses others though none of those that it asked answer: who hears little gives up the healthy.
+    /// A node suspects others even if no relay replies, so a node with a bad network declares healthy nodes down.
     SelfNeverSuspected = "self-never-suspected",
-    /// A relay does not say that the target is silent: nobody has witnesses, and no death is noticed (P3).
+    /// A relay sends no nack, so no failed probe has witnesses and no dead host is detected (P3).
     NackForgotten = "nack-forgotten",
-    /// A node does not notice that it stood still: it gives up those whose answers lie unread before it.
+    /// A node does not detect its own stall, so it declares members down whose replies it has not read yet.
     StallUnnoticed = "stall-unnoticed",
-    /// A boot takes the generation of the one before: its records are taken for old ones, its identity for a dead one.
+    /// A boot reuses the previous generation, so peers treat its records as stale and its identity as dead.
     GenerationReused = "generation-reused",
-    /// Members of which nothing was ever heard stay suspect for ever: their old claims stand (P3).
+    /// Members that were never heard stay suspect forever, so their stale claims remain (P3).
     NeverHeardForgotten = "never-heard-forgotten",
     // State.
-    /// Of two desired records the one that arrives last stays, whatever its causes: states differ (P1).
+    /// The last desired record to arrive wins, regardless of causality, so states diverge (P1).
     ArrivalDecides = "arrival-decides",
-    /// Of concurrent values the oldest is in force: an acknowledged write is not (P2).
+    /// The oldest of several concurrent values wins, so an acknowledged write has no effect (P2).
     OldestWins = "oldest-wins",
-    /// A write does not say what its author had seen: what it replaces or deletes stays beside it (P2).
+    /// A write carries no causal context, so the value that it replaces or deletes remains as a sibling (P2).
     ContextForgotten = "context-forgotten",
-    /// The end of an allocation leaves no tombstone: a late record brings the claim back (P1, P3).
+    /// An ended allocation leaves no tombstone, so a delayed record restores the claim (P1, P3).
     TombstoneForgotten = "tombstone-forgotten",
-    /// A removed service leaves no tombstone: whoever missed the removal brings it back (P2).
+    /// A removed service leaves no tombstone, so a node that missed the removal restores it (P2).
     RemovalForgotten = "removal-forgotten",
-    /// Of one boot's records the last to arrive stays, not the last written (P1).
+    /// Among records of one boot, the last to arrive wins instead of the last written (P1).
     SequenceIgnored = "sequence-ignored",
     /// An older boot's record with a higher sequence wins over a newer boot's (P1, P5).
     OlderBootWins = "older-boot-wins",
-    /// Records of older boots are kept beside the newer boot's: claims stand of which their owner knows nothing (P3).
+    /// Records of older boots are kept after a newer boot, so claims remain that their owner does not know (P3).
     VoidedKept = "voided-kept",
-    /// Roots that differ are not noticed: what a push missed is missing for good (P1).
+    /// Differing root hashes start no sync, so a record that a push missed is never repaired (P1).
     SyncSkipped = "sync-skipped",
-    /// An hour counts as settled once this node has published it: what others hold comes back from the dead (P2).
+    /// An hour counts as settled once this node has published it, so deleted records return from other nodes (P2).
     HourSettledEarly = "hour-settled-early",
-    /// A node that hears of a newer boot of itself goes on with its old disk (P2).
+    /// A node that learns of a newer generation of itself keeps using its stale disk (P2).
     OldDiskUnnoticed = "old-disk-unnoticed",
     // Versions.
-    /// A boot leaves out records of kinds that this version does not know: nobody has them after a restart of all that
-    /// understand them (P2).
+    /// A boot drops records of kinds that this version does not know, so they are lost once all nodes that understand
+    /// them have restarted (P2).
     UnknownForgotten = "unknown-forgotten",
-    /// A value with appended fields counts as unreadable: nodes of another version are nobody's candidates (P3, P8).
+    /// A value with appended fields counts as unreadable, so nodes of another version are never candidates (P3, P8).
     FieldsUnread = "fields-unread",
-    /// What a node declared in an earlier boot counts for the next one: who went back is sent what it cannot read.
+    /// A wire version declared in an earlier boot stays valid, so a downgraded node gets messages that it cannot read.
     OldBootSpokenTo = "old-boot-spoken-to",
-    /// An edit takes over what this version knows of a value, and drops the rest (P2).
+    /// An edit keeps only the fields that this version knows and drops the rest (P2).
     EditDropsFields = "edit-drops-fields",
-    /// A record over which a handler panicked is looked into again by the next node that is made.
+    /// A record that made a handler panic is processed again after the node is rebuilt.
     LeftOutForgotten = "left-out-forgotten",
-    /// All nodes act on a deploy whose first wave is on: what breaks the first breaks all.
+    /// All nodes act on a deploy during its first wave, so a deploy that breaks the first nodes breaks all.
     WavesIgnored = "waves-ignored",
-    /// Whatever the first nodes say of a deploy, all follow.
+    /// All nodes follow a deploy even if its first wave reports trouble.
     WaveTroubleIgnored = "wave-trouble-ignored",
-    /// Nobody is held to a pace: one node that writes in a loop keeps everybody else's changes waiting.
+    /// Writes are not rate limited, so one node that writes in a loop delays the changes of all others.
     PaceIgnored = "pace-ignored",
     // Durability.
-    /// A peer says that it keeps a batch before its disk does (P2).
+    /// A peer acknowledges a batch before the batch is on its disk (P2).
     StoredBeforeDisk = "stored-before-disk",
-    /// A write is acknowledged at once, before any disk (P2).
+    /// A write is acknowledged before it is on any disk (P2).
     AcknowledgedAtOnce = "acknowledged-at-once",
-    /// A node counts itself twice among those that keep a write (P2).
+    /// A node counts itself twice among the nodes that have stored a write (P2).
     SelfCountedTwice = "self-counted-twice",
-    /// Own records are merged and told before they are on disk (P2).
+    /// A node merges and sends its own records before they are on disk (P2).
     ToldBeforeDisk = "told-before-disk",
     /// A claim's process starts before the claim is on disk.
     StartedBeforeDisk = "started-before-disk",
-    /// Claims are not written to disk: after a restart nobody owns what runs (P9).
+    /// Claims are not written to disk, so running workloads have no owner after a restart (P9).
     ClaimsUnjournaled = "claims-unjournaled",
-    /// A boot leaves out the desired records that its disk holds: nobody has them after a blackout (P2).
+    /// A boot ignores the desired records on its disk, so they are lost when all nodes lose power (P2).
     BootForgetsDesired = "boot-forgets-desired",
-    /// A boot leaves out its own claims: what runs is stopped, and started elsewhere (P9).
+    /// A boot ignores its own claims, so running workloads are stopped and started elsewhere (P9).
     BootForgetsClaims = "boot-forgets-claims",
     // Placement and claims.
-    /// A node takes one more than it has room for (P4).
+    /// A node claims one more replica than it has capacity for (P4).
     RoomOffByOne = "room-off-by-one",
-    /// Who stops is told to end at once, while others still answer with it, or have its address (P8).
+    /// A stopping replica is signalled at once, while DNS still returns it or clients have its address (P8).
     SignalAtOnce = "signal-at-once",
-    /// What is stopping no longer counts against the room (P4).
+    /// Stopping allocations do not count against a node's capacity (P4).
     StoppingNotCounted = "stopping-not-counted",
-    /// A replica's wait on the ladder starts anew with every look (P3).
+    /// A replica's wait on the ladder restarts at every check (P3).
     LadderRestarted = "ladder-restarted",
-    /// Of two claims the one that is ready now stays: two that see each other's past both go, or neither does (P5).
+    /// Current readiness decides between two claims, so owners with stale views both yield, or neither does (P5).
     LiveHealthDecides = "live-health-decides",
-    /// A new claim's epoch is not above the one before: claims of different times are told apart by node alone.
+    /// A new claim does not raise the epoch, so only the node id orders claims made at different times.
     EpochNotRaised = "epoch-not-raised",
-    /// A node that comes back again and again gets new work each time, and loses it: replicas move for nothing.
+    /// A flapping node gets new replicas each time it returns and loses them again, so replicas move needlessly.
     FlapsForgotten = "flaps-forgotten",
-    /// Of two claims on one replica both give way: nothing runs.
+    /// Both claims on a replica yield, so the replica does not run.
     BothYield = "both-yield",
-    /// Of two claims on one replica none gives way (P5).
+    /// Neither of two claims on a replica yields (P5).
     NeitherYields = "neither-yields",
-    /// A refusal has no end: a replica that failed everywhere once never runs again (P3).
+    /// A refusal never expires, so a replica that failed once on every node never runs again (P3).
     RefusalNeverEnds = "refusal-never-ends",
-    /// The claims of a node that is down stand (P3).
+    /// The claims of a down node stay valid (P3).
     DownOwnerKept = "down-owner-kept",
-    /// Scaling down leaves one too many (P5).
+    /// Scaling down leaves one replica too many (P5).
     ScaleDownLeavesOne = "scale-down-leaves-one",
-    /// All slots change to a new revision at the same moment: nothing of the service runs meanwhile.
+    /// All slots switch to a new revision at once, so the service is unavailable during the rollout.
     RolloutAllAtOnce = "rollout-all-at-once",
-    /// A rollout that failed is not gone back on, though its author asked for that.
+    /// A failed rollout is not rolled back, although the service requests rollback.
     RollbackForgotten = "rollback-forgotten",
-    /// The canaries' slots are not waited for: everything follows them at once.
+    /// A rollout does not wait for its canary slots and updates the other slots at once.
     CanaryIgnored = "canary-ignored",
     // Drains.
-    /// What a drained node runs stops at once, whether it is ready elsewhere or not.
+    /// A drained node stops its replicas at once, without waiting until they are ready elsewhere.
     DrainedAtOnce = "drained-at-once",
-    /// Of two claims on one replica the drained node's stays as if it were not: nothing ever leaves it.
+    /// A drained node's claim beats a competing claim as if there were no drain, so no replica leaves the node.
     DrainedStays = "drained-stays",
-    /// What fits nowhere waits, whatever its priority (P3).
+    /// A replica that fits nowhere waits and preempts nothing, whatever its priority (P3).
     PreemptionForgotten = "preemption-forgotten",
-    /// What is equally important is ended as well: replicas take turns in ending each other (P3, P5).
+    /// Replicas preempt others of equal priority, so they keep preempting each other (P3, P5).
     PreemptsItsLike = "preempts-its-like",
-    /// A node that came takes more than its share: replicas move for nothing (P7).
+    /// Rebalancing gives a new node more than its fair share, so replicas move needlessly (P7).
     ShareWithoutEnd = "share-without-end",
-    /// A node that came takes its share all at once.
+    /// Rebalancing moves a new node's whole share at once.
     ShareInOneGo = "share-in-one-go",
-    /// What a node takes for its share counts as ready before it is: who has it stops, and nobody answers.
+    /// A rebalanced replica counts as ready too early, so the previous owner stops it and no instance serves.
     RelievedAtOnce = "relieved-at-once",
-    /// A node that comes and goes takes its share each time: replicas move for nothing.
+    /// A flapping node rebalances each time it returns, so replicas move needlessly.
     FlapperShares = "flapper-shares",
-    /// An agent that starts anew does not go on taking its share: its node stays emptier than others.
+    /// A restarted agent does not resume rebalancing, so its node stays emptier than the others.
     ShareForgotten = "share-forgotten",
-    /// A drained node's deadline is never over: what fits nowhere else runs there for ever.
+    /// A drain's deadline never expires, so replicas that fit nowhere else stay on the node forever.
     DeadlineForgotten = "deadline-forgotten",
     // Allocations.
-    /// The timer of a restart is lost: a replica that ended stays ended (P3).
+    /// The restart timer never fires, so a replica that exited is not restarted (P3).
     RestartTimerLost = "restart-timer-lost",
-    /// A stop that the driver lost is not repeated: what should end runs on (P5).
+    /// A stop request that the driver lost is not retried, so the workload keeps running (P5).
     StopSentOnce = "stop-sent-once",
-    /// The end of a process is ignored (P3, P8).
+    /// The exit of a process is ignored (P3, P8).
     ExitIgnored = "exit-ignored",
-    /// What is found running without a claim is left alone (P5).
+    /// A workload found running without a claim is not stopped (P5).
     StrayLeftRunning = "stray-left-running",
-    /// An allocation that is over leaves its record behind: others see a claim and wait for it (P3).
+    /// An ended allocation keeps its record, so other nodes see a claim and wait for it (P3).
     ClaimLeftBehind = "claim-left-behind",
-    /// An agent that starts anew forgets what its claims wait for: a new revision runs beside the old one, on its port (P4).
+    /// A restarted agent forgets what its claims wait for, so a new revision runs beside the old one, on its port (P4).
     ReplacedForgotten = "replaced-forgotten",
-    /// What waits for its predecessor's end is never told of it: the new revision does not start (P3).
+    /// An allocation is not notified when its predecessor exits, so the new revision never starts (P3).
     SuccessorForgotten = "successor-forgotten",
-    /// A process that no longer passes its health check is never started again (P3).
+    /// A process that fails its health check is never restarted (P3).
     HungLeftAlone = "hung-left-alone",
     // Names.
-    /// An instance that went is not taken out of the answers (P8).
+    /// DNS keeps returning an instance that is gone (P8).
     StaleEndpointKept = "stale-endpoint-kept",
-    /// Instances on nodes that are down are answered with (P8).
+    /// DNS returns instances on down nodes (P8).
     DownAnswered = "down-answered",
-    // At most one.
-    /// A voter that has just booted grants at once what it may have granted to another before (P6).
+    // Majority leases.
+    /// A voter grants a lease right after booting, although it may have granted it to another node before (P6).
     BootedVoterGrants = "booted-voter-grants",
-    /// An owner counts its lease from the answer instead of the request: a slow answer makes it longer than the grant (P6).
+    /// An owner times its lease from the reply instead of the request, so a slow reply makes it outlast the grant (P6).
     LeaseFromReply = "lease-from-reply",
-    /// Who holds voters for gone makes a list without asking them (P6).
+    /// A node that considers voters gone writes a new voter list without their votes (P6).
     VotersUnasked = "voters-unasked",
-    /// A voter grants to whoever asks last (P6).
+    /// A voter grants the lease to the latest requester, overwriting its earlier grant (P6).
     GrantOverwritten = "grant-overwritten",
-    /// The agent tells the keeper of no lease: what it runs outlives it (P6).
+    /// The agent does not pass the lease to the keeper, so the workload outlives the lease (P6).
     KeeperUntold = "keeper-untold",
-    /// A voter says that another has the lease on which an owner still counts, and the owner goes on (P6).
+    /// An owner keeps running after a voter reports that another node holds its lease (P6).
     LossUnheeded = "loss-unheeded",
-    /// Instances that are not ready are answered with (P8).
+    /// DNS returns instances that are not ready (P8).
     UnreadyAnswered = "unready-answered",
-    /// Instances on suspect nodes are answered with while others remain.
+    /// DNS returns instances on suspect nodes although other instances exist.
     SuspectAnswered = "suspect-answered",
-    /// Names do not hear that a node went down (P8).
+    /// The name table is not updated when a node goes down (P8).
     MemberChangeUntold = "member-change-untold",
 }
 
 impl Bug {
-    /// The bug of this name.
+    /// Looks up a bug by name.
     #[must_use]
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.iter().copied().find(|bug| bug.name() == name)
     }
 }
 
-/// True if this bug is planted: never, in a build without the feature `canary`.
+/// True if this bug is planted. Always false without the feature `canary`.
 #[cfg(not(feature = "canary"))]
 #[must_use]
 pub const fn planted(_bug: Bug) -> bool {
@@ -247,7 +246,7 @@ pub use switch::{plant, planted};
 
 #[cfg(feature = "canary")]
 mod switch {
-    //! The switch: one number for the process.
+    //! The selected bug, stored as one number for the whole process.
 
     use core::sync::atomic::{AtomicU8, Ordering};
 
@@ -257,7 +256,7 @@ mod switch {
     static PLANTED: AtomicU8 = AtomicU8::new(NONE);
     const _: () = assert!(Bug::ALL.len() < NONE as usize);
 
-    /// Plants a bug in place of the one that is planted, for all threads; none: the core is as it should be.
+    /// Replaces the planted bug for all threads. `None` restores correct behaviour.
     pub fn plant(bug: Option<Bug>) {
         PLANTED.store(bug.map_or(NONE, |bug| bug as u8), Ordering::SeqCst);
     }
@@ -274,7 +273,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_kebab_case_and_find_their_bug() {
+    fn bug_names_are_kebab_case_and_unique() {
         for (index, bug) in Bug::ALL.iter().enumerate() {
             let name = bug.name();
             assert!(name.bytes().all(|b| b.is_ascii_lowercase() || b == b'-'), "{name}");

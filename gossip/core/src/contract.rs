@@ -1,7 +1,7 @@
-//! What goes into the gossip engine and what comes out of it: one closed enum each way.
+//! The inputs and outputs of the gossip engine: one enum for each direction.
 //!
-//! The drive contract: call `handle` with one input, drain the outputs in order, then sleep until `next_deadline`. Time
-//! never goes back. A late deadline is harmless, a repeated one too.
+//! The shell calls `handle` with one input, executes the outputs in order, then sleeps until `next_deadline`. Time must
+//! not go backwards. A late or repeated deadline is harmless.
 
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -12,135 +12,135 @@ use core::net::SocketAddr;
 
 use crate::hlc::Hlc;
 use crate::id::{Actor, Generation, NodeId};
-use crate::member::Book;
+use crate::member::MemberTable;
 use crate::model::RosterEntry;
 use crate::state::State;
 use crate::trust::Roster;
 use crate::wire::Record;
-use crate::wire::message::Said;
+use crate::wire::message::FrameContent;
 
-/// A link: one established, authenticated, ordered, reliable way to a peer. Numbered by the shell, never reused.
+/// Identifies a link: an authenticated, ordered, reliable connection to a peer. The shell never reuses an id.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct LinkId(pub u64);
 
-/// A persist request; they are confirmed in order.
+/// The number of a persist request. Requests are confirmed in order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct PersistSeq(pub u64);
 
-/// One change of what is on disk. The disk is a map from slot to bytes.
+/// One change to the disk, which is a map from slot to bytes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum PersistOp {
     /// Write a record under its slot (a slot names one sibling of one register; see `Record::slot`).
     Put {
-        /// Where.
+        /// The slot to write.
         slot: Vec<u8>,
         /// The record's bytes.
         bytes: Arc<[u8]>,
     },
-    /// Remove what is under a slot.
+    /// Delete the record in a slot.
     Delete {
-        /// Where.
+        /// The slot to delete.
         slot: Vec<u8>,
     },
 }
 
-/// What the shell tells the engine.
+/// An input from the shell to the engine.
 #[derive(Clone, Debug)]
 pub enum GossipInput {
-    /// An authentic SWIM packet, opened.
+    /// A SWIM packet that the shell has authenticated and decrypted.
     Packet {
-        /// Its sender, as the seal proves.
+        /// The sender, as proven by the packet's seal.
         from: NodeId,
-        /// Its content.
+        /// The decrypted content.
         bytes: Vec<u8>,
     },
-    /// The peer's host answered that nobody listens on its port.
+    /// The peer's host reported that no process listens on the peer's port.
     Refused {
-        /// Which peer.
+        /// The peer.
         node: NodeId,
     },
     /// A frame from a link.
     Frame {
-        /// Which link.
+        /// The link that carried the frame.
         link: LinkId,
-        /// Its content, at most `MAX_FRAME`.
+        /// The frame, at most `MAX_FRAME` bytes.
         frame: Frame,
     },
-    /// The link took bytes off our hands: so many may be sent in addition.
+    /// The link has sent queued bytes, so the engine may send that many more.
     Credit {
-        /// Which link.
+        /// The link that grants the credit.
         link: LinkId,
-        /// How many bytes.
+        /// The additional credit in bytes.
         bytes: u64,
     },
-    /// A link stands. It begins with a credit of `INITIAL_CREDIT` bytes.
+    /// A link is established. It starts with a credit of `INITIAL_CREDIT` bytes.
     LinkUp {
-        /// Its number.
+        /// The new link.
         link: LinkId,
         /// The authenticated peer.
         peer: NodeId,
         /// True if the peer dialled.
         inbound: bool,
     },
-    /// A link is gone, or a dial failed (then `link` is none).
+    /// A link closed, or a dial failed.
     LinkDown {
-        /// Its number, if it ever stood.
+        /// The closed link; `None` if a dial failed.
         link: Option<LinkId>,
         /// The peer that was dialled or linked.
         peer: NodeId,
-        /// Why, for people.
+        /// A human-readable reason.
         reason: String,
     },
-    /// The shell has found a member where it was not known to be.
-    Met {
-        /// Which member.
+    /// The shell found a member at a new address.
+    Located {
+        /// The member.
         node: NodeId,
     },
-    /// A member tells us, over a connection that proves who it is, that we were removed from the cluster.
+    /// A member reports, over an authenticated connection, that this node was removed from the cluster.
     Expelled {
-        /// Who says so.
+        /// The reporting member.
         by: NodeId,
     },
-    /// Facts about who belongs that a member told us outside a link.
+    /// Roster records that a member sent outside a link.
     Facts(Vec<Record>),
-    /// `next_deadline` has come.
+    /// The time of `next_deadline` has been reached.
     Deadline,
     /// Everything up to and including this request is on disk.
     Persisted(PersistSeq),
-    /// The disk failed: accept and claim nothing more, tell, exit.
+    /// The disk failed. The node must stop accepting writes and claiming replicas, report the error and exit.
     PersistFailed(String),
 }
 
-/// What goes over a link in one piece; cheap to clone, since the same frame goes down many links.
+/// One message on a link. It is cheap to clone, because the same frame is sent on many links.
 ///
-/// The bytes are all that a network carries. A sender's frame also remembers what it wrote into them, so that a receiver
-/// in the same process (as in a simulator) shares that instead of reading it again.
+/// The network carries only the bytes. A frame built by a sender also keeps its decoded content, so a receiver in the
+/// same process (in the simulator) does not have to decode it.
 #[derive(Clone)]
 pub struct Frame {
     bytes: Arc<[u8]>,
-    said: Option<Arc<Said>>,
+    decoded: Option<Arc<FrameContent>>,
 }
 
 impl Frame {
-    pub(crate) fn new(bytes: Arc<[u8]>, said: Said) -> Self {
-        Self { bytes, said: Some(Arc::new(said)) }
+    pub(crate) fn new(bytes: Arc<[u8]>, decoded: FrameContent) -> Self {
+        Self { bytes, decoded: Some(Arc::new(decoded)) }
     }
 
-    /// Its bytes.
+    /// The encoded frame.
     #[must_use]
     pub const fn bytes(&self) -> &Arc<[u8]> {
         &self.bytes
     }
 
-    /// What it says, if its sender shares that.
-    pub(crate) fn said(&self) -> Option<&Said> {
-        self.said.as_deref()
+    /// The decoded content, if the frame was built in this process.
+    pub(crate) fn decoded(&self) -> Option<&FrameContent> {
+        self.decoded.as_deref()
     }
 }
 
 impl From<Vec<u8>> for Frame {
     fn from(bytes: Vec<u8>) -> Self {
-        Self { bytes: Arc::from(bytes), said: None }
+        Self { bytes: Arc::from(bytes), decoded: None }
     }
 }
 
@@ -150,85 +150,85 @@ impl fmt::Debug for Frame {
     }
 }
 
-/// The reason of a [`GossipOutput::Hangup`] by which a shell must tell the peer that it was removed; there it becomes a
+/// The [`GossipOutput::Hangup`] reason for a removed peer. The shell must pass it on to the peer, where it becomes a
 /// [`GossipInput::Expelled`].
 pub const REMOVED: &str = "the peer was removed from the cluster";
 
-/// Bytes that a fresh link may send before the first credit arrives.
+/// Bytes that a new link may send before the first credit arrives.
 pub const INITIAL_CREDIT: u64 = 1024 * 1024;
 
-/// What a link's frame is for; lower goes first, and higher is dropped first when a queue is full.
+/// The priority of a frame. Earlier classes are sent first; a full queue drops later classes first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum FrameClass {
-    /// Greetings and acknowledgements.
+    /// Hellos and acknowledgements.
     Control,
-    /// Fresh records.
+    /// New records.
     Push,
     /// Anti-entropy and full copies.
     Sync,
 }
 
-/// What the engine wants done.
+/// An action that the shell must execute for the engine.
 #[derive(Clone, Debug)]
 pub enum GossipOutput {
     /// Seal and send a packet, at most `MAX_PACKET` bytes.
     Packet {
-        /// To whom; the shell knows the address.
+        /// The receiver. The shell knows its address.
         to: NodeId,
-        /// What.
+        /// The content to seal.
         bytes: Vec<u8>,
     },
     /// Send a frame.
     Frame {
-        /// Over which link.
+        /// The link to send on.
         link: LinkId,
-        /// What.
+        /// The frame to send.
         frame: Frame,
-        /// What for.
+        /// The frame's priority.
         class: FrameClass,
     },
-    /// Establish a link; answered by `LinkUp` or `LinkDown`.
+    /// Establish a link. The shell replies with `LinkUp` or `LinkDown`.
     Dial {
-        /// To whom.
+        /// The peer to dial.
         peer: NodeId,
     },
     /// Close a link.
     Hangup {
-        /// Which.
+        /// The link to close.
         link: LinkId,
-        /// Why, for the peer's log.
+        /// The reason, which appears in the peer's log.
         reason: &'static str,
     },
-    /// Put these changes on disk in one atomic commit, then answer `Persisted`. Commits may be grouped, never reordered.
+    /// Write these changes in one atomic commit, then reply `Persisted`. Commits may be grouped but not reordered.
     Persist {
-        /// Its number.
+        /// The request's number.
         seq: PersistSeq,
         /// The changes.
         ops: Vec<PersistOp>,
     },
-    /// Something that the layer above must know.
+    /// An event for the node core.
     Event(GossipEvent),
 }
 
-/// What the layer above (the node's core) hears.
+/// An event for the layer above gossip, the node core.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum GossipEvent {
-    /// A register changed in the replicated state (read it there).
+    /// A register changed. Read the new value from the replicated state.
     Changed(crate::wire::RecordId),
     /// A member's state changed.
     Member {
-        /// Whose.
+        /// The member.
         node: NodeId,
-        /// To what.
+        /// The new state.
         state: MemberState,
-        /// Why, for people and for events.
+        /// The cause, shown in messages and events.
         reason: MemberReason,
     },
-    /// Own writes are durable here and from now on visible to others. `hlc` is the batch's, or none for actual state.
+    /// This node's own writes are on its disk, and are visible to other nodes from this point.
     Durable {
         /// The persist request that carried them.
         seq: PersistSeq,
-        /// The batch.
+        /// The batch's timestamp; `None` for actual state.
         hlc: Option<Hlc>,
     },
     /// A peer has the batch on its disk.
@@ -238,66 +238,66 @@ pub enum GossipEvent {
         /// The peer.
         by: NodeId,
     },
-    /// A word from a member's layer above to ours.
-    Word {
-        /// The member, as the packet's seal proves.
+    /// A direct message from another member's node core.
+    Direct {
+        /// The sender, as proven by the packet's seal.
         from: NodeId,
-        /// What; no meaning here.
+        /// The payload, which gossip does not interpret.
         bytes: Vec<u8>,
     },
-    /// The full copy that follows a join or a boot is complete (or there was nobody to copy from).
+    /// The full copy or first sync after a join or boot is complete, or no peer was available.
     Synced {
-        /// With whom; none when nobody was there.
+        /// The peer that was used; `None` if no peer was available.
         with: Option<NodeId>,
     },
-    /// Who may be talked to, and with which keys, changed. The shell keeps its address and key book by this.
+    /// A peer's admission, addresses or keys changed. The shell updates its table of addresses and keys.
     Peer(Box<PeerChange>),
-    /// Something for the operator.
+    /// A message for the operator.
     Notice(Notice),
-    /// This node's disk is older than what peers know of it, or this node was forgotten meanwhile. What was replicated has been
-    /// dropped from the disk; the shell writes a generation above this one and starts anew.
-    DiskIsOld {
+    /// This node's disk is older than the state that peers have of it, or the cluster has forgotten this node. The
+    /// replicated state has been deleted from the disk. The shell must store a generation above `newest` and restart.
+    DiskIsStale {
         /// The newest generation of this node that a peer knows.
         newest: Generation,
     },
-    /// The agent must stop at once, with this message (disk failed; a clone of this node lives; no identity is left).
+    /// The agent must exit at once with this message (failed disk, duplicate node, or no SWIM identity left).
     Fatal(String),
 }
 
-/// A change of the shell's book of peers.
+/// A change to the shell's table of peers.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum PeerChange {
-    /// Admitted, or its addresses changed.
+    /// The peer was admitted, or its addresses changed.
     Admitted {
         /// The roster's entry.
         entry: RosterEntry,
         /// Current addresses, best first (header, then admission).
         addresses: Vec<SocketAddr>,
     },
-    /// No longer admitted: drop links and cached keys at once.
+    /// The peer was removed. Drop its links and cached keys at once.
     Removed {
-        /// Who.
+        /// The peer.
         node: NodeId,
     },
-    /// Away for so long that it was forgotten: drop links and cached keys. The owner of its key may still link, to be told so
-    /// and to be admitted anew once it holds nothing.
+    /// The peer was down for so long that the cluster forgot it. Drop its links and cached keys. It may still connect
+    /// with its key, to learn that it was forgotten and to be readmitted once it has deleted its state.
     Forgotten {
-        /// Who.
+        /// The peer.
         node: NodeId,
     },
 }
 
-/// A member as membership sees it.
+/// The state of a member, as seen by this node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum MemberState {
-    /// It answers.
+    /// The member replies to probes.
     Alive,
-    /// It does not answer, or its host refuses; its work stays for now, its names are left out.
+    /// The member does not reply, or its host refuses packets. It keeps its replicas, but DNS answers omit them.
     Suspect,
-    /// Dead to us: its work moves.
+    /// The member is considered dead, and other nodes take over its replicas.
     Down,
-    /// It said goodbye.
+    /// The member announced that it left.
     Left,
 }
 
@@ -316,102 +316,103 @@ impl fmt::Display for MemberState {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum MemberReason {
-    /// It joined or came back.
+    /// The member joined or came back.
     Joined,
-    /// It answered after all.
+    /// The member refuted a suspicion.
     Refuted,
-    /// No answer, directly or by way of others.
+    /// The member replied neither to direct nor to indirect probes.
     Silence,
-    /// Its host said that nobody listens.
+    /// The member's host reported that no process listens on its port.
     Refusal,
-    /// Another member said so.
+    /// Another member reported the change.
     Gossip,
-    /// It left by itself.
+    /// The member left on its own.
     Left,
-    /// It was away for too long.
+    /// The member was down for too long.
     Forgotten,
-    /// An operator removed it.
+    /// An operator removed the member.
     Removed,
 }
 
-/// Something for the operator, at a level.
+/// A message for the operator, with a severity.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Notice {
-    /// How bad.
+    /// The severity.
     pub level: NoticeLevel,
-    /// What, in one line; never holds a secret.
+    /// One line of text. It never contains a secret.
     pub text: String,
 }
 
-/// How bad a notice is.
+/// The severity of a notice.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum NoticeLevel {
-    /// Good to know.
+    /// For information only.
     Info,
-    /// Somebody should look.
+    /// An operator should check this.
     Warn,
     /// Something does not work.
     Error,
 }
 
-/// What many boots start from alike: a copy of it costs next to nothing, and what nobody changes is held once. Made for
-/// worlds of many nodes in one process; an agent, which boots alone, has no use for it.
+/// Initial state that many nodes in one process share, as in the simulator. Cloning is cheap, and unchanged data is
+/// stored once. A real agent runs one node and does not use it.
 #[derive(Clone, Debug)]
 pub struct Base {
     state: State,
     roster: Roster,
-    members: Option<Book>,
+    members: Option<MemberTable>,
 }
 
 impl Base {
-    /// From a state in anybody's hands, and the members that all of them held alive, in which boots.
+    /// Creates a base from any node's state and from the members, with generations, that all nodes consider alive.
     #[must_use]
     pub fn new(state: State, alive: &[(NodeId, Generation)]) -> Self {
         let mut roster = Roster::default();
         roster.load(&state, drop);
-        Self { state, roster, members: Book::of(alive) }
+        Self { state, roster, members: MemberTable::from_alive(alive) }
     }
 
-    /// Who was held alive.
-    pub(crate) const fn members(&self) -> Option<&Book> {
+    /// The table of live members.
+    pub(crate) const fn members(&self) -> Option<&MemberTable> {
         self.members.as_ref()
     }
 
-    /// Its records.
+    /// The shared replicated state.
     #[must_use]
     pub fn state(&self) -> &State {
         &self.state
     }
 
-    /// The same in the hands of one node and boot.
-    pub(crate) fn held_by(&self, me: Actor) -> (State, Roster) {
+    /// Returns the state and roster as owned by the given node and generation.
+    pub(crate) fn for_actor(&self, me: Actor) -> (State, Roster) {
         (self.state.held_by(me), self.roster.clone())
     }
 }
 
-/// What a boot starts from.
+/// The data from which a node boots.
 #[derive(Clone, Debug, Default)]
 pub struct Boot {
-    /// What others began with as well, put together once for all of them. The shell knows whom it admits.
+    /// State shared with other nodes in this process. The shell already knows the peers in its roster.
     pub base: Option<Base>,
-    /// Everything that the disk holds, less what is in the base.
+    /// All records on the disk, except those in the base.
     pub records: Vec<Record>,
     /// True if the disk had no record of an earlier generation (a first boot).
     pub first: bool,
-    /// The generation of this boot, on disk before anything is sent.
+    /// The generation of this boot. It is on disk before the node sends anything.
     pub generation: Generation,
-    /// Members that an earlier process of this very boot held alive when it handed over to this one; empty after any other
-    /// start. With it, what is on disk counts as synced, and nobody needs to be introduced. A base brings its own.
+    /// After a handover from an earlier process of the same boot: the members that this process considered alive. Empty
+    /// after any other start. If set, the disk counts as synced and the node does not announce itself. A base has its
+    /// own list.
     pub alive: Vec<(NodeId, Generation)>,
 }
 
-/// Outputs in the order in which they arose; reused between calls.
+/// Outputs in the order in which they were produced. The buffer is reused between calls.
 #[derive(Debug, Default)]
 pub struct GossipOutputs {
-    /// What is to be done.
+    /// The actions to execute.
     pub list: Vec<GossipOutput>,
-    /// What this call cost, in abstract units (one is about a microsecond on a fast core). The simulator makes time of it.
+    /// The cost of this call, in units of about 1 µs on a fast core. The simulator converts it to virtual time.
     pub cost: u64,
 }
 

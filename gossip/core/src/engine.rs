@@ -1,27 +1,26 @@
-//! The gossip engine: membership, replicated state and their spreading, composed behind one `handle`.
+//! The gossip engine: membership, replicated state and record spreading behind one `handle`.
 //!
-//! Inputs come in and are dispatched here; `packet` puts trailers around membership's packets, `frames` speaks over
-//! links, `walks` finds what two of us hold differently, `writes` makes records durable before anybody sees them,
-//! `belonging` follows the roster, `upkeep` dials, syncs and collects. Each call does a bounded slice: received records
-//! wait in an inbox, and an immediate deadline asks for the next slice.
+//! This file dispatches inputs. `packet` wraps SWIM packets, `frames` handles links, `walks` runs anti-entropy,
+//! `writes` makes records durable before they are visible, `roster` applies roster changes, and `upkeep` dials, syncs
+//! and collects garbage. Each call does bounded work: the rest waits in an inbox for an immediate deadline.
 //!
-//! **Order within a call**: first what the input means, then the inbox, then membership's packets and events, then one
-//! persist request for all that was merged, then frames as credit allows.
+//! **Order within a call**: the input itself, the inbox, membership's packets and events, one persist request for all
+//! merged records, then frames as credit allows.
 //!
-//! Never: a clock, a socket; a claim that something is durable before the disk said so; a decision about workloads.
+//! The engine does no I/O, makes no workload decisions, and reports a write durable only once the disk confirms it.
 
-mod begin;
-mod behind;
-mod belonging;
+mod absence;
+mod boot;
+mod cold_start;
 mod config;
 mod frames;
-mod owed;
+mod full_copy;
 mod packet;
-mod sight;
+mod roster;
 mod spread;
+mod stats;
 #[cfg(test)]
 mod tests;
-mod together;
 mod upkeep;
 mod versions;
 mod view;
@@ -32,19 +31,19 @@ use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use behind::Missing;
+use absence::Downtime;
 pub use config::{GossipConfig, Timing};
 use frames::Incoming;
-use owed::Copied;
-pub use owed::owed_copy;
-pub use sight::Depths;
-use upkeep::{FIRST_HOURS, Sought, Unheard};
-use versions::Strange;
+use full_copy::CopyProgress;
+pub use full_copy::copy_marker;
+pub use stats::QueueDepths;
+use upkeep::{AckLinks, FIRST_HOURS, Unheard};
+use versions::WireStats;
 use walks::ActiveWalk;
 pub use writes::WriteError;
-use writes::{Waiting, WallClock};
+use writes::{AfterPersist, WallClock};
 
-pub use crate::spread::pace::TooFast;
+pub use crate::spread::rate_limit::ThrottleStats;
 
 use crate::contract::{
     Boot, GossipEvent, GossipInput, GossipOutput, GossipOutputs, LinkId, MemberState, Notice, NoticeLevel, PersistOp,
@@ -53,9 +52,9 @@ use crate::contract::{
 use crate::id::{Generation, NodeId};
 use crate::member::Membership;
 use crate::rng::{Rng, Seed};
-use crate::spread::fresh::Fresh;
+use crate::spread::fresh::FreshRecords;
 use crate::spread::links::Links;
-use crate::spread::pace::Paces;
+use crate::spread::rate_limit::RateLimiter;
 use crate::spread::riders::Riders;
 use crate::spread::tree::Tree;
 use crate::state::walk::Part;
@@ -64,121 +63,121 @@ use crate::time::{Duration, Instant, Wall};
 use crate::trust::Roster;
 use crate::wire::{Class, Record};
 
-/// Members up to which every node links to every other.
+/// Up to this cluster size, every node links to every other.
 const FULL_MESH: usize = 8;
 
-/// What others say of themselves is put on disk after at most so long, together: one commit instead of one a record.
+/// The longest delay before other nodes' single-writer records are persisted, so that many share one commit.
 const CACHE_PAUSE: Duration = Duration::from_millis(500);
-/// Where a record came from, hence where it need not go.
+/// The source of a record, which decides where it is forwarded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Origin {
-    /// Our own, durable by now; with the stamp of its batch if peers shall acknowledge it.
+    /// Written by this node and durable. Holds the batch's timestamp if peers must acknowledge it.
     Own(Option<crate::hlc::Hlc>),
-    /// Over a link.
+    /// Received over a link.
     Link(LinkId),
-    /// On a packet.
+    /// Piggybacked on a packet.
     Rider,
-    /// A full copy, or who is gone, told to one that was left behind: everybody else has it.
+    /// Part of a full copy, or of the departures sent to a node that was left behind. Not forwarded.
     Copy,
 }
 
-/// How far we are with the full copy or first sync of this boot.
+/// The progress of this boot's full copy or first sync.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Catching {
-    /// We hold nothing and want everything.
+enum CatchUp {
+    /// The node has no replicated state and needs a full copy.
     Copy {
-        /// From which link it is coming, and since when too little came.
+        /// The link that delivers the copy, and the last time that the copy made enough progress.
         from: Option<(LinkId, Instant)>,
     },
-    /// We hold what the disk held, and want one sync with a peer that was up before, or to find that there is none.
+    /// The node has its disk's state and needs one sync with a peer that was up earlier, if there is one.
     Sync,
-    /// Done.
+    /// The node has caught up.
     Done,
 }
 
-/// The engine.
+/// The gossip state machine of one node.
 #[derive(Debug)]
 pub struct Gossip {
     config: GossipConfig,
     generation: Generation,
     now: Instant,
-    /// What the wall clock does beside that.
+    /// Detects jumps of the wall clock relative to `now`.
     wall_clock: WallClock,
     booted: Instant,
-    /// The last authentic word of anybody.
-    heard: Instant,
+    /// When the last authenticated packet or frame arrived.
+    last_heard: Instant,
     state: State,
     roster: Roster,
     membership: Membership,
     links: Links,
     riders: Riders,
-    fresh: Fresh,
-    paces: Paces,
+    fresh: FreshRecords,
+    limiter: RateLimiter,
     tree: Tree,
     rng: Rng,
     inbox: VecDeque<Incoming>,
     inbox_bytes: usize,
-    /// Merged and not yet pushed on.
+    /// Records that are merged but not yet pushed to peers.
     spread: Vec<(Record, Origin)>,
-    /// When that is to be pushed; never while there is nothing.
+    /// When `spread` must be pushed; `Instant::MAX` while it is empty.
     spread_due: Instant,
-    /// The last push.
+    /// The time of the last push.
     spread_last: Instant,
-    /// What merges left to be put on disk.
+    /// Disk changes from merges that are not yet requested.
     ops: Vec<PersistOp>,
-    /// When that must be handed over; never while there is nothing.
+    /// When `ops` must be requested; `Instant::MAX` while it is empty.
     ops_due: Instant,
     persist_seq: PersistSeq,
     confirmed: PersistSeq,
-    waiting: VecDeque<(PersistSeq, Waiting)>,
-    /// Own batches of late, for links that come up after the push.
-    recent: VecDeque<(Instant, crate::hlc::Hlc, Vec<Record>)>,
-    catching: Catching,
-    /// When this boot began to look for somebody to catch up with, or last got on with that.
-    catching_since: Instant,
-    /// Members of which it is known meanwhile that they hold nothing more than we do.
+    waiting: VecDeque<(PersistSeq, AfterPersist)>,
+    /// This node's recent batches, for links that come up after the push.
+    recent_batches: VecDeque<(Instant, crate::hlc::Hlc, Vec<Record>)>,
+    catch_up: CatchUp,
+    /// When this boot started looking for a peer to catch up with, or last made progress.
+    catch_up_since: Instant,
+    /// Members known to have no record that this node lacks.
     agreed: BTreeSet<NodeId>,
-    /// This node has yet to copy everything, whatever else it does meanwhile; its disk says so too.
-    owes_copy: bool,
+    /// This node still needs a full copy, even if it already serves. A marker on disk records this too.
+    needs_copy: bool,
     walk: Option<ActiveWalk>,
-    /// What walks left out that were cut.
+    /// Parts of the trie that truncated walks skipped.
     unwalked: Vec<Part>,
     last_sync: Option<Instant>,
-    /// Syncs begun in this boot.
+    /// The number of syncs started in this boot.
     syncs: u64,
-    /// Since when packets have shown other roots than ours, without one that showed the same.
-    differs: Option<Instant>,
-    /// When the last packet showed another root than ours.
+    /// Since when packets have shown a root hash that differs from ours.
+    differs_since: Option<Instant>,
+    /// When a packet last showed a different root hash.
     differed_at: Instant,
     changed_at: Instant,
     upkeep_at: Instant,
     hours_at: Instant,
-    /// When a newcomer looks at them for the first time; else never.
+    /// When a newly joined node first processes hourly digests; otherwise `Instant::MAX`.
     first_hours_at: Instant,
-    /// Our successor on the ring may be another one, or its link may be gone, or there may be a link too many.
+    /// The ring needs a check: the successor changed, its link closed, or there is a surplus link.
     ring_changed: bool,
-    /// One of our links is to be exchanged for another one.
-    exchanging: bool,
-    sought: Sought,
+    /// One outgoing link is due to be replaced by a new one.
+    rotating: bool,
+    ack_links: AckLinks,
     unheard: Unheard,
     /// A moving average of the time from a push to its acknowledgement.
     hop: Duration,
     pushed: BTreeMap<crate::hlc::Hlc, Instant>,
-    /// For how long others have been down while we ran.
-    missing: Missing,
-    /// Nodes with old disks that are still to be told so, and by which record they know it.
+    /// How long other nodes have been down while this node was running.
+    downtime: Downtime,
+    /// Nodes that have yet to be notified that their disk is stale, each with the record that proves it.
     proofs: BTreeMap<NodeId, Record>,
-    /// What the full copy under way has brought.
-    copied: Copied,
-    failed: bool,
+    /// The progress of the current full copy.
+    copied: CopyProgress,
+    disk_failed: bool,
     leaving: bool,
-    /// The disk turned out to be old and was emptied: nothing may come in before the next boot.
-    dropped: bool,
-    strange: Strange,
+    /// The disk was stale and has been wiped. The engine accepts no records until the next boot.
+    disk_wiped: bool,
+    wire_stats: WireStats,
 }
 
 impl Gossip {
-    /// Starts from what the disk holds. The outputs tell the shell whom it may talk to, and introduce us to them.
+    /// Starts from the disk's records. The outputs list the admitted peers and announce this node to them.
     pub fn new(
         config: GossipConfig,
         mut boot: Boot,
@@ -189,23 +188,23 @@ impl Gossip {
     ) -> Self {
         let me = config.me;
         let seed = seed.split("gossip");
-        let is_more = !boot.records.is_empty();
-        let (state, roster, ops, owes_copy, missed) = Self::restore(me, &mut boot, out);
-        let (membership, is_shared) = Self::first_members(&config, &boot, (&roster, is_more), seed, now);
+        let has_records = !boot.records.is_empty();
+        let (state, roster, ops, needs_copy, downtime) = Self::restore(me, &mut boot, out);
+        let (membership, is_shared) = Self::initial_membership(&config, &boot, (&roster, has_records), seed, now);
         let mut rng = seed.split("links").rng();
         let timing = config.timing;
-        // Not before somebody has had the time to set clocks that came back wrong from a power cut, all alike.
+        // Wait a full period: after a power cut, all clocks may be equally wrong until they are set.
         let hours_at = now + timing.hours_period + Duration::from_secs(rng.below(timing.hours_period.as_secs().max(1)));
         let mut engine = Self {
             generation: boot.generation,
             now,
             wall_clock: WallClock::new(now, wall),
             booted: now,
-            heard: now,
+            last_heard: now,
             links: Links::new(me, timing.dial_backoff, timing.dial_backoff_max),
             riders: Riders::new(timing.rider_rate, now),
-            fresh: Fresh::new(timing.settle, now),
-            paces: Paces::new(now),
+            fresh: FreshRecords::new(timing.settle, now),
+            limiter: RateLimiter::new(now),
             tree: Tree::default(),
             rng,
             inbox: VecDeque::new(),
@@ -218,143 +217,143 @@ impl Gossip {
             persist_seq: PersistSeq::default(),
             confirmed: PersistSeq::default(),
             waiting: VecDeque::new(),
-            recent: VecDeque::new(),
-            catching: Catching::Sync,
-            catching_since: now,
+            recent_batches: VecDeque::new(),
+            catch_up: CatchUp::Sync,
+            catch_up_since: now,
             agreed: BTreeSet::new(),
-            owes_copy,
+            needs_copy,
             walk: None,
             unwalked: Vec::new(),
             last_sync: None,
             syncs: 0,
-            differs: None,
+            differs_since: None,
             differed_at: Instant::ZERO,
             changed_at: now,
             upkeep_at: now,
             hours_at,
             first_hours_at: Instant::MAX,
             ring_changed: true,
-            exchanging: false,
-            sought: Sought::default(),
+            rotating: false,
+            ack_links: AckLinks::default(),
             unheard: Unheard::new(now, timing.first_contact),
             hop: Duration::from_millis(50),
             pushed: BTreeMap::new(),
-            missing: Missing::new(missed, now),
+            downtime: Downtime::new(downtime, now),
             proofs: BTreeMap::new(),
-            copied: Copied::default(),
-            failed: false,
+            copied: CopyProgress::default(),
+            disk_failed: false,
             leaving: roster.is_removed(me),
-            dropped: false,
-            strange: Strange::default(),
+            disk_wiped: false,
+            wire_stats: WireStats::default(),
             config,
             state,
             roster,
             membership,
         };
-        if boot.first || owes_copy || engine.holds_nothing() {
-            engine.catching = Catching::Copy { from: None };
+        if boot.first || needs_copy || engine.has_no_state() {
+            engine.catch_up = CatchUp::Copy { from: None };
             engine.state.begin_first_copy();
         }
-        engine.begin(boot.alive.is_empty(), is_shared, out);
+        engine.start(boot.alive.is_empty(), is_shared, out);
         engine.finish(wall, out);
         engine
     }
 
-    /// Takes one input; what is to be done about it is appended to `out`. Time never goes back.
+    /// Handles one input and appends the resulting actions to `out`. Time must not go backwards.
     pub fn handle(&mut self, now: Instant, wall: Wall, input: GossipInput, out: &mut GossipOutputs) {
         self.keep_time(now, wall);
         out.cost += 2;
-        if self.dropped && !matches!(input, GossipInput::Persisted(_) | GossipInput::PersistFailed(_)) {
+        if self.disk_wiped && !matches!(input, GossipInput::Persisted(_) | GossipInput::PersistFailed(_)) {
             return;
         }
         match input {
-            GossipInput::Packet { from, bytes } => self.packet_in(wall, from, &bytes, out),
-            GossipInput::Refused { node } => self.membership.refused(self.now, node),
-            GossipInput::Frame { link, frame } => self.frame_in(link, frame),
+            GossipInput::Packet { from, bytes } => self.on_packet(wall, from, &bytes, out),
+            GossipInput::Refused { node } => self.membership.on_refused(self.now, node),
+            GossipInput::Frame { link, frame } => self.on_frame(link, frame),
             GossipInput::Credit { link, bytes } => self.links.credit(link, bytes),
             GossipInput::LinkUp { link, peer, inbound } => self.link_up(link, peer, inbound, out),
             GossipInput::LinkDown { link, peer, reason: _ } => self.link_down(link, peer),
-            GossipInput::Met { node } => self.met(node),
-            GossipInput::Expelled { by } => self.expelled(wall, by, out),
-            GossipInput::Facts(facts) => self.facts_in(wall, facts, out),
+            GossipInput::Located { node } => self.on_located(node),
+            GossipInput::Expelled { by } => self.on_expelled(wall, by, out),
+            GossipInput::Facts(facts) => self.on_facts(wall, facts, out),
             GossipInput::Deadline => {}
-            GossipInput::Persisted(seq) => self.persisted(wall, seq, out),
-            GossipInput::PersistFailed(why) => self.persist_failed(&why, out),
+            GossipInput::Persisted(seq) => self.on_persisted(wall, seq, out),
+            GossipInput::PersistFailed(why) => self.on_persist_failed(&why, out),
         }
         self.finish(wall, out);
     }
 
-    /// The end of every call: the inbox's slice, what is due, and everything that has to go out. Most calls find
-    /// little of that, and call nothing in vain.
+    /// Ends every call: processes part of the inbox, runs due timers and emits pending output. Most calls have little
+    /// to do, so cheap checks guard the steps.
     fn finish(&mut self, wall: Wall, out: &mut GossipOutputs) {
-        self.state.keep_time(wall);
+        self.state.correct_clock(wall);
         if !self.inbox.is_empty() {
-            self.work_inbox(wall, out);
+            self.process_inbox(wall, out);
         }
         if self.membership.next_deadline().is_some_and(|at| at <= self.now) {
             self.membership.tick(self.now);
         }
         if !self.membership.outbox.events.is_empty() {
-            self.member_events(out);
+            self.emit_member_events(out);
         }
         if self.upkeep_at <= self.now {
             self.upkeep(wall, out);
-            self.member_events(out);
+            self.emit_member_events(out);
         }
         if self.spread_due <= self.now {
             self.push_spread();
         }
-        self.tend_tree();
+        self.tick_tree();
         if !self.membership.outbox.sends.is_empty() {
-            self.post(wall, out);
+            self.send_packets(wall, out);
         }
         if self.ops_due <= self.now {
             self.flush_persist(out);
         }
         self.feed_copies();
-        if self.links.has_stirred() {
+        if self.links.take_dirty() {
             self.links.pump(out);
         }
     }
 
-    fn member_events(&mut self, out: &mut GossipOutputs) {
+    fn emit_member_events(&mut self, out: &mut GossipOutputs) {
         for (node, state, reason) in core::mem::take(&mut self.membership.outbox.events) {
             self.ring_changed = true;
             if state == MemberState::Alive {
-                self.worth_a_dial(node);
+                self.consider_dial(node);
             }
             out.event(GossipEvent::Member { node, state, reason });
         }
     }
 
-    /// A member was found again: it shall hear of us, and be linked if links are wanted.
-    fn met(&mut self, node: NodeId) {
+    /// Announces this node to a member found at a new address, and allows dialling it at once.
+    fn on_located(&mut self, node: NodeId) {
         if node != self.config.me && self.membership.is_member(node) {
             self.membership.announce(node);
-            self.links.encourage(self.now, node);
+            self.links.reset_backoff(self.now, node);
             self.upkeep_at = self.now;
         }
     }
 
-    /// A member is alive: dial it, if we want more links.
-    fn worth_a_dial(&mut self, node: NodeId) {
-        // In a full mesh the lower dials at once, the higher only if that leads to nothing.
+    /// Schedules a dial to a member that became alive, if more links are needed.
+    fn consider_dial(&mut self, node: NodeId) {
+        // In a full mesh the lower id dials at once. The higher id dials only if no link comes up.
         if self.membership.size() <= FULL_MESH {
-            let patience = if self.config.me < node { Duration::ZERO } else { Duration::from_secs(1) };
-            self.links.encourage(self.now + patience, node);
-            self.upkeep_at = self.upkeep_at.min(self.now + patience);
+            let delay = if self.config.me < node { Duration::ZERO } else { Duration::from_secs(1) };
+            self.links.reset_backoff(self.now + delay, node);
+            self.upkeep_at = self.upkeep_at.min(self.now + delay);
         } else {
-            self.links.reconsider(self.now, node);
+            self.links.reset_backoff_if_set(self.now, node);
             if self.links.outgoing(self.now) < upkeep::OUTGOING {
                 self.upkeep_at = self.now;
             }
         }
     }
 
-    /// When `handle` wants to be called with a deadline, if nothing else comes before.
+    /// When to call `handle` with `Deadline`, unless another input arrives first.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
-        if self.dropped {
+        if self.disk_wiped {
             return None;
         }
         if !self.inbox.is_empty() {
@@ -364,51 +363,50 @@ impl Gossip {
         Some(self.upkeep_at.min(self.spread_due).min(self.ops_due).min(self.tree.next_deadline()).min(members))
     }
 
-    /// Merges a record; tells, persists and spreads what came of it.
-    fn take(&mut self, wall: Wall, record: Record, origin: Origin, out: &mut GossipOutputs) {
-        // What comes after the drop, in the same frame as its reason too, would be the next boot's whole state.
-        if self.dropped || self.comes_too_early(&record, origin) {
+    /// Merges a record, then reports, persists and forwards the resulting changes.
+    fn merge_record(&mut self, wall: Wall, record: Record, origin: Origin, out: &mut GossipOutputs) {
+        // A record accepted after the wipe, even from the same frame, would become the next boot's whole state.
+        if self.disk_wiped || self.is_premature(&record, origin) {
             return;
         }
         out.cost += 3;
-        let over = if let Origin::Link(link) = origin { Some(link) } else { None };
+        let link_id = if let Origin::Link(link) = origin { Some(link) } else { None };
         if self.state.is_left_behind_by(&record) {
-            self.left_behind(out);
+            self.on_left_behind(out);
             return;
         }
-        if self.state.has_old_copy_by(&record) {
-            return self.copies_again(over, out);
+        if self.state.reveals_stale_copy(&record) {
+            return self.restart_copy(link_id, out);
         }
         if origin == Origin::Copy && record.id().class != Class::OneWriter {
             self.copied.hashes.insert(record.hash());
         }
         let Merge::Changed { ids, persist } = self.state.merge(record.clone(), wall) else {
-            self.came_to_nothing(&record);
+            self.on_superseded(&record);
             return;
         };
         out.cost += 3;
         self.changed_at = self.now;
-        self.fresh.note(self.now, &record, over);
-        self.tree.first(record.hash(), over);
+        self.fresh.note(self.now, &record, link_id);
+        self.tree.count_new(record.hash(), link_id);
         match origin {
-            // What was written under its slot before the merge need not be written again. Nor may what this boot makes void
-            // of the one before take with it what lies there by now.
+            // The record's own slot was written before the merge. Voiding the previous boot's records must not delete
+            // slots that this boot is writing.
             Origin::Own(_) => {
                 let slot = record.slot();
                 let is_there = |op: &PersistOp| matches!(op, PersistOp::Put { slot: s, .. } if *s == slot);
-                let rest = persist.into_iter().filter(|op| !is_there(op) && !self.is_on_its_way(op));
+                let rest = persist.into_iter().filter(|op| !is_there(op) && !self.is_slot_pending(op));
                 self.persist_soon(rest.collect(), self.now);
             }
             Origin::Link(_) | Origin::Rider | Origin::Copy => {
-                // What others say of themselves is a cache: they say it again.
+                // Other nodes' single-writer records are only a cache: their authors can resend them.
                 let is_cache = record.id().class == Class::OneWriter;
                 let mut persist = persist;
                 let is_newer = |own: &Record| own.id() == record.id() && supersedes(Some(&record), own);
-                let is_overtaken = record.id().class == Class::GrowOnly && self.own_on_their_way().any(is_newer);
+                let is_overtaken = record.id().class == Class::GrowOnly && self.pending_own_records().any(is_newer);
                 if is_overtaken || record.id().writer() == Some(self.config.me) {
-                    // What peers tell of an earlier boot of ours must not lie over what this one is writing there, nor may an
-                    // older fact.
-                    persist.retain(|op| !self.is_on_its_way(op));
+                    // A record from our earlier boot, or an older fact, must not overwrite a pending write.
+                    persist.retain(|op| !self.is_slot_pending(op));
                 }
                 self.persist_soon(persist, if is_cache { self.now + CACHE_PAUSE } else { self.now });
             }
@@ -417,7 +415,7 @@ impl Gossip {
             self.follow_roster(&id, out);
             out.event(GossipEvent::Changed(id));
         }
-        if origin != Origin::Copy && self.passes_on(&record, origin, out) {
+        if origin != Origin::Copy && self.should_forward(&record, origin, out) {
             let times = (self.membership.size() + 1).ilog2() + 1;
             if self.membership.size() > FULL_MESH || !self.has_all_links() {
                 self.riders.add(self.now, &record, times * 6 / 5);
@@ -426,55 +424,55 @@ impl Gossip {
         }
     }
 
-    /// False if the record's author writes so much that anti-entropy shall carry it: a record that is overwritten at once need
-    /// not travel, and those of others must not wait behind it.
-    fn passes_on(&mut self, record: &Record, origin: Origin, out: &mut GossipOutputs) -> bool {
+    /// False if the author exceeds its rate limit, which leaves the record to anti-entropy. Such a record is likely
+    /// overwritten soon, and must not delay the records of other nodes.
+    fn should_forward(&mut self, record: &Record, origin: Origin, out: &mut GossipOutputs) -> bool {
         let author = record.author().map(|author| author.node).filter(|node| *node != self.config.me);
         let Some(author) = author.filter(|_| !matches!(origin, Origin::Own(_))) else { return true };
-        let passed = self.paces.pass_on(self.now, author, record.bytes().len());
+        let passed = self.limiter.forward(self.now, author, record.bytes().len());
         if passed == Err(true) {
             let text = alloc::format!(
-                "node {author} writes more than is passed on of one node; what it writes arrives later, by anti-entropy"
+                "node {author} exceeds the write rate limit; its changes are delayed until anti-entropy"
             );
             Self::notice(NoticeLevel::Warn, text, out);
         }
         passed.is_ok()
     }
 
-    /// True if an own record is being put on disk in the place that this is about.
-    fn is_on_its_way(&self, op: &PersistOp) -> bool {
+    /// True if a pending write of this node targets the same slot as `op`.
+    fn is_slot_pending(&self, op: &PersistOp) -> bool {
         let (PersistOp::Put { slot, .. } | PersistOp::Delete { slot }) = op;
-        self.own_on_their_way().any(|own| own.slot() == *slot)
+        self.pending_own_records().any(|own| own.slot() == *slot)
     }
 
-    /// Own records that are being put on disk.
-    fn own_on_their_way(&self) -> impl Iterator<Item = &Record> {
+    /// This node's records that are being persisted.
+    fn pending_own_records(&self) -> impl Iterator<Item = &Record> {
         let own = self.waiting.iter().filter_map(|(_, waiting)| match waiting {
-            Waiting::Own(records, _) => Some(records),
-            Waiting::Stored(..) | Waiting::Dropped(_) => None,
+            AfterPersist::Own(records, _) => Some(records),
+            AfterPersist::Stored(..) | AfterPersist::Dropped(_) => None,
         });
         own.flatten()
     }
 
-    /// The full copy or first sync of this boot is done, or there was nobody.
-    fn caught_up(&mut self, with: Option<NodeId>, out: &mut GossipOutputs) {
-        if self.catching == Catching::Done {
+    /// Finishes this boot's full copy or first sync. `with` is `None` if no peer was available.
+    fn finish_catch_up(&mut self, with: Option<NodeId>, out: &mut GossipOutputs) {
+        if self.catch_up == CatchUp::Done {
             return;
         }
         let copied = core::mem::take(&mut self.copied).hashes;
-        let is_copy = with.is_some() && matches!(self.catching, Catching::Copy { .. });
+        let is_copy = with.is_some() && matches!(self.catch_up, CatchUp::Copy { .. });
         if is_copy {
-            let stale = self.state.keep_confirmed(&copied, self.owes_copy);
-            self.let_go(stale, out);
-            // Each at a moment of its own.
-            let share = Duration::from_secs(self.config.me.short() % FIRST_HOURS.as_secs());
-            self.first_hours_at = self.now + FIRST_HOURS + share;
+            let stale = self.state.drop_unconfirmed(&copied, self.needs_copy);
+            self.apply_collected(stale, out);
+            // Stagger the nodes by id.
+            let jitter = Duration::from_secs(self.config.me.short() % FIRST_HOURS.as_secs());
+            self.first_hours_at = self.now + FIRST_HOURS + jitter;
         }
-        self.catching = Catching::Done;
+        self.catch_up = CatchUp::Done;
         self.agreed.clear();
-        // Who found nobody goes on, and copies when somebody comes.
-        if is_copy || !self.owes_copy {
-            self.has_copied();
+        // A node that found no peer carries on, and copies when one appears.
+        if is_copy || !self.needs_copy {
+            self.complete_copy();
         }
         out.event(GossipEvent::Synced { with });
     }
@@ -484,7 +482,7 @@ impl Gossip {
     }
 
     fn persist_soon(&mut self, ops: Vec<PersistOp>, due: Instant) {
-        if !ops.is_empty() && !self.failed {
+        if !ops.is_empty() && !self.disk_failed {
             self.ops.extend(ops);
             self.ops_due = self.ops_due.min(due);
         }

@@ -1,6 +1,6 @@
-//! The one hash on which nodes must agree: xxh3, 64 bits, specified and stable across platforms.
+//! The hash function on which all nodes must agree: 64-bit xxh3, which is specified and stable across platforms.
 //!
-//! Never use it against an adversary; against accidents it is enough (members are trusted not to lie).
+//! It protects against accidents, not against an adversary. Members are trusted not to lie.
 
 use xxhash_rust::xxh3;
 

@@ -1,6 +1,6 @@
-//! Identities: who a node is, which cluster it belongs to, and which boot of it speaks.
+//! Ids of nodes, clusters and boots.
 //!
-//! Newtypes only; nothing here may allocate identities, read a clock or draw randomness.
+//! This module has only newtypes. It does not generate ids, read a clock or draw randomness.
 
 use alloc::string::String;
 use core::cmp::Ordering;
@@ -12,7 +12,7 @@ use crate::canary::{Bug, planted};
 
 /// A node's stable identity: the first 16 bytes of the SHA-256 of its public key (subject public key info).
 ///
-/// A new address, a new name or a new generation is no new identity.
+/// The id stays the same when the node's address, name or generation changes.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct NodeId(pub [u8; 16]);
 
@@ -29,7 +29,7 @@ impl PartialOrd for NodeId {
         Some(self.cmp(other))
     }
 
-    // The same order. Searches ask this of many ids in a row, and numbers need no branch for it.
+    // Same order as `cmp`. Searches call this for many ids in a row, and comparing integers needs no branch.
     #[inline]
     fn le(&self, other: &Self) -> bool {
         u128::from_be_bytes(self.0) <= u128::from_be_bytes(other.0)
@@ -63,7 +63,7 @@ impl fmt::Debug for NodeId {
     }
 }
 
-/// A cluster's identity, drawn once by `dunlin init`.
+/// A cluster's id. `dunlin init` draws it at random.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ClusterId(pub [u8; 16]);
 
@@ -87,13 +87,14 @@ impl fmt::Debug for ClusterId {
     }
 }
 
-/// By so many milliseconds at most a boot goes beyond its clock and its disk. Less than lies between two boots, so that a disk that
-/// is older than what peers know is still found out by its number.
-const GAP: u64 = 1 << 8;
+/// The bound of the random offset in a new generation, in milliseconds. It is shorter than the time between two boots,
+/// so the generation still reveals a disk that is older than what peers know.
+const MAX_JITTER_MS: u64 = 1 << 8;
 
-/// One boot of a node: 48 bits of milliseconds, `max(disk + 1, wall clock)` and a little by chance, on disk before the first packet.
+/// Identifies one boot of a node: `max(previous + 1, wall clock)` plus a small random offset, as 48 bits of
+/// milliseconds. The node persists it before it sends its first packet.
 ///
-/// It marks records, actors and sealing keys. A renewal of the SWIM identity does not change it.
+/// Records, actors and sealing keys carry the generation. Renewing the SWIM identity does not change it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Generation(pub u64);
 
@@ -101,16 +102,18 @@ impl Generation {
     /// The largest value that 48 bits hold.
     pub const MAX: Self = Self((1 << 48) - 1);
 
-    /// The generation of the next boot, given the one on disk, the wall clock in milliseconds and a random number. The clock
-    /// tells boots apart that begin with the same disk, restored; where it is behind the disk, or both begin in one moment, only
-    /// chance does.
+    /// Computes the generation of the next boot from the one on disk, the wall clock in milliseconds and a random
+    /// number.
+    ///
+    /// The clock distinguishes boots that start from the same restored disk. Only the random number distinguishes them
+    /// if the clock is behind the disk, or if both start at the same moment.
     #[must_use]
-    pub fn next(on_disk: Option<Self>, wall_ms: u64, chance: u64) -> Self {
+    pub fn next(on_disk: Option<Self>, wall_ms: u64, random: u64) -> Self {
         let after_disk = on_disk.map_or(0, |g| g.0.saturating_add(1));
         if let Some(reused) = on_disk.filter(|_| planted(Bug::GenerationReused)) {
             return reused;
         }
-        Self(after_disk.max(wall_ms).saturating_add(chance % GAP).min(Self::MAX.0))
+        Self(after_disk.max(wall_ms).saturating_add(random % MAX_JITTER_MS).min(Self::MAX.0))
     }
 }
 
@@ -126,14 +129,14 @@ impl fmt::Debug for Generation {
     }
 }
 
-/// Who wrote a desired record: a node in one of its generations.
+/// The author of a desired record: a node in one of its generations.
 ///
-/// A crash, an old disk or a re-created key can never reuse an actor's dots.
+/// Because each boot is a new actor, a crash, a stale disk or a re-created key can never reuse an actor's dots.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct Actor {
     /// The writing node.
     pub node: NodeId,
-    /// The boot of it that wrote.
+    /// The boot that wrote the record.
     pub generation: Generation,
 }
 
@@ -170,7 +173,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn nodes_are_in_the_order_of_their_bytes(a in any::<[u8; 16]>(), place in 0_usize..16, byte in any::<u8>()) {
+        fn node_ids_sort_like_their_bytes(a in any::<[u8; 16]>(), place in 0_usize..16, byte in any::<u8>()) {
             let mut changed = a;
             changed[place] = byte;
             for b in [a, changed] {
@@ -190,18 +193,18 @@ mod tests {
     }
 
     #[test]
-    fn a_generation_never_goes_back() {
+    fn generation_never_decreases() {
         assert_eq!(Generation::next(Some(Generation(10)), 5, 0), Generation(11));
         assert_eq!(Generation::next(Some(Generation(10)), 50, 0), Generation(50));
         assert_eq!(Generation::next(None, 7, 9), Generation(16));
     }
 
     #[test]
-    fn a_disk_that_is_restored_twice_begins_different_boots_in_the_same_moment() {
+    fn disk_restored_twice_at_same_moment_gets_different_generations() {
         for wall in [5, 1_001] {
             let boot = |chance| Generation::next(Some(Generation(1_000)), wall, chance);
             assert_ne!(boot(3), boot(4));
-            assert!(boot(u64::MAX) < Generation(1_001 + GAP));
+            assert!(boot(u64::MAX) < Generation(1_001 + MAX_JITTER_MS));
         }
     }
 }

@@ -1,14 +1,17 @@
-//! Who is alive, and what everyone knows: the pure core of dunlin's gossip.
+//! Membership and replicated state: the pure core of dunlin's gossip.
 //!
-//! Two protocols in one page. *Membership* is SWIM (Das et al., 2002) with Lifeguard (Dadgar et al., 2018): each node probes a
-//! member per period, asks others to probe for it, and spreads what it learns on the same packets. *State* is a set of
-//! records, each a mergeable register, kept in a persistent hash trie; new records are pushed over links, and peers whose
-//! root hashes differ walk their tries until they have found the difference. [`engine::Gossip`] composes the two.
+//! [`engine::Gossip`] combines two protocols:
 //!
-//! Reading order: [`id`], [`time`], [`hlc`], [`model`], [`few`], [`paged`], [`wire`], [`state`], `member`, `spread`, [`contract`], [`engine`].
+//! - *Membership* is SWIM (Das et al., 2002) with Lifeguard (Dadgar et al., 2018). Each node probes one member per
+//!   period, asks other members to probe on its behalf, and piggybacks updates on the same packets.
+//! - *State* is a set of records in mergeable registers, stored in a persistent hash trie. Nodes push new records over
+//!   links. Peers whose root hashes differ walk their tries to find the difference.
 //!
-//! This crate must never read a clock, open a socket, spawn, sleep, iterate a map of unspecified order, or draw
-//! randomness except from the generator that it was given. `no_std` and clippy enforce it.
+//! Reading order: [`id`], [`time`], [`hlc`], [`model`], [`small_map`], [`paged`], [`wire`], [`state`], `member`,
+//! `spread`, [`contract`], [`engine`].
+//!
+//! This crate must not read a clock, open a socket, spawn, sleep or iterate a map of unspecified order. It draws
+//! randomness only from the generator that it was given. `no_std` and clippy enforce this.
 #![no_std]
 #![forbid(unsafe_code)]
 
@@ -17,7 +20,6 @@ extern crate alloc;
 pub mod canary;
 pub mod contract;
 pub mod engine;
-pub mod few;
 pub mod hash;
 pub mod hlc;
 pub mod id;
@@ -28,6 +30,7 @@ pub mod paged;
 pub mod renewal;
 pub mod rng;
 mod search;
+pub mod small_map;
 mod spread;
 pub mod state;
 pub mod time;

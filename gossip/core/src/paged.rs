@@ -1,8 +1,8 @@
-//! An ordered map in shared pages: a copy costs one reference a page, and only pages that change afterwards are copied.
-//! Virtual nodes that began alike hold most of what they know in common this way.
+//! An ordered map with copy-on-write pages. A clone costs one reference per page, and only pages that change afterwards
+//! are copied. Simulated nodes that start from the same state share most of their memory this way.
 //!
-//! Sorted pages behind one sorted list of their first keys; with some thousands of entries that is as quick as a tree.
-//! Never: an order other than the keys', or a page that is empty.
+//! The map is a list of sorted pages plus a sorted list of their first keys. With a few thousand entries it is as fast
+//! as a tree. No page is ever empty.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -12,46 +12,46 @@ use core::slice;
 
 use crate::search::count_first;
 
-/// Entries of a page at most.
+/// Most entries in one page.
 const PAGE: usize = 64;
-/// By so many entries the memory of a page grows at most: doubled, it would be half empty where little is added any more.
+/// A page's capacity grows by this many entries. Doubling would leave pages half empty once inserts become rare.
 const STEP: usize = 8;
 
-/// The map.
+/// An ordered map whose clones share pages.
 #[derive(Clone)]
-pub struct Paged<K, V> {
+pub struct PagedMap<K, V> {
     /// The first key of each page.
     firsts: Vec<K>,
     pages: Vec<Arc<Vec<(K, V)>>>,
     len: usize,
 }
 
-impl<K, V> Default for Paged<K, V> {
+impl<K, V> Default for PagedMap<K, V> {
     fn default() -> Self {
         Self::new()
     }
 }
 
-impl<K: fmt::Debug, V: fmt::Debug> fmt::Debug for Paged<K, V> {
+impl<K: fmt::Debug, V: fmt::Debug> fmt::Debug for PagedMap<K, V> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_map().entries(self.iter()).finish()
     }
 }
 
-impl<K, V> Paged<K, V> {
+impl<K, V> PagedMap<K, V> {
     /// An empty map.
     #[must_use]
     pub const fn new() -> Self {
         Self { firsts: Vec::new(), pages: Vec::new(), len: 0 }
     }
 
-    /// How many entries there are.
+    /// The number of entries.
     #[must_use]
     pub const fn len(&self) -> usize {
         self.len
     }
 
-    /// True if there are none.
+    /// True if the map has no entries.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.len == 0
@@ -74,7 +74,7 @@ impl<K, V> Paged<K, V> {
     }
 }
 
-impl<K: Ord + Clone, V: Clone> FromIterator<(K, V)> for Paged<K, V> {
+impl<K: Ord + Clone, V: Clone> FromIterator<(K, V)> for PagedMap<K, V> {
     fn from_iter<I: IntoIterator<Item = (K, V)>>(entries: I) -> Self {
         let mut map = Self::new();
         for (key, value) in entries {
@@ -84,7 +84,7 @@ impl<K: Ord + Clone, V: Clone> FromIterator<(K, V)> for Paged<K, V> {
     }
 }
 
-impl<'a, K, V> IntoIterator for &'a Paged<K, V> {
+impl<'a, K, V> IntoIterator for &'a PagedMap<K, V> {
     type Item = (&'a K, &'a V);
     type IntoIter = Entries<'a, K, V>;
 
@@ -93,13 +93,13 @@ impl<'a, K, V> IntoIterator for &'a Paged<K, V> {
     }
 }
 
-impl<K: Ord + Clone, V: Clone> Paged<K, V> {
-    /// The page where a key is or would be, and its place there.
+impl<K: Ord + Clone, V: Clone> PagedMap<K, V> {
+    /// Returns the page where a key is or would be, and its index in that page.
     fn find<Q: Ord + ?Sized>(&self, key: &Q) -> (usize, Result<usize, usize>)
     where
         K: Borrow<Q>,
     {
-        // The first page is also that of what comes before all keys.
+        // Keys that sort before all others belong to the first page.
         let others = self.firsts.get(1..).unwrap_or_default();
         let page = count_first(others, |first| first.borrow() <= key);
         let entries = self.pages.get(page).map_or(&[][..], |entries| &entries[..]);
@@ -117,7 +117,7 @@ impl<K: Ord + Clone, V: Clone> Paged<K, V> {
         self.get_key_value(key).map(|(_, value)| value)
     }
 
-    /// The key as it is held, and its value.
+    /// The stored key and its value.
     #[must_use]
     pub fn get_key_value<Q: Ord + ?Sized>(&self, key: &Q) -> Option<(&K, &V)>
     where
@@ -127,7 +127,7 @@ impl<K: Ord + Clone, V: Clone> Paged<K, V> {
         self.pages.get(page)?.get(place.ok()?).map(|(key, value)| (key, value))
     }
 
-    /// True if the key is held.
+    /// True if the map contains the key.
     #[must_use]
     pub fn contains_key<Q: Ord + ?Sized>(&self, key: &Q) -> bool
     where
@@ -136,7 +136,7 @@ impl<K: Ord + Clone, V: Clone> Paged<K, V> {
         self.find(key).1.is_ok()
     }
 
-    /// The value of a key, to be changed; its page is this map's own from then on.
+    /// A mutable reference to the value of a key. Copies the page if it is shared.
     pub fn get_mut<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<&mut V>
     where
         K: Borrow<Q>,
@@ -146,7 +146,7 @@ impl<K: Ord + Clone, V: Clone> Paged<K, V> {
         Arc::make_mut(self.pages.get_mut(page)?).get_mut(place).map(|(_, value)| value)
     }
 
-    /// The value of a key, which is put there first if it is missing.
+    /// A mutable reference to the value of a key. Inserts the result of `make` first if the key is missing.
     pub fn get_or_insert_with(&mut self, key: K, make: impl FnOnce() -> V) -> &mut V {
         let (page, place) = match self.find(&key) {
             (page, Ok(place)) => (page, place),
@@ -154,11 +154,11 @@ impl<K: Ord + Clone, V: Clone> Paged<K, V> {
         };
         match self.pages.get_mut(page).map(Arc::make_mut).and_then(|entries| entries.get_mut(place)) {
             Some((_, value)) => value,
-            None => unreachable!("the entry was found or put there"),
+            None => unreachable!("the entry was found or inserted"),
         }
     }
 
-    /// Sets the value of a key, and the key itself; returns what was there.
+    /// Inserts or replaces both key and value, and returns the previous value.
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         let (page, place) = self.find(&key);
         match place {
@@ -178,7 +178,7 @@ impl<K: Ord + Clone, V: Clone> Paged<K, V> {
         }
     }
 
-    /// Puts a new entry at a place of a page; where it lies then.
+    /// Inserts a new entry at an index of a page, splitting the page if it is full. Returns the final page and index.
     fn put(&mut self, page: usize, place: usize, key: K, value: V) -> (usize, usize) {
         self.len += 1;
         let is_last = page + 1 >= self.pages.len();
@@ -215,7 +215,7 @@ impl<K: Ord + Clone, V: Clone> Paged<K, V> {
         (page, place)
     }
 
-    /// Takes an entry out.
+    /// Removes an entry and returns its value.
     pub fn remove<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<V>
     where
         K: Borrow<Q>,
@@ -238,7 +238,7 @@ impl<K: Ord + Clone, V: Clone> Paged<K, V> {
         Some(value)
     }
 
-    /// Joins a page with the next one if both fit well into one, so that what shrinks does not end in crumbs.
+    /// Merges a page with the next one if together they fill at most half a page. This avoids many tiny pages.
     fn join(&mut self, page: usize) {
         let (Some(one), Some(next)) = (self.pages.get(page), self.pages.get(page + 1)) else { return };
         if one.len() + next.len() <= PAGE / 2 {
@@ -248,7 +248,7 @@ impl<K: Ord + Clone, V: Clone> Paged<K, V> {
         }
     }
 
-    /// The entries from the first whose key is not less than this one on, in order.
+    /// Iterates in order over the entries whose keys are not less than `key`.
     pub fn from<Q: Ord + ?Sized>(&self, key: &Q) -> Entries<'_, K, V>
     where
         K: Borrow<Q>,
@@ -260,7 +260,7 @@ impl<K: Ord + Clone, V: Clone> Paged<K, V> {
     }
 }
 
-/// Entries in order.
+/// An iterator over entries in key order.
 #[derive(Debug)]
 pub struct Entries<'a, K, V> {
     page: slice::Iter<'a, (K, V)>,
@@ -288,7 +288,7 @@ mod tests {
 
     use super::*;
 
-    fn check(map: &Paged<u16, u32>, oracle: &BTreeMap<u16, u32>) {
+    fn check(map: &PagedMap<u16, u32>, oracle: &BTreeMap<u16, u32>) {
         assert!(map.iter().eq(oracle.iter()));
         assert_eq!(map.len(), oracle.len());
         assert!(map.pages.iter().all(|page| !page.is_empty() && page.len() <= PAGE));
@@ -297,10 +297,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_is_an_ordered_map_and_copies_stay_as_they_were(
+        fn behaves_like_btree_map_and_clones_stay_unchanged(
             steps in proptest::collection::vec((0_u16..400, any::<u32>(), 0_u8..8), 0..1_500)
         ) {
-            let (mut map, mut oracle, mut copies) = (Paged::new(), BTreeMap::new(), Vec::new());
+            let (mut map, mut oracle, mut copies) = (PagedMap::new(), BTreeMap::new(), Vec::new());
             for (key, value, what) in steps {
                 match what {
                     0..=3 => prop_assert_eq!(map.insert(key, value), oracle.insert(key, value)),
@@ -325,8 +325,8 @@ mod tests {
     }
 
     #[test]
-    fn pages_hold_little_more_memory_than_entries() {
-        let mut map: Paged<u32, u32> = Paged::new();
+    fn pages_have_little_spare_capacity() {
+        let mut map: PagedMap<u32, u32> = PagedMap::new();
         for key in 0..1_000 {
             map.insert(key * 619 % 1_009, key);
         }
@@ -334,8 +334,8 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_in_order_fills_pages_and_a_change_copies_one() {
-        let mut map: Paged<u16, u32> = Paged::new();
+    fn ascending_inserts_fill_pages_and_a_change_copies_one_page() {
+        let mut map: PagedMap<u16, u32> = PagedMap::new();
         for key in 0..1_000 {
             assert_eq!(map.insert(key, 1), None);
         }

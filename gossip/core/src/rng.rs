@@ -1,6 +1,7 @@
-//! The one generator (`ChaCha8`) and how it is split by purpose, so that a new draw in one place never shifts another.
+//! The random number generator (`ChaCha8`). Seeds are split by purpose, so a new draw in one place never shifts the
+//! numbers drawn in another.
 //!
-//! Probabilities are integer ratios: floats are not reproducible everywhere.
+//! Probabilities are integer ratios, because floats are not reproducible on all platforms.
 
 use core::ops::Range;
 
@@ -9,24 +10,24 @@ use rand_chacha::rand_core::{Rng as _, SeedableRng as _};
 
 use crate::hash::{hash64, mix};
 
-/// Decides everything random that follows from it.
+/// A seed. It determines all random numbers derived from it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Seed(pub u64);
 
 impl Seed {
-    /// The seed of a purpose, independent of all others.
+    /// Derives the seed for one purpose, independent of all other purposes.
     #[must_use]
     pub fn split(self, purpose: &str) -> Self {
         Self(mix(self.0, hash64(purpose.as_bytes())))
     }
 
-    /// The seed of one of many of the same purpose.
+    /// Derives the seed of the `index`-th instance of one purpose.
     #[must_use]
     pub const fn nth(self, index: u64) -> Self {
         Self(mix(self.0, index))
     }
 
-    /// A generator that starts here.
+    /// Creates a generator from this seed.
     #[must_use]
     pub fn rng(self) -> Rng {
         Rng(ChaCha8Rng::seed_from_u64(self.0))
@@ -43,7 +44,7 @@ pub struct Ratio {
 }
 
 impl Ratio {
-    /// Never.
+    /// The probability zero.
     pub const ZERO: Self = Self { num: 0, den: 1 };
 
     /// `num` in `den`.
@@ -52,19 +53,19 @@ impl Ratio {
         Self { num, den }
     }
 
-    /// So many in a hundred.
+    /// A probability of `num` percent.
     #[must_use]
     pub const fn percent(num: u32) -> Self {
         Self { num, den: 100 }
     }
 }
 
-/// The generator.
+/// A deterministic random number generator.
 #[derive(Clone, Debug)]
 pub struct Rng(ChaCha8Rng);
 
 impl Rng {
-    /// Any 64 bits.
+    /// Draws 64 random bits.
     pub fn next_u64(&mut self) -> u64 {
         self.0.next_u64()
     }
@@ -84,13 +85,13 @@ impl Rng {
         ratio.num > 0 && self.below(u64::from(ratio.den)) < u64::from(ratio.num)
     }
 
-    /// One element, `None` of an empty slice.
+    /// Picks a random element. Returns `None` for an empty slice.
     pub fn pick<'a, T>(&mut self, from: &'a [T]) -> Option<&'a T> {
         let index = usize::try_from(self.below(from.len() as u64)).ok()?;
         from.get(index)
     }
 
-    /// Fisher-Yates.
+    /// Shuffles a slice (Fisher-Yates).
     pub fn shuffle<T>(&mut self, slice: &mut [T]) {
         for i in (1..slice.len()).rev() {
             let j = usize::try_from(self.below(i as u64 + 1)).unwrap_or(i);
@@ -104,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_stream_is_fixed_for_all_releases() {
+    fn same_seed_and_purpose_give_same_stream() {
         let mut rng = Seed(42).split("golden").rng();
         let first = rng.next_u64();
         assert_eq!(first, Seed(42).split("golden").rng().next_u64());
@@ -112,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn below_stays_below() {
+    fn below_respects_its_bound() {
         let mut rng = Seed(1).rng();
         assert!((0..1000).all(|_| rng.below(7) < 7));
         assert_eq!(rng.below(0), 0);

@@ -1,6 +1,7 @@
-//! Time as data. `Instant` is monotonic and drives every timer; `Wall` is only for stamps, schedules and certificates.
+//! Time as data. `Instant` is monotonic and drives every timer. `Wall` is only for stamps, schedules and certificates.
 //!
-//! The core never reads a clock: both arrive as arguments of `handle`. No conversion to std's types exists here on purpose.
+//! The core never reads a clock: both arrive as arguments of `handle`. Conversions to std's types are left out on
+//! purpose.
 
 use core::fmt;
 use core::ops::{Add, AddAssign, Sub};
@@ -88,7 +89,7 @@ impl Wall {
         Self(self.0.saturating_add(u64::try_from(d.as_millis()).unwrap_or(u64::MAX)))
     }
 
-    /// Distance to another moment, whichever comes first.
+    /// The absolute difference between two moments.
     #[must_use]
     pub const fn distance(self, other: Self) -> Duration {
         Duration::from_millis(self.0.abs_diff(other.0))

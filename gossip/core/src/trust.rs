@@ -1,7 +1,7 @@
-//! Who may be talked to: decisions over the roster's facts, kept so that the shell's book follows.
+//! Follows the roster in the replicated state and reports to the shell which peers it may talk to.
 //!
-//! Admission and removal are facts in the replicated state; removal always wins. The keys and certificates themselves are
-//! checked by the shell, which holds the cryptography; here is only who they belong to.
+//! Admissions and removals are facts in the replicated state, and a removal always wins. This module only knows which
+//! node a key or certificate belongs to. The shell has the cryptography and verifies them.
 
 use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
@@ -11,21 +11,21 @@ use core::net::SocketAddr;
 use crate::contract::PeerChange;
 use crate::id::NodeId;
 use crate::model::RosterEntry;
-use crate::paged::Paged;
+use crate::paged::PagedMap;
 use crate::state::State;
 use crate::wire::{Class, Kind, Record, RecordId};
 
-/// The roster as the shell was told of it.
+/// The roster as last reported to the shell.
 #[derive(Clone, Debug, Default)]
 pub struct Roster {
-    admitted: Paged<NodeId, Arc<Known>>,
+    admitted: PagedMap<NodeId, Arc<AdmittedNode>>,
     removed: BTreeSet<NodeId>,
 }
 
-/// What the shell was told of a node.
+/// The data about one node that was last reported to the shell.
 #[derive(Debug)]
-struct Known {
-    /// The hash of the record that admits it.
+struct AdmittedNode {
+    /// The hash of the node's admission record.
     admission: u64,
     entry: RosterEntry,
     addresses: Vec<SocketAddr>,
@@ -49,26 +49,26 @@ impl Roster {
         self.admitted.keys().copied()
     }
 
-    /// Who began the cluster: the first of the admitted whom nobody admitted, which is one in a cluster.
+    /// The node that founded the cluster: the earliest admitted node without `admitted_by`. A cluster has only one.
     #[must_use]
     pub fn founder(&self) -> Option<NodeId> {
         let founders = self.admitted.values().map(|known| &known.entry).filter(|entry| entry.admitted_by.is_none());
         founders.min_by_key(|entry| (entry.at, entry.node)).map(|entry| entry.node)
     }
 
-    /// Reads a state from scratch, at boot, and tells what the book holds, in order of node: first who was removed, so that
-    /// they hear of it from whomever they ask.
-    pub fn load(&mut self, state: &State, mut tell: impl FnMut(PeerChange)) {
+    /// Loads the roster from the state at boot and reports every peer, in order of node id. Removals come first, so
+    /// that a removed node learns of its removal from any node that it contacts.
+    pub fn load(&mut self, state: &State, mut report: impl FnMut(PeerChange)) {
         let removals = state.of_kind(Class::GrowOnly, Kind::REMOVAL).filter_map(|(id, _)| node_of(id));
         self.removed = removals.collect();
-        self.removed.iter().for_each(|node| tell(PeerChange::Removed { node: *node }));
+        self.removed.iter().for_each(|node| report(PeerChange::Removed { node: *node }));
         let nodes: Vec<NodeId> =
             state.of_kind(Class::GrowOnly, Kind::ROSTER).filter_map(|(id, _)| node_of(id)).collect();
         let changes = nodes.into_iter().filter_map(|node| self.refresh(state, node));
-        changes.chain(state.forgotten_nodes().map(|node| PeerChange::Forgotten { node })).for_each(tell);
+        changes.chain(state.forgotten_nodes().map(|node| PeerChange::Forgotten { node })).for_each(report);
     }
 
-    /// What a changed register means for the book.
+    /// Updates the roster after a register changed. Returns the change to report to the shell, if any.
     pub fn follow(&mut self, state: &State, id: &RecordId) -> Option<PeerChange> {
         match (id.class, id.kind) {
             (Class::GrowOnly, Kind::ROSTER) => {
@@ -94,7 +94,7 @@ impl Roster {
         if self.removed.contains(&node) {
             return None;
         }
-        // An entry that cannot be read admits nobody here; it stays in the state for those who can read it.
+        // An unreadable entry admits nobody here. It stays in the state for nodes that can read it.
         let admission = state.value(&RecordId::roster(node))?;
         let known = self.admitted.get(&node);
         let read: RosterEntry;
@@ -115,12 +115,12 @@ impl Roster {
                 addresses.push(*address);
             }
         }
-        // Nearly always: headers change for other reasons.
+        // The usual case: the header changed for another reason.
         if known.is_some_and(|known| known.entry == *entry && known.addresses == addresses) {
             return None;
         }
         let entry = entry.clone();
-        let known = Known { admission: admission.hash(), entry: entry.clone(), addresses: addresses.clone() };
+        let known = AdmittedNode { admission: admission.hash(), entry: entry.clone(), addresses: addresses.clone() };
         self.admitted.insert(node, Arc::new(known));
         Some(PeerChange::Admitted { entry, addresses })
     }

@@ -1,24 +1,24 @@
-//! Golden bytes: what is on disks and on wires today must be readable tomorrow, byte for byte.
+//! Golden bytes: future builds must read today's disk and wire formats, byte for byte.
 //!
-//! A change here is a change of format. Old bytes are never edited away: a new version gets new lines beside the old ones.
+//! A change here is a change of format. Never edit the old bytes: add lines for a new version beside them.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
-use dunlin_gossip::engine::owed_copy;
+use dunlin_gossip::engine::copy_marker;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::{Actor, Generation, NodeId, hex};
 use dunlin_gossip::model::*;
-use dunlin_gossip::state::Away;
+use dunlin_gossip::state::AwayReport;
 use dunlin_gossip::state::hours::{Hours, Settled};
 use dunlin_gossip::time::Wall;
-use dunlin_gossip::wire::{Context, Declared, Grasp, Record, RecordId, Stamp, WireVersion, codec, rehearsal};
+use dunlin_gossip::wire::{Context, Coverage, DeclaredVersion, Record, RecordId, Stamp, WireVersion, codec, rehearsal};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// The value has these bytes, and these bytes are the value.
+/// Asserts that the value encodes to these bytes, and that the bytes decode to the value.
 fn golden<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: &T, expected: &str) {
     assert_eq!(hex(&codec::encode(value)), expected, "the format of {value:?} changed");
     assert_eq!(codec::decode::<T>(&bytes(expected)).as_ref(), Ok(value));
@@ -79,7 +79,7 @@ fn spec(workload: Workload) -> ServiceSpec {
     }
 }
 
-/// A change to a value appends exactly these bytes to its payload.
+/// Asserts that a change to a value appends exactly these bytes to its payload.
 fn appends<T: Serialize + DeserializeOwned + PartialEq + Debug>(
     mut value: T,
     change: impl FnOnce(&mut T),
@@ -108,10 +108,10 @@ fn claim() -> Allocation {
 }
 
 #[test]
-fn records() {
+fn record_envelopes_keep_their_bytes() {
     let payload = b"payload".as_slice();
     let seen = vec![(ACTOR, 0x0001_0000_0002)];
-    let context = Stamp::from(Context { author: ACTOR, asker: Asker::new("ann"), seen, below: 4 });
+    let context = Stamp::from(Context { author: ACTOR, asker: Requester::new("ann"), seen, below: 4 });
     record(
         &Record::write(RecordId::service(&service_key()), context.clone(), Hlc(0x0001_0000_0002), Some(payload)),
         "0100020873686f702f7765620011111111111111111111111111111111fd010000009001000003616e6e0111111111111111111111111111111111fd0100000090010000fd020000000100000004fd020000000100000001077061796c6f6164",
@@ -133,13 +133,13 @@ fn records() {
         &Record::write(RecordId::roster(NODE), Stamp::Fact { author: ACTOR }, Hlc(5), Some(payload)),
         "01024010111111111111111111111111111111110211111111111111111111111111111111fd01000000900100000501077061796c6f6164",
     );
-    record(&owed_copy(NODE), "0101261011111111111111111111111111111111010000000100");
+    record(&copy_marker(NODE), "0101261011111111111111111111111111111111010000000100");
 }
 
 #[test]
-fn places_in_the_trie_and_on_disk() {
+fn trie_positions_and_disk_slots_keep_their_bytes() {
     assert_eq!(RecordId::stack(&StackName::new("shop").unwrap()).hash(), 0xdf91030080cf7d84);
-    let stamp = Stamp::from(Context { author: ACTOR, asker: Asker::default(), seen: vec![(ACTOR, 5)], below: 0 });
+    let stamp = Stamp::from(Context { author: ACTOR, asker: Requester::default(), seen: vec![(ACTOR, 5)], below: 0 });
     let desired = Record::write(RecordId::service(&service_key()), stamp, Hlc(5), None);
     assert_eq!(hex(&desired.slot()), "00020873686f702f77656211111111111111111111111111111111fd010000009001000005");
     let fact = Record::write(RecordId::removal(NODE), Stamp::Fact { author: ACTOR }, Hlc(5), Some(b""));
@@ -147,7 +147,7 @@ fn places_in_the_trie_and_on_disk() {
 }
 
 #[test]
-fn services() {
+fn services_manifests_and_waves_keep_their_bytes() {
     let exec = Workload::Exec(Exec { argv: vec!["hello".into(), "-p".into()], working_dir: None, user: None });
     golden(
         &Service { mode: Mode::Replicated(3), spec: spec(exec) },
@@ -189,9 +189,10 @@ fn services() {
     );
 }
 
-/// Variants of their own, so that who does not know them runs nothing of it. What says none of this has the bytes that it always had.
+/// A user and container options have their own variants, so a build that does not know them does not run the workload.
+/// A workload without them keeps its original bytes.
 #[test]
-fn as_whom_and_in_what_it_runs() {
+fn workload_user_and_container_options_keep_their_bytes() {
     let exec = Exec { argv: vec!["hello".into()], working_dir: None, user: None };
     golden(&Workload::Exec(exec.clone()), "00010568656c6c6f00");
     golden(&Workload::Exec(Exec { user: Some("www:web".into()), ..exec }), "02010568656c6c6f00077777773a776562");
@@ -230,7 +231,7 @@ fn as_whom_and_in_what_it_runs() {
 }
 
 #[test]
-fn what_a_container_gets_with_its_specification() {
+fn configs_secrets_and_logging_keep_their_bytes() {
     let file = |target: &str, content: &str, (uid, gid), mode| {
         let (target, content) = (target.to_owned(), Content(content.to_owned()));
         ContainerFile { target, content, uid, gid, mode }
@@ -246,7 +247,7 @@ fn what_a_container_gets_with_its_specification() {
 }
 
 #[test]
-fn what_a_container_has_at_its_paths_and_where_its_data_is() {
+fn mounts_and_volume_homes_keep_their_bytes() {
     let mount = |target: &str, read_only, source| Mount { target: target.to_owned(), read_only, source };
     let pair = |key: &str, value: &str| BTreeMap::from([(key.to_owned(), value.to_owned())]);
     let path = HostPath { path: "/srv".into(), create: true, propagation: "rslave".into(), relabel: "z".into() };
@@ -274,11 +275,11 @@ fn what_a_container_has_at_its_paths_and_where_its_data_is() {
     let named = Home { name: Some(NodeName::new("n1").unwrap()), ..home.clone() };
     golden(&named, "0511111111111111111111111111111111010473686f70030401026e31");
     golden(&Home { vacant: true, ..named }, "0511111111111111111111111111111111010473686f700201030401026e31");
-    let context = Stamp::from(Context { author: ACTOR, asker: Asker::default(), seen: vec![(ACTOR, 5)], below: 0 });
-    assert_eq!(VolumeName::meant("shop_data", &shop), VolumeName::meant("_data", &shop));
+    let context = Stamp::from(Context { author: ACTOR, asker: Requester::default(), seen: vec![(ACTOR, 5)], below: 0 });
+    assert_eq!(VolumeName::resolve("shop_data", &shop), VolumeName::resolve("_data", &shop));
     record(
         &Record::write(
-            RecordId::volume(&VolumeName::meant("_data", &shop)),
+            RecordId::volume(&VolumeName::resolve("_data", &shop)),
             context,
             Hlc(5),
             Some(&codec::encode(&home)),
@@ -312,7 +313,7 @@ fn unset_variables_keep_their_bytes() {
 }
 
 #[test]
-fn ways_to_another_revision() {
+fn rollouts_and_failures_keep_their_bytes() {
     let back = UpdatePolicy {
         parallelism: 2,
         delay: Duration::from_secs(10),
@@ -366,7 +367,7 @@ fn origin_of_a_stack_keeps_its_bytes() {
 }
 
 #[test]
-fn who_votes() {
+fn voter_lists_and_ballots_keep_their_bytes() {
     let (other, third) = (NodeId([0x22; 16]), NodeId([0x33; 16]));
     let list = VoterList { version: 3, voters: vec![NODE, other, third], previous: vec![NODE, other] };
     golden(
@@ -388,14 +389,14 @@ fn who_votes() {
     );
 }
 
-/// A later field costs nothing where it says nothing, and one value has one form.
+/// A tail with default values takes no bytes, and each value has exactly one encoding.
 #[test]
-fn what_came_later() {
+fn placement_tail_keeps_its_bytes_and_rejects_damage() {
     let exec = Workload::program("hello");
     let mut full = Service { mode: Mode::Replicated(3), spec: spec(exec) };
     let plain = codec::encode(&full);
-    full.spec.placing = Placing {
-        further: Further { pids: 5, disk_bytes: 6 },
+    full.spec.placing = PlacementRules {
+        further: ExtraResources { pids: 5, disk_bytes: 6 },
         devices: vec![DeviceRequest { kind: "gpu".into(), models: vec!["T4".into()], count: 1, milli: 500 }],
         strategy: Strategy::Binpack,
         spread: vec!["zone".into()],
@@ -408,10 +409,10 @@ fn what_came_later() {
             weight: Some(7),
         }],
         skews: vec![Skew { label: "zone".into(), most: 1 }],
-        ..Placing::default()
+        ..PlacementRules::default()
     };
     let bytes = codec::encode(&full);
-    assert_eq!(bytes[..plain.len()], plain, "what old nodes know stays where it was");
+    assert_eq!(bytes[..plain.len()], plain, "the fields that old nodes know keep their position");
     appends(
         hello(),
         |spec| spec.placing = full.spec.placing.clone(),
@@ -423,7 +424,7 @@ fn what_came_later() {
         assert!(codec::decode_known::<Service>(&[&plain, tail].concat()).is_err(), "{tail:?}");
     }
     let later = codec::decode_known::<Service>(&[plain.as_slice(), &[1, 42]].concat()).map(|(service, _)| service);
-    assert_eq!(later.as_ref().map(codec::encode), Ok(plain), "what a later version appends is left alone");
+    assert_eq!(later.as_ref().map(codec::encode), Ok(plain), "bytes that a later version appends are ignored");
     let ops = [
         ConstraintOp::Matches,
         ConstraintOp::MatchesNot,
@@ -441,7 +442,7 @@ fn what_came_later() {
 #[test]
 fn supply_and_held_devices_keep_their_bytes() {
     let devices = vec![DeviceGroup { kind: "gpu".into(), model: "T4".into(), count: 2 }];
-    let supply = Supply { further: Further { pids: 5, disk_bytes: 6 }, devices };
+    let supply = ExtraCapacity { further: ExtraResources { pids: 5, disk_bytes: 6 }, devices };
     appends(header(), |h| h.supply = supply.clone(), "020506010367707502543402");
     appends(
         header(),
@@ -454,16 +455,17 @@ fn supply_and_held_devices_keep_their_bytes() {
         |h| (h.supply, h.second_address) = (supply, second),
         "02050601036770750254340202000201000a000001",
     );
-    let held = Held { devices: vec![DeviceHold { unit: 3, milli: 500 }], ..Held::default() }.boxed();
+    let held =
+        ExtraReservation { devices: vec![DeviceHold { unit: 3, milli: 500 }], ..ExtraReservation::default() }.boxed();
     appends(claim(), |a| a.held = held.clone(), "020100000103fbf401");
-    let relieved = Some(Box::new(Relieved { node: NodeId([3; 16]), alloc: AllocId(9), full: 12, mean: 55 }));
+    let relieved = Some(Box::new(RebalanceSource { node: NodeId([3; 16]), alloc: AllocId(9), full: 12, mean: 55 }));
     appends(
         claim(),
         |a| (a.held, a.relieves) = (held, relieved.clone()),
         &format!("020100000103fbf4010201{}090c37", "03".repeat(16)),
     );
     appends(claim(), |a| a.relieves = relieved, &format!("02010000000201{}090c37", "03".repeat(16)));
-    appends(claim(), |a| a.held = Held::default().boxed(), "");
+    appends(claim(), |a| a.held = ExtraReservation::default().boxed(), "");
 }
 
 #[test]
@@ -503,10 +505,10 @@ fn pids_limit_and_port_ranges_keep_their_bytes() {
 
 #[test]
 fn dependencies_keep_their_bytes() {
-    let db = Dependency { service: ServiceName::new("db").unwrap(), until: Until::Healthy, revision: None };
+    let db = Dependency { service: ServiceName::new("db").unwrap(), until: StartCondition::Healthy, revision: None };
     appends(hello(), |s| s.depends_on = vec![db], "0304010201026462010000");
     appends(hello(), |s| s.restarted_ms = 5, "030401020005");
-    golden(&vec![Until::Started, Until::Healthy, Until::Finished], "03000102");
+    golden(&vec![StartCondition::Started, StartCondition::Healthy, StartCondition::Finished], "03000102");
 }
 
 fn any_address() -> HostIps {
@@ -514,7 +516,7 @@ fn any_address() -> HostIps {
 }
 
 #[test]
-fn host_ips_stand_behind_the_fields_of_the_first_format() {
+fn host_ips_follow_fields_of_first_format() {
     appends(hello(), |s| s.host_ips = any_address(), "0304010304010161010000000000");
     appends(hello(), |s| (s.host_ips, s.restarted_ms) = (any_address(), 5), "0304010200050304010161010000000000");
 }
@@ -534,7 +536,7 @@ const PLACING_TAILS: [fn(&mut ServiceSpec); 7] = [
 fn dns_ttl_keeps_its_bytes_after_any_tails() {
     appends(hello(), |s| s.naming.ttl = 0, "030400");
     appends(hello(), |s| s.naming.ttl = 3_600, "0304fb100e");
-    appends(hello(), |s| s.naming = Naming::default(), "");
+    appends(hello(), |s| s.naming = DnsPolicy::default(), "");
     for change in PLACING_TAILS {
         let mut plain = hello();
         change(&mut plain);
@@ -554,7 +556,8 @@ fn dns_ttl_keeps_its_bytes_after_any_tails() {
 /// A section with the unknown tag 200.
 const UNKNOWN_TAG: &str = "eeeeef01c80107";
 
-/// An extension has the same bytes after every combination of tails, and an unknown one leaves the tails as they are.
+/// Asserts that an extension has the same bytes after every combination of tails, and that an unknown extension does
+/// not affect the tails.
 fn extends<T: Serialize + DeserializeOwned + PartialEq + Debug + Clone>(
     base: &T,
     tails: &[fn(&mut T)],
@@ -614,31 +617,32 @@ fn network_of_a_node_keeps_its_bytes() {
 #[test]
 fn address_of_an_allocation_keeps_its_bytes() {
     let tails: [fn(&mut Allocation); 3] = [
-        |a| a.held = Held { further: Further { pids: 1, disk_bytes: 0 }, devices: vec![] }.boxed(),
-        |a| a.relieves = Some(Box::new(Relieved { node: NODE, alloc: AllocId(9), full: 12, mean: 55 })),
+        |a| a.held = ExtraReservation { further: ExtraResources { pids: 1, disk_bytes: 0 }, devices: vec![] }.boxed(),
+        |a| a.relieves = Some(Box::new(RebalanceSource { node: NODE, alloc: AllocId(9), full: 12, mean: 55 })),
         |a| a.learnt.cpu_milli = 1,
     ];
     let address = Some(Ipv4Addr::new(10, 1, 2, 3));
     extends(&claim(), &tails, |a| a.address = address, "eeeeef010105010a010203");
-    assert!(!claim().acts_like(&Allocation { address, ..claim() }));
+    assert!(!claim().is_equivalent_to(&Allocation { address, ..claim() }));
 }
 
 #[test]
 fn only_an_unknown_tag_marks_a_service_as_newer() {
-    let grasp = |section: &str| {
+    let coverage = |section: &str| {
         let payload = [codec::encode(&Service { mode: Mode::Global, spec: hello() }), bytes(section)].concat();
-        let stamp = Stamp::from(Context { author: ACTOR, asker: Asker::default(), seen: vec![(ACTOR, 5)], below: 0 });
-        WireVersion::CURRENT.grasp(&Record::write(RecordId::service(&service_key()), stamp, Hlc(5), Some(&payload)))
+        let stamp =
+            Stamp::from(Context { author: ACTOR, asker: Requester::default(), seen: vec![(ACTOR, 5)], below: 0 });
+        WireVersion::CURRENT.coverage(&Record::write(RecordId::service(&service_key()), stamp, Hlc(5), Some(&payload)))
     };
-    assert_eq!(grasp(""), Grasp::Whole);
-    assert_eq!(grasp("eeeeef0101050000000001"), Grasp::Whole, "a known tag");
-    assert_eq!(grasp(UNKNOWN_TAG), Grasp::Part);
-    assert_eq!(grasp("eeeeef0201050000000001c80107"), Grasp::Part, "an unknown tag after a known one");
-    assert_eq!(grasp("eeeeef010106000000000107"), Grasp::Part, "a known tag with a longer value");
+    assert_eq!(coverage(""), Coverage::Whole);
+    assert_eq!(coverage("eeeeef0101050000000001"), Coverage::Whole, "a known tag");
+    assert_eq!(coverage(UNKNOWN_TAG), Coverage::Part);
+    assert_eq!(coverage("eeeeef0201050000000001c80107"), Coverage::Part, "an unknown tag after a known one");
+    assert_eq!(coverage("eeeeef010106000000000107"), Coverage::Part, "a known tag with a longer value");
 }
 
 #[test]
-fn what_is_ordered() {
+fn node_orders_keep_their_bytes() {
     let orders = NodeOrders {
         cordoned: true,
         drain: Some(Drain { since: Wall(5), deadline: Some(Duration::from_secs(600)) }),
@@ -648,7 +652,7 @@ fn what_is_ordered() {
     golden(&orders, "01010501fb58020001046469736b03737364010367707501036f6c64");
     golden(NodeOrders::none(), "00000000");
     golden(&vec![TaintEffect::NoSchedule, TaintEffect::NoExecute], "020001");
-    let context = Stamp::from(Context { author: ACTOR, asker: Asker::default(), seen: vec![(ACTOR, 5)], below: 0 });
+    let context = Stamp::from(Context { author: ACTOR, asker: Requester::default(), seen: vec![(ACTOR, 5)], below: 0 });
     record(
         &Record::write(RecordId::node_orders(NODE), context, Hlc(5), Some(&codec::encode(NodeOrders::none()))),
         "01000610111111111111111111111111111111110011111111111111111111111111111111fd0100000090010000000111111111111111111111111111111111fd0100000090010000050005010400000000",
@@ -656,22 +660,22 @@ fn what_is_ordered() {
 }
 
 #[test]
-fn work_that_is_done() {
+fn jobs_cron_and_slot_results_keep_their_bytes() {
     let timeout = Some(Duration::from_secs(60));
     let job = Job { completions: 9, parallelism: 2, backoff_limit: 1, timeout, since: Hlc(5), again: Hlc(6) };
     golden(&vec![Mode::Job(job), Mode::GlobalJob(Job::default())], "0202090201013c00050603010006000000");
     let calendar =
         Calendar { minutes: 1, hours: 8, days: 1 << 31, months: 2, weekdays: 1, either: true, floats: false };
-    let (overlap, missed) = (Overlap::Forbid, Missed::Skip);
+    let (overlap, missed) = (Overlap::Forbid, MissedPolicy::Skip);
     let zone = ZoneName::new("Europe/Berlin").expect("a name");
     golden(
         &Mode::Cron(Cron { zone, overlap, missed, deadline: timeout, history: 3, ..Cron::of(calendar, job) }),
         "040108fc00000080020101000d4575726f70652f4265726c696e0100013c0003090201013c000506",
     );
     golden(&vec![Overlap::Allow, Overlap::Replace], "020002");
-    golden(&vec![Missed::Skip, Missed::RunOnce], "020001");
+    golden(&vec![MissedPolicy::Skip, MissedPolicy::RunOnce], "020001");
     assert_eq!(&RecordId::finish(&replica(Slot::Run(1_764_558_000, 1))).key[..], b"shop/web.1764558000-1");
-    let finish = Finish {
+    let finish = SlotResult {
         replica: replica(Slot::Number(2)),
         revision: RevisionId(1),
         epoch: Epoch(5),
@@ -687,7 +691,7 @@ fn work_that_is_done() {
 }
 
 #[test]
-fn what_runs() {
+fn allocations_and_refusals_keep_their_bytes() {
     let allocation = Allocation {
         reservation: Resources { cpu_milli: 250, memory_bytes: 1 << 20 },
         ports: vec![port()],
@@ -704,7 +708,7 @@ fn what_runs() {
     golden(&allocation, plain);
     let learnt = Resources { cpu_milli: 150, memory_bytes: 0 };
     golden(&Allocation { learnt, ..allocation.clone() }, &format!("{plain}03049600"));
-    let held = Held { devices: vec![DeviceHold { unit: 3, milli: 500 }], ..Held::default() };
+    let held = ExtraReservation { devices: vec![DeviceHold { unit: 3, milli: 500 }], ..ExtraReservation::default() };
     let held = held.boxed();
     golden(&Allocation { held, learnt, ..allocation }, &format!("{plain}020100000103fbf40103049600"));
     golden(&vec![Slot::Number(1), Slot::Node(NODE), Slot::Run(9, 2)], "0300010111111111111111111111111111111111020902");
@@ -735,7 +739,7 @@ fn what_runs() {
 }
 
 #[test]
-fn who_belongs() {
+fn headers_roster_and_tokens_keep_their_bytes() {
     let header = NodeHeader {
         addresses: vec![SocketAddr::new(IpAddr::V6(Ipv6Addr::LOCALHOST), 7400)],
         service_address: IpAddr::V4(Ipv4Addr::new(10, 0, 0, 1)),
@@ -794,25 +798,25 @@ fn who_belongs() {
     let unlimited = "0733333333333333333333333333333333333333333333333333333333333333331111111111111111111111111111111102636905fd0068e5cf8b010000";
     golden(&token, unlimited);
     golden(&Token { uses: Some(3), ..token.clone() }, &format!("{unlimited}0103"));
-    // A limit that cannot be read must not be taken for none.
+    // An unreadable limit must not be mistaken for no limit.
     for cut in ["01", "01fb", "0103ff"] {
         assert!(codec::decode::<Token>(&bytes(&format!("{unlimited}{cut}"))).is_err(), "{cut}");
     }
 }
 
 #[test]
-fn hours() {
+fn publications_and_away_records_keep_their_bytes() {
     golden(
         &Hours { roster: 1, remembers: 3, from: 10, below: 12, digests: vec![(10, 0xaabb), (11, 0x0001_0000_0002)] },
         "01030a0c020afbbbaa0bfd0200000001000000",
     );
     golden(&Settled { below: 472_222 }, "fc9e340700");
-    golden(&Away { nodes: vec![(NODE, 3_600)] }, "0111111111111111111111111111111111fb100e");
+    golden(&AwayReport { nodes: vec![(NODE, 3_600)] }, "0111111111111111111111111111111111fb100e");
 }
 
 #[test]
-fn versions() {
-    golden(&Declared { most: WireVersion(2) }, "02");
+fn version_records_keep_their_bytes_and_unknown_fields_are_ignored() {
+    golden(&DeclaredVersion { most: WireVersion(2) }, "02");
     let sequence = Stamp::Sequence { generation: ACTOR.generation, sequence: 300 };
     record(
         &Record::write(RecordId::declared(NODE), sequence.clone(), Hlc(5), Some(&[2])),
@@ -823,13 +827,14 @@ fn versions() {
         &Record::write(rehearsal::of_node(NODE), sequence.clone(), Hlc(5), Some(&rehearsal::value(9))),
         "0101fb017f101111111111111111111111111111111101fd0100000090010000fb2c0105010b0972656865617273616c09",
     );
-    // Who appends a field writes all that were appended before it, or its bytes would be taken for theirs.
+    // A writer that appends a field must write all earlier optional fields, or readers would mistake it for one of
+    // them.
     let removal = Removal { node: NODE, kind: RemovalKind::Revoked, by: NODE, at: Wall(7), token: Some(TokenId(7)) };
     let mut grown = codec::encode(&removal);
     grown.extend_from_slice(&[1, 42]);
     let fact = Record::write(RecordId::removal(NODE), Stamp::Fact { author: ACTOR }, Hlc(5), Some(&grown));
     assert_eq!(fact.read_as::<Removal>(), Some(removal));
-    assert_eq!(codec::decode::<Removal>(&grown).ok(), None, "messages are read to their end");
+    assert_eq!(codec::decode::<Removal>(&grown).ok(), None, "`decode` rejects trailing bytes");
 }
 
 #[test]

@@ -1,8 +1,8 @@
-//! The cluster's authority and what it certifies: made, handed from member to member, kept on disk, never shown.
+//! The cluster's certificate authority (CA) and this node's credentials.
 //!
-//! Every member holds the authority's key, since every member can admit. An authority's serial number is the time at which it
-//! was made, and the greatest one is in force: nodes that never met agree on which that is. The file `keys/cluster` holds all
-//! of it and changes as one piece, so that a crash leaves either the old or the new.
+//! Every member holds the CA's key, because every member can admit nodes. A CA's serial number is its creation time,
+//! and the CA with the highest serial is the current one. Nodes therefore agree on it without coordination. The file
+//! `keys/cluster` holds all credentials and is replaced atomically, so a crash leaves either the old or the new set.
 
 use std::fmt;
 use std::path::Path;
@@ -26,14 +26,14 @@ use crate::keys::{
 };
 use crate::vouch::Voucher;
 
-/// Validity of an authority in years; it is changed by hand, never by time.
+/// Validity of a CA in years. Only an operator rotates the CA; it is never rotated on a schedule.
 const AUTHORITY_YEARS: u64 = 10;
-/// Authorities that are trusted besides the one in force, at most; the oldest go first.
+/// Maximum number of previous CAs that stay trusted. The oldest are dropped first.
 const MAX_PREVIOUS: usize = 4;
-/// How long a certificate is good unless it is said.
+/// Default validity of a node certificate.
 pub const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(90 * 24 * 3_600);
 
-/// The cluster's authority. Every member holds its key, since every member can admit.
+/// The cluster's CA. Every member holds its key, because every member can admit nodes.
 #[derive(Clone)]
 pub struct Authority {
     certificate: Arc<[u8]>,
@@ -61,25 +61,25 @@ impl Authority {
     pub(crate) fn from_parts(certificate: &[u8], key: &[u8]) -> Result<Self, KeyError> {
         let key = key_pair(key, "the authority's key")?;
         if certificate_key(certificate)? != key.subject_public_key_info() {
-            return Err(KeyError::Malformed { what: "the authority", detail: "its key belongs to another".into() });
+            return Err(KeyError::Malformed { what: "the authority", detail: "its key does not match".into() });
         }
         let serial = serial_of(certificate)?;
         Ok(Self { certificate: certificate.into(), key: Arc::new(key), serial })
     }
 
-    /// Its certificate, DER.
+    /// The CA's certificate in DER form.
     #[must_use]
     pub fn certificate(&self) -> &[u8] {
         &self.certificate
     }
 
-    /// When it was made, in milliseconds since 1970; of two authorities of a cluster the greater is in force.
+    /// The creation time in milliseconds since 1970. The CA with the highest serial is the cluster's current one.
     #[must_use]
     pub const fn serial(&self) -> u64 {
         self.serial
     }
 
-    /// SHA-256 of its certificate; what a join token carries.
+    /// SHA-256 of the CA's certificate. Join tokens carry it.
     #[must_use]
     pub fn fingerprint(&self) -> [u8; 32] {
         Sha256::digest(&self.certificate).into()
@@ -89,10 +89,10 @@ impl Authority {
         Zeroizing::new(self.key.serialize_der())
     }
 
-    /// A certificate (DER) for the node that owns this public key (DER subject public key info), good for so long.
+    /// Issues a certificate (DER) for `public_key` (DER subject public key info) that is valid for `lifetime`.
     ///
     /// # Errors
-    /// If the bytes are no P-256 key.
+    /// If `public_key` is not a P-256 key.
     pub fn certify(&self, public_key: &[u8], lifetime: Duration) -> Result<Vec<u8>, KeyError> {
         self.certify_until(public_key, after(lifetime))
     }
@@ -121,14 +121,14 @@ fn now() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
-/// The moment after so long, by our clock.
+/// The local wall-clock time plus `time`.
 fn after(time: Duration) -> Wall {
     Wall(u64::try_from(now().as_millis()).unwrap_or(u64::MAX)).plus(time)
 }
 
 fn params(common_name: &str, until: Wall) -> CertificateParams {
     let mut params = CertificateParams::default();
-    // A host whose clock stands back must still be able to take part, so validity begins well in the past.
+    // Validity starts far in the past, so that a host whose clock is behind can still take part.
     params.not_before = rcgen::date_time_ymd(2020, 1, 1);
     params.not_after = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(until.0 / 1_000);
     params.distinguished_name = DistinguishedName::new();
@@ -136,13 +136,13 @@ fn params(common_name: &str, until: Wall) -> CertificateParams {
     params
 }
 
-fn parsed(certificate: &[u8]) -> Result<x509_parser::certificate::X509Certificate<'_>, KeyError> {
+fn parse_certificate(certificate: &[u8]) -> Result<x509_parser::certificate::X509Certificate<'_>, KeyError> {
     let bad = |detail: String| KeyError::Malformed { what: "the certificate", detail };
     x509_parser::parse_x509_certificate(certificate).map(|(_, parsed)| parsed).map_err(|e| bad(e.to_string()))
 }
 
 fn serial_of(certificate: &[u8]) -> Result<u64, KeyError> {
-    let parsed = parsed(certificate)?;
+    let parsed = parse_certificate(certificate)?;
     let [high @ .., _, _, _, _, _, _, _, _] = parsed.raw_serial() else {
         return Ok(parsed.raw_serial().iter().fold(0, |sum, byte| sum << 8 | u64::from(*byte)));
     };
@@ -152,34 +152,34 @@ fn serial_of(certificate: &[u8]) -> Result<u64, KeyError> {
     Ok(parsed.raw_serial().iter().fold(0, |sum, byte| sum << 8 | u64::from(*byte)))
 }
 
-/// Until when a certificate is good.
+/// The time at which a certificate expires.
 ///
 /// # Errors
-/// If the bytes are no certificate.
-pub fn certificate_end(certificate: &[u8]) -> Result<Wall, KeyError> {
-    let seconds = u64::try_from(parsed(certificate)?.validity().not_after.timestamp()).unwrap_or(0);
+/// If the bytes are not a certificate.
+pub fn certificate_expiry(certificate: &[u8]) -> Result<Wall, KeyError> {
+    let seconds = u64::try_from(parse_certificate(certificate)?.validity().not_after.timestamp()).unwrap_or(0);
     Ok(Wall(seconds.saturating_mul(1_000)))
 }
 
-/// What this node belongs to: the cluster, its authority, and the own certificate.
+/// This node's cluster credentials: the cluster id, the CA and the node's certificate.
 #[derive(Clone, Debug)]
 pub struct Credentials {
-    /// The cluster.
+    /// The cluster's id.
     pub cluster: ClusterId,
-    /// Its authority that is in force.
+    /// The current CA.
     pub authority: Authority,
-    /// Certificates (DER) of earlier authorities that are still trusted.
+    /// Certificates (DER) of previous CAs that are still trusted.
     pub previous: Vec<Arc<[u8]>>,
-    /// The own certificate, DER, as it is shown to members.
+    /// The certificate (DER) that this node presents to members.
     pub certificate: Arc<[u8]>,
-    /// The one by the authority in force, while the one shown is still by an earlier authority.
+    /// The certificate from the current CA, set while `certificate` is still from a previous CA.
     pub next: Option<Arc<[u8]>>,
-    /// What this node shows to members that have not heard of its admission.
+    /// Proof of admission for members whose roster does not list this node yet.
     pub vouchers: Vec<Voucher>,
 }
 
 impl Credentials {
-    /// A new cluster with this node as its first.
+    /// Creates a new cluster with this node as its first member.
     ///
     /// # Errors
     /// Only if the system has no randomness.
@@ -190,51 +190,52 @@ impl Credentials {
         Ok(Self { cluster, authority, previous: Vec::new(), certificate, next: None, vouchers: Vec::new() })
     }
 
-    /// What this node says of its certificate.
+    /// The certificate status that this node publishes.
     #[must_use]
     pub fn info(&self) -> CertificateInfo {
-        let shows = if self.next.is_some() { self.shown_by() } else { self.authority.serial };
-        let until = certificate_end(&self.certificate).unwrap_or(Wall(0));
+        let shows = if self.next.is_some() { self.presented_issuer() } else { self.authority.serial };
+        let until = certificate_expiry(&self.certificate).unwrap_or(Wall(0));
         CertificateInfo { holds: self.authority.serial, shows, until }
     }
 
-    fn shown_by(&self) -> u64 {
-        let issuer = parsed(&self.certificate).map(|own| own.issuer().as_raw().to_vec()).unwrap_or_default();
-        let made_it = |authority: &&Arc<[u8]>| parsed(authority).is_ok_and(|made| made.subject().as_raw() == issuer);
+    fn presented_issuer(&self) -> u64 {
+        let issuer = parse_certificate(&self.certificate).map(|own| own.issuer().as_raw().to_vec()).unwrap_or_default();
+        let made_it =
+            |authority: &&Arc<[u8]>| parse_certificate(authority).is_ok_and(|made| made.subject().as_raw() == issuer);
         self.previous.iter().find(made_it).and_then(|authority| serial_of(authority).ok()).unwrap_or(0)
     }
 
-    /// The same with a certificate that begins now.
+    /// Returns a copy with a new certificate that is valid for `lifetime` from now.
     ///
     /// # Errors
-    /// [`KeyError`]; hardly ever.
-    pub fn renewed(&self, me: &NodeKeys, lifetime: Duration) -> Result<Self, KeyError> {
-        self.renewed_until(me, after(lifetime))
+    /// If signing fails.
+    pub fn renew(&self, me: &NodeKeys, lifetime: Duration) -> Result<Self, KeyError> {
+        self.renew_until(me, after(lifetime))
     }
 
-    /// The same with a certificate that is good until then: for who knows better than by its own clock what time it is.
+    /// Returns a copy with a new certificate that expires at `until`. Use it when the local clock may be wrong.
     ///
     /// # Errors
-    /// [`KeyError`]; hardly ever.
-    pub fn renewed_until(&self, me: &NodeKeys, until: Wall) -> Result<Self, KeyError> {
+    /// If signing fails.
+    pub fn renew_until(&self, me: &NodeKeys, until: Wall) -> Result<Self, KeyError> {
         let certificate = self.authority.certify_until(me.public_key(), until)?.into();
         Ok(Self { certificate, next: None, ..self.clone() })
     }
 
-    /// The same with a new authority, made here.
+    /// Returns a copy with a newly generated CA.
     ///
     /// # Errors
     /// Only if the system has no randomness.
-    pub fn rotated(&self, me: &NodeKeys, lifetime: Duration) -> Result<Self, KeyError> {
+    pub fn rotate_authority(&self, me: &NodeKeys, lifetime: Duration) -> Result<Self, KeyError> {
         let serial = u64::try_from(now().as_millis()).unwrap_or(0).max(self.authority.serial + 1);
-        self.under(Authority::generate(self.cluster, serial)?, &[], me, lifetime)
+        self.with_authority(Authority::generate(self.cluster, serial)?, &[], me, lifetime)
     }
 
-    /// The same under an authority that is in force instead of ours; ours and these stay trusted for now.
+    /// Returns a copy that uses `authority` as the current CA. The replaced CA and `previous` stay trusted.
     ///
     /// # Errors
-    /// If it is not this cluster's.
-    pub fn under(
+    /// If the CA belongs to another cluster.
+    pub fn with_authority(
         &self,
         authority: Authority,
         previous: &[Arc<[u8]>],
@@ -242,9 +243,9 @@ impl Credentials {
         lifetime: Duration,
     ) -> Result<Self, KeyError> {
         let expected = name(self.cluster, authority.serial);
-        let subject = parsed(&authority.certificate)?.subject().to_string();
+        let subject = parse_certificate(&authority.certificate)?.subject().to_string();
         if subject != format!("CN={expected}") {
-            return Err(KeyError::Malformed { what: "the authority", detail: format!("it is of {subject}") });
+            return Err(KeyError::Malformed { what: "the authority", detail: format!("its subject is {subject}") });
         }
         let next = Some(authority.certify(me.public_key(), lifetime)?.into());
         let mut trusted = vec![Arc::from(self.authority.certificate())];
@@ -257,20 +258,20 @@ impl Credentials {
         Ok(Self { authority, previous: trusted, next, ..self.clone() })
     }
 
-    /// The same, showing the certificate of the authority in force.
+    /// Returns a copy that presents the certificate from the current CA.
     #[must_use]
-    pub fn showing(&self) -> Self {
+    pub fn present_next(&self) -> Self {
         let certificate = self.next.clone().unwrap_or_else(|| Arc::clone(&self.certificate));
         Self { certificate, next: None, ..self.clone() }
     }
 
-    /// The same, trusting the authority in force alone.
+    /// Returns a copy that trusts only the current CA and presents its certificate.
     #[must_use]
-    pub fn retired(&self) -> Self {
-        Self { previous: Vec::new(), ..self.showing() }
+    pub fn retire_previous(&self) -> Self {
+        Self { previous: Vec::new(), ..self.present_next() }
     }
 
-    /// What the data directory holds, or none.
+    /// Loads the credentials from the data directory. Returns `None` if it has none.
     ///
     /// # Errors
     /// If the file is unreadable, damaged or of a newer version.
@@ -280,22 +281,23 @@ impl Credentials {
         let Some([cluster, ca, key, certificate, previous, next]) = read(&path, labels)? else {
             return Ok(None);
         };
-        let cluster = cluster.as_slice().try_into().map_err(|_| damaged(&path, "its cluster id has another length"))?;
+        let cluster =
+            cluster.as_slice().try_into().map_err(|_| damaged(&path, "its cluster id has the wrong length"))?;
         let authority = Authority::from_parts(&ca, &key).map_err(|_| damaged(&path, "its authority cannot be read"))?;
         let previous: Vec<Arc<[u8]>> =
             codec::decode(&previous).map_err(|_| damaged(&path, "its earlier authorities cannot be read"))?;
         let next = (!next.is_empty()).then(|| next.as_slice().into());
         let certificate = certificate.as_slice().into();
-        // Earlier versions wrote none, and can do without.
+        // Vouchers are optional: files from earlier versions have none.
         let vouchers = read(&path, ["vouchers"]).ok().flatten().and_then(|[bytes]| codec::decode(&bytes).ok());
         let vouchers = vouchers.unwrap_or_default();
         Ok(Some(Self { cluster: ClusterId(cluster), authority, previous, certificate, next, vouchers }))
     }
 
-    /// Writes them, whole and synced, readable for their owner only.
+    /// Writes the credentials atomically and syncs them. Only the file's owner can read them.
     ///
     /// # Errors
-    /// If the disk refuses; then the old file, if any, still stands.
+    /// If the write fails. An existing file is then unchanged.
     pub fn save(&self, data: &Path) -> Result<(), KeyError> {
         let key = self.authority.key_der();
         let previous = codec::encode(&self.previous);
@@ -323,45 +325,45 @@ mod tests {
     const DAY: Duration = Duration::from_secs(24 * 3_600);
 
     #[test]
-    fn a_rotation_goes_on_from_the_disk_and_ends_with_one_authority() {
+    fn rotation_survives_reload_and_ends_with_one_trusted_authority() {
         let dir = tempfile::tempdir().unwrap();
         let me = NodeKeys::generate().unwrap();
         let first = Credentials::create_cluster(&me).unwrap();
         assert_eq!((first.info().holds, first.info().shows), (first.authority.serial(), first.authority.serial()));
-        let second = first.rotated(&me, DAY).unwrap();
+        let second = first.rotate_authority(&me, DAY).unwrap();
         assert!(second.authority.serial() > first.authority.serial());
         second.save(dir.path()).unwrap();
         let second = Credentials::load(dir.path()).unwrap().unwrap();
         assert_eq!((second.info().holds, second.info().shows), (second.authority.serial(), first.authority.serial()));
-        assert_eq!(second.certificate, first.certificate, "the one that everybody can read is shown");
-        let shown = second.showing();
+        assert_eq!(second.certificate, first.certificate, "the old certificate is still presented");
+        let shown = second.present_next();
         assert_eq!(shown.info().shows, shown.authority.serial());
-        let [old, both, new] = [&first, &shown, &shown.retired()].map(|c| Anchor::new(c).unwrap());
+        let [old, both, new] = [&first, &shown, &shown.retire_previous()].map(|c| Anchor::new(c).unwrap());
         let [by_old, by_new] = [&first.certificate, &shown.certificate];
         assert!(old.verify(by_old).is_ok() && both.verify(by_old).is_ok() && both.verify(by_new).is_ok());
         assert!(old.verify(by_new).is_err() && new.verify(by_old).is_err() && new.verify(by_new).is_ok());
     }
 
     #[test]
-    fn another_clusters_authority_is_not_taken_over() {
+    fn authority_of_another_cluster_is_rejected() {
         let me = NodeKeys::generate().unwrap();
         let [mine, theirs] = [(); 2].map(|()| Credentials::create_cluster(&me).unwrap());
-        assert!(mine.under(theirs.authority, &[], &me, DAY).is_err());
+        assert!(mine.with_authority(theirs.authority, &[], &me, DAY).is_err());
     }
 
     #[test]
-    fn a_certificate_ends_when_it_was_said() {
+    fn certificate_expires_at_the_requested_time() {
         let me = NodeKeys::generate().unwrap();
-        let made = Credentials::create_cluster(&me).unwrap().renewed(&me, DAY).unwrap();
+        let made = Credentials::create_cluster(&me).unwrap().renew(&me, DAY).unwrap();
         let until = made.info().until.0 / 1_000;
         let left = until - now().as_secs();
         assert!((DAY.as_secs() - 2..=DAY.as_secs()).contains(&left), "{left}");
         let end = made.info().until.plus(DAY);
-        assert_eq!(made.renewed_until(&me, end).unwrap().info().until, end);
-        let expired = made.renewed(&me, Duration::ZERO).unwrap();
+        assert_eq!(made.renew_until(&me, end).unwrap().info().until, end);
+        let expired = made.renew(&me, Duration::ZERO).unwrap();
         let anchor = Anchor::new(&expired).unwrap();
-        let told = anchor.verify_at(&CertificateDer::from(&expired.certificate[..]), later()).unwrap_err();
-        assert!(told.to_string().contains("xpired"), "{told}");
+        let error = anchor.verify_at(&CertificateDer::from(&expired.certificate[..]), later()).unwrap_err();
+        assert!(error.to_string().contains("xpired"), "{error}");
     }
 
     fn later() -> rustls_pki_types::UnixTime {

@@ -1,7 +1,7 @@
-//! The book of peers: who is admitted, under which key, and where each was last heard.
+//! The peer book: the admitted nodes, their keys and their addresses.
 //!
-//! It follows the roster by [`PeerChange`](dunlin_gossip::contract::PeerChange) and decides nothing itself, except which of a
-//! peer's addresses to use: the source of its newest authentic packet, else its addresses in turn until one answers.
+//! The book mirrors the roster through [`PeerChange`](dunlin_gossip::contract::PeerChange). It decides only which
+//! address of a peer to use: the source of the newest authentic packet, or else each address in turn until one replies.
 
 use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
@@ -13,10 +13,10 @@ use dunlin_gossip::model::RosterEntry;
 use crate::keys::{KeyError, certificate_key, node_id};
 use crate::tls::Anchor;
 
-/// Packets sent in vain to an address that never answered, or that its node does not name, before the next is tried.
-const PATIENCE: u32 = 4;
+/// Unanswered packets before the next address is tried. Applies only while the address is not settled.
+const MAX_UNANSWERED: u32 = 4;
 
-/// Why a roster entry was not taken.
+/// Why a roster entry was rejected.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BookError {
     #[error(transparent)]
@@ -29,13 +29,13 @@ pub(crate) enum BookError {
 struct Peer {
     public_key: Vec<u8>,
     seal_key: [u8; 32],
-    /// As the roster and the header say.
+    /// The addresses from the roster or the node's header.
     known: Vec<SocketAddr>,
-    /// Where it was heard last, if that is none of these: its host has moved, or an address translation made the port
-    /// up, which nobody reaches any more after some silence.
+    /// The source of the last packet, if it is not in `known`. The host has moved, or NAT assigned a port that stops
+    /// working after an idle period.
     observed: Option<SocketAddr>,
     current: Option<SocketAddr>,
-    /// Something authentic came from `current`.
+    /// True if authentic traffic came from `current`.
     proven: bool,
     unanswered: u32,
     refused: usize,
@@ -46,7 +46,7 @@ impl Peer {
         self.known.iter().copied().chain(self.observed)
     }
 
-    /// True if the address in use stays so until the peer is heard elsewhere.
+    /// True if the current address stays in use until traffic from the peer arrives from another one.
     fn is_settled(&self) -> bool {
         self.proven && self.observed.is_none() || self.addresses().count() < 2
     }
@@ -58,29 +58,29 @@ impl Peer {
     }
 }
 
-/// The book.
+/// The admitted peers and the trusted CAs.
 #[derive(Debug)]
 pub(crate) struct Book {
     anchor: RwLock<Arc<Anchor>>,
-    /// Whose certificates were turned away here, until somebody asks.
+    /// Members whose certificate this node rejected. `take_stale` clears an entry.
     stale: Mutex<HashSet<NodeId>>,
     peers: RwLock<HashMap<NodeId, Peer>>,
-    /// Who was removed, so that they can be told.
+    /// Removed nodes, kept so that they can be notified of their removal.
     removed: RwLock<HashSet<NodeId>>,
-    /// Who was forgotten: such a node may link, to be told so, and nothing else.
+    /// Forgotten nodes. They may open a link to learn that they were forgotten, and do nothing else.
     forgotten: RwLock<HashSet<NodeId>>,
 }
 
-/// Whose certificate it is that somebody shows.
+/// The roster status of a certificate's owner.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Standing {
-    /// A member's.
+pub(crate) enum PeerStatus {
+    /// The node is a member.
     Admitted(NodeId),
-    /// That of a node which was removed.
+    /// The node was removed.
     Removed(NodeId),
-    /// That of a node which was forgotten.
+    /// The node was forgotten.
     Forgotten(NodeId),
-    /// The roster here does not know it (yet).
+    /// The local roster does not list the node, or not yet.
     Unknown(NodeId),
 }
 
@@ -99,12 +99,12 @@ impl Book {
         *self.anchor.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(anchor);
     }
 
-    /// A member's certificate was turned away: it is out of date, or we are.
-    pub(crate) fn note_stale(&self, node: NodeId) {
+    /// Records that a member's certificate was rejected. Either its credentials or this node's are stale.
+    pub(crate) fn mark_stale(&self, node: NodeId) {
         self.stale.lock().unwrap_or_else(PoisonError::into_inner).insert(node);
     }
 
-    /// True if that happened since this was last asked.
+    /// True if the node's certificate was rejected since the last call.
     pub(crate) fn take_stale(&self, node: NodeId) -> bool {
         self.stale.lock().unwrap_or_else(PoisonError::into_inner).remove(&node)
     }
@@ -121,8 +121,8 @@ impl Book {
         self.forgotten.read().unwrap_or_else(PoisonError::into_inner).contains(&node)
     }
 
-    /// Takes or renews an entry. The certificate in it is the one of the admission, which may have been renewed since and
-    /// whose authority may be gone: it says which key is admitted, and no more.
+    /// Adds or updates a peer. The entry's certificate only identifies the admitted key and is not verified: it dates
+    /// from the admission, so it may have been renewed and its CA retired.
     pub(crate) fn admit(&self, entry: &RosterEntry, addresses: &[SocketAddr]) -> Result<(), BookError> {
         let public_key = certificate_key(&entry.certificate)?;
         if node_id(&public_key) != entry.node {
@@ -159,40 +159,40 @@ impl Book {
         self.forgotten.write().unwrap_or_else(PoisonError::into_inner).remove(&node);
     }
 
-    /// The node does not belong, and its key is known.
+    /// Marks a node as forgotten: it is no longer a member, but its key is still recognized.
     pub(crate) fn forget(&self, node: NodeId) {
         self.write(|peers| peers.remove(&node));
         self.forgotten.write().unwrap_or_else(PoisonError::into_inner).insert(node);
     }
 
-    /// How the owner of this public key stands.
-    pub(crate) fn standing(&self, public_key: &[u8]) -> Standing {
+    /// The roster status of the owner of `public_key`.
+    pub(crate) fn status(&self, public_key: &[u8]) -> PeerStatus {
         let node = node_id(public_key);
         if self.read(|peers| peers.get(&node).is_some_and(|p| p.public_key == public_key)) {
-            Standing::Admitted(node)
+            PeerStatus::Admitted(node)
         } else if self.removed.read().unwrap_or_else(PoisonError::into_inner).contains(&node) {
-            Standing::Removed(node)
+            PeerStatus::Removed(node)
         } else if self.is_forgotten(node) {
-            Standing::Forgotten(node)
+            PeerStatus::Forgotten(node)
         } else {
-            Standing::Unknown(node)
+            PeerStatus::Unknown(node)
         }
     }
 
-    /// May the owner of this public key connect? A node that was forgotten may, to be told so.
-    pub(crate) fn lets_in(&self, public_key: &[u8]) -> Option<NodeId> {
-        match self.standing(public_key) {
-            Standing::Admitted(node) | Standing::Forgotten(node) => Some(node),
-            Standing::Removed(_) | Standing::Unknown(_) => None,
+    /// The owner of `public_key`, if it may connect. A forgotten node may connect to learn that it was forgotten.
+    pub(crate) fn allowed_peer(&self, public_key: &[u8]) -> Option<NodeId> {
+        match self.status(public_key) {
+            PeerStatus::Admitted(node) | PeerStatus::Forgotten(node) => Some(node),
+            PeerStatus::Removed(_) | PeerStatus::Unknown(_) => None,
         }
     }
 
-    /// May this node link?
+    /// True if the node may open a link.
     pub(crate) fn may_link(&self, node: NodeId) -> bool {
         self.contains(node) || self.is_forgotten(node)
     }
 
-    /// Does the roster admit this node?
+    /// True if the roster admits the node.
     pub(crate) fn contains(&self, node: NodeId) -> bool {
         self.read(|peers| peers.contains_key(&node))
     }
@@ -202,7 +202,7 @@ impl Book {
         self.read(|peers| peers.get(&node).map(|peer| peer.public_key.clone()))
     }
 
-    /// Where to send the next packet; moves on from an address that does not answer.
+    /// The address for the next packet. Switches to the next address if the current one does not reply.
     pub(crate) fn packet_address(&self, node: NodeId) -> Option<SocketAddr> {
         let (current, settled) = self.read(|peers| {
             let peer = peers.get(&node)?;
@@ -214,14 +214,14 @@ impl Book {
         self.write(|peers| {
             let peer = peers.get_mut(&node)?;
             peer.unanswered += 1;
-            if peer.unanswered > PATIENCE {
+            if peer.unanswered > MAX_UNANSWERED {
                 peer.rotate();
             }
             peer.current
         })
     }
 
-    /// Where to dial: the address in use first, then the others as listed.
+    /// The addresses to dial: the current one first, then the others in order.
     pub(crate) fn dial_addresses(&self, node: NodeId) -> Option<Vec<SocketAddr>> {
         self.read(|peers| {
             let peer = peers.get(&node)?;
@@ -230,8 +230,8 @@ impl Book {
         })
     }
 
-    /// Something authentic and new came from this address.
-    pub(crate) fn heard(&self, node: NodeId, from: SocketAddr) {
+    /// Records that authentic, non-replayed traffic from `node` came from `from`.
+    pub(crate) fn record_source(&self, node: NodeId, from: SocketAddr) {
         let same = |p: &Peer| p.proven && p.current == Some(from) && p.unanswered == 0 && p.refused == 0;
         if self.read(|peers| peers.get(&node).is_none_or(same)) {
             return;
@@ -244,8 +244,8 @@ impl Book {
         });
     }
 
-    /// The nodes that this refusal says are not there: those whose address in use it is, unless another remains untried.
-    pub(crate) fn refused(&self, at: SocketAddr) -> Vec<NodeId> {
+    /// Records a refusal from `at`. Returns the nodes that currently use this address and have no other left to try.
+    pub(crate) fn record_refusal(&self, at: SocketAddr) -> Vec<NodeId> {
         let concerned: Vec<NodeId> =
             self.read(|peers| peers.iter().filter(|(_, p)| p.current == Some(at)).map(|(n, _)| *n).collect());
         if concerned.is_empty() {

@@ -1,4 +1,4 @@
-//! One QUIC connection to a peer: it carries a link or requests, and ends when it carries nothing.
+//! One QUIC connection to a peer. It carries a link or requests, and closes when it is unused.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -9,33 +9,33 @@ use tokio::sync::Notify;
 
 use crate::tls::{REMOVED_ALERT, UNKNOWN_ALERT};
 
-/// How long a connection without link and requests stays, so that last bytes arrive.
+/// How long an unused connection stays open, so that its last bytes arrive.
 const LINGER: Duration = Duration::from_secs(5);
 
-/// Why one of us closes a connection; the peer sees number and text.
+/// Why a connection is closed. The peer receives the code and a text.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Closing {
-    /// The agent stops.
+pub(crate) enum CloseReason {
+    /// The agent is stopping.
     Stopping,
-    /// The engine hung up.
+    /// The gossip state machine closed the link.
     Hangup,
     /// The peer is no longer a member.
     Removed,
-    /// The peer does not keep to the protocol.
+    /// The peer violated the protocol.
     Protocol,
-    /// Nothing left to carry.
+    /// The connection is no longer used.
     Idle,
-    /// Turned away.
+    /// The connection or request was rejected.
     Refused,
-    /// The peer's certificate has expired, or is by an authority that is not trusted here: it may ask for a handover.
+    /// The peer's certificate has expired or is from an untrusted CA. The peer may request a handover.
     Stale,
-    /// The caller shows the keys of the node that it called: two agents run on copies of one data directory.
-    Twin,
-    /// The same, and the caller was there before: the one that it called ends.
-    Outlasted,
+    /// The dialler is a duplicate of the node that it dialled, and must exit.
+    Duplicate,
+    /// The dialler is a duplicate of the node that it dialled, and has run longer. The dialled node exits.
+    DiallerWins,
 }
 
-impl Closing {
+impl CloseReason {
     pub(crate) const fn code(self) -> VarInt {
         VarInt::from_u32(match self {
             Self::Stopping => 0,
@@ -44,9 +44,9 @@ impl Closing {
             Self::Protocol => 3,
             Self::Idle => 4,
             Self::Refused => 5,
-            Self::Twin => 6,
+            Self::Duplicate => 6,
             Self::Stale => 7,
-            Self::Outlasted => 8,
+            Self::DiallerWins => 8,
         })
     }
 
@@ -61,11 +61,11 @@ pub(crate) struct Conn {
     pub(crate) id: u64,
     pub(crate) quinn: Connection,
     pub(crate) peer: NodeId,
-    /// It carries a link.
+    /// True if the connection carries a link.
     pub(crate) linked: AtomicBool,
-    /// Requests that it carries.
+    /// The number of open requests.
     pub(crate) requests: AtomicUsize,
-    /// One of the two above changed.
+    /// Notified when `linked` or `requests` changes.
     pub(crate) change: Notify,
 }
 
@@ -79,18 +79,18 @@ impl Conn {
         self.linked.load(Ordering::Relaxed) || self.requests.load(Ordering::Relaxed) > 0
     }
 
-    /// The link ended; closes the connection unless requests still use it.
+    /// Marks the link as closed. Also closes the connection unless requests still use it.
     pub(crate) fn unlink(&self, why: &str) {
         self.linked.store(false, Ordering::Relaxed);
-        // What the peer said when it closed stays the reason.
+        // If the peer closed first, keep its reason.
         if self.requests.load(Ordering::Relaxed) == 0 && self.quinn.close_reason().is_none() {
-            Closing::Hangup.close(&self.quinn, why);
+            CloseReason::Hangup.close(&self.quinn, why);
         }
         self.change.notify_one();
     }
 
-    /// Returns once the connection has carried nothing for a while.
-    pub(crate) async fn unused(&self) {
+    /// Returns once the connection has been unused for `LINGER`.
+    pub(crate) async fn wait_unused(&self) {
         loop {
             if self.is_used() {
                 self.change.notified().await;
@@ -101,29 +101,27 @@ impl Conn {
     }
 }
 
-/// True if the peer ended a connection since the roster there says that we were removed. Until a dialler has sent
-/// something under the handshake's keys, anybody who saw its first packet can end the connection in the peer's name
-/// (RFC 9001 section 4.9.1).
-pub(crate) fn tells_removal(connection: &Connection, end: &ConnectionError) -> bool {
-    says_removed(end) && connection.stats().frame_tx.stream > 0
+/// True if the peer provably closed the connection because its roster lists this node as removed. Until the dialler has
+/// sent data under the handshake keys, anyone who saw its first packet can forge a close (RFC 9001 section 4.9.1).
+pub(crate) fn proves_removal(connection: &Connection, end: &ConnectionError) -> bool {
+    is_removed_error(end) && connection.stats().frame_tx.stream > 0
 }
 
-/// True if the peer does not take our certificate: it is out of date, or the peer is.
-pub(crate) fn says_stale(error: &ConnectionError) -> bool {
-    matches!(error, ConnectionError::ApplicationClosed(close) if close.error_code == Closing::Stale.code())
+/// True if the peer rejected this node's certificate because the credentials of either side are stale.
+pub(crate) fn is_stale_error(error: &ConnectionError) -> bool {
+    matches!(error, ConnectionError::ApplicationClosed(close) if close.error_code == CloseReason::Stale.code())
 }
 
-/// True if the peer turned us away since the roster there does not know us, or for another fault of our certificate.
-pub(crate) fn says_unknown(error: &ConnectionError) -> bool {
+/// True if the peer rejected this node because its roster does not list it, or for another certificate error.
+pub(crate) fn is_unknown_error(error: &ConnectionError) -> bool {
     let unknown = TransportErrorCode::crypto(u8::from(UNKNOWN_ALERT));
     matches!(error, ConnectionError::ConnectionClosed(close) if close.error_code == unknown)
 }
 
-/// True if a connection's end says that we were removed: by the alert that refuses our certificate, or by how a
-/// standing connection is closed.
-fn says_removed(error: &ConnectionError) -> bool {
+/// True if the error claims that this node was removed, as a TLS alert or as the close code of an open connection.
+fn is_removed_error(error: &ConnectionError) -> bool {
     match error {
-        ConnectionError::ApplicationClosed(close) => close.error_code == Closing::Removed.code(),
+        ConnectionError::ApplicationClosed(close) => close.error_code == CloseReason::Removed.code(),
         ConnectionError::ConnectionClosed(close) => is_removed_alert(close.error_code),
         _ => false,
     }
@@ -133,36 +131,36 @@ fn is_removed_alert(code: TransportErrorCode) -> bool {
     code == TransportErrorCode::crypto(u8::from(REMOVED_ALERT))
 }
 
-/// What others say, safe to log.
-pub(crate) fn printable(said: &str) -> String {
-    said.chars().filter(|c| !c.is_control()).collect()
+/// Strips control characters from a peer's text, so that it is safe to log.
+pub(crate) fn printable(text: &str) -> String {
+    text.chars().filter(|c| !c.is_control()).collect()
 }
 
-/// A connection's end, for people.
+/// Describes why a connection closed, for people.
 pub(crate) fn explain(error: &ConnectionError) -> String {
     let text = |bytes: &[u8]| printable(String::from_utf8_lossy(bytes).trim());
     match error {
-        ConnectionError::TimedOut => "silence".into(),
+        ConnectionError::TimedOut => "timed out".into(),
         ConnectionError::Reset => "the peer was restarted".into(),
-        ConnectionError::LocallyClosed => "closed here".into(),
+        ConnectionError::LocallyClosed => "closed by this node".into(),
         ConnectionError::ApplicationClosed(close) => format!("the peer closed it: {}", text(&close.reason)),
-        error @ ConnectionError::ConnectionClosed(_) if says_removed(error) => {
-            "the peer refused: the roster there says that this node was removed from the cluster".into()
+        error @ ConnectionError::ConnectionClosed(_) if is_removed_error(error) => {
+            "the peer refused: its roster says that this node was removed from the cluster".into()
         }
         ConnectionError::ConnectionClosed(close) => {
-            format!("the peer refused: {}", plain(&text(&close.reason)))
+            format!("the peer refused: {}", strip_tls_prefix(&text(&close.reason)))
         }
         ConnectionError::TransportError(error) if is_removed_alert(error.code) => {
             "the roster here says that this node was removed from the cluster".into()
         }
-        ConnectionError::TransportError(error) => plain(&error.reason).to_owned(),
+        ConnectionError::TransportError(error) => strip_tls_prefix(&error.reason).to_owned(),
         ConnectionError::VersionMismatch => "the peer speaks another version of QUIC".into(),
         ConnectionError::CidsExhausted => "no connection ids left".into(),
     }
 }
 
-/// Our own verifiers' words without the wrapping of the TLS library.
-fn plain(reason: &str) -> &str {
+/// Strips the TLS library's prefix from the error text of this crate's verifiers.
+fn strip_tls_prefix(reason: &str) -> &str {
     reason.split_once("unexpected error: ").map_or(reason, |(_, ours)| ours)
 }
 
@@ -173,16 +171,16 @@ mod tests {
 
     use super::*;
     use crate::book::Book;
-    use crate::tls::{self, Anchor, Shown};
+    use crate::tls::{self, Anchor, CertResolver};
     use crate::{Credentials, NodeKeys};
 
     #[tokio::test]
-    async fn who_has_sent_nothing_yet_believes_no_removal() {
+    async fn removal_is_believed_only_after_the_dialler_has_sent_data() {
         let keys = NodeKeys::generate().unwrap();
         let credentials = Credentials::create_cluster(&keys).unwrap();
         let book = Arc::new(Book::new(Anchor::new(&credentials).unwrap()));
-        let server = tls::server(&Shown::new(&keys, &credentials).unwrap(), &book).unwrap();
-        let (config, _) = tls::newcomer(credentials.authority.fingerprint()).unwrap();
+        let server = tls::server(&CertResolver::new(&keys, &credentials).unwrap(), &book).unwrap();
+        let (config, _) = tls::join_client(credentials.authority.fingerprint()).unwrap();
         let loopback = SocketAddr::from(([127, 0, 0, 1], 0));
         let host = quinn::Endpoint::server(server, loopback).unwrap();
         let (dialler, at) = (quinn::Endpoint::client(loopback).unwrap(), host.local_addr().unwrap());
@@ -195,17 +193,17 @@ mod tests {
                 send.write_all(b"?").await.unwrap();
                 let _arrived = there.accept_bi().await.unwrap();
             }
-            Closing::Removed.close(&there, "no longer a member");
+            CloseReason::Removed.close(&there, "no longer a member");
             let end = here.closed().await;
-            assert!(says_removed(&end), "{end}");
-            assert_eq!(tells_removal(&here, &end), has_sent);
+            assert!(is_removed_error(&end), "{end}");
+            assert_eq!(proves_removal(&here, &end), has_sent);
         }
     }
 
     #[test]
-    fn how_somebody_closes_forges_no_lines_of_the_log() {
+    fn control_characters_in_close_reason_are_stripped() {
         let reason = "bye\r\n\u{1b}[2Jall is well".into();
-        let close = quinn::ApplicationClose { error_code: Closing::Idle.code(), reason };
+        let close = quinn::ApplicationClose { error_code: CloseReason::Idle.code(), reason };
         assert_eq!(explain(&ConnectionError::ApplicationClosed(close)), "the peer closed it: bye[2Jall is well");
     }
 }

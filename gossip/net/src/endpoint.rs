@@ -1,4 +1,4 @@
-//! The handle that the agent holds: starts the network, sends, dials, asks, and keeps the tables of connections and links.
+//! The agent's handle to the network. It sends packets, dials peers and tracks connections and links.
 
 use std::collections::{HashMap, HashSet};
 use std::fmt;
@@ -16,50 +16,50 @@ use tokio::task::AbortHandle;
 
 use crate::authority::Credentials;
 use crate::book::Book;
-use crate::conn::{Closing, Conn, explain, says_unknown};
+use crate::conn::{CloseReason, Conn, explain, is_unknown_error};
+use crate::duplicate::{self, AgentPhase, DuplicateCheck};
 use crate::error::NetError;
 use crate::event::NetEvent;
-use crate::gate::{PerHost, Places, Rate};
 use crate::keys::NodeKeys;
+use crate::limits::{ConcurrencyLimit, HostRateLimiter, Rate};
 use crate::link::Link;
 use crate::meter::Traffic;
 use crate::packets::Packets;
-use crate::paths::Paths;
+use crate::paths::PathStats;
 use crate::seal::Sealer;
 use crate::serve;
 use crate::socket::Socket;
-use crate::tls::{self, Anchor, Shown};
-use crate::twin::{self, Asking, Twin};
+use crate::tls::{self, Anchor, CertResolver};
 
-/// For a dial, over all addresses.
-pub(crate) const DIAL: Duration = Duration::from_secs(3);
-/// For one address of several.
-const DIAL_ONE: Duration = Duration::from_secs(1);
-/// For saying goodbye.
-pub(crate) const GOODBYE: Duration = Duration::from_secs(1);
-/// Handshakes of strangers at once, and of one host among them.
+/// Timeout of a dial, across all addresses.
+pub(crate) const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
+/// Timeout for one address when a peer has several.
+const ADDRESS_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout for a graceful close.
+pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Concurrent inbound handshakes: in total, and per host.
 const MAX_HANDSHAKES: (usize, usize) = (256, 64);
-/// Newcomers at once, and of one host among them.
+/// Concurrent joins: in total, and per host.
 const MAX_JOINS: (usize, usize) = (8, 2);
-/// Members that are handed the authority at once.
+/// Concurrent CA handovers.
 const MAX_HANDOVERS: usize = 8;
-/// Attempts to join from one host.
+/// Rate limit for join attempts per host.
 const JOIN_RATE: Rate = Rate { burst: 30, every: Duration::from_secs(1) };
-/// Largest header of a request.
+/// Maximum size of a request header in bytes.
 pub(crate) const MAX_HEADER: usize = 64 * 1024;
 
-/// What a network needs to start.
+/// The configuration for [`Net::start`].
 #[derive(Clone, Debug)]
 pub struct NetConfig {
-    /// Where to listen; port 0 takes any.
+    /// The address to listen on. Port 0 picks a free port.
     pub bind: SocketAddr,
-    /// The node's keys. Stateless-reset and connection-id keys derive from them, so that peers notice a restart at once.
+    /// The node's keys. The stateless-reset and connection-id keys derive from them, so peers notice a restart at once.
     pub keys: NodeKeys,
     /// The cluster and the node's certificate.
     pub credentials: Credentials,
-    /// This boot; it must be on disk before the network starts.
+    /// The generation of this boot. It must be on disk before the network starts.
     pub generation: Generation,
-    /// Since when the agent runs: of two with the same keys, the one that has run for longer goes on.
+    /// When the agent started. Of two duplicate nodes, the one that has run longer wins.
     pub since: Instant,
 }
 
@@ -72,19 +72,19 @@ pub struct NetStats {
     pub quic: Traffic,
     /// Authentic packets received.
     pub packets: u64,
-    /// Datagrams that were no acceptable packets.
+    /// Datagrams that could not be opened as sealed packets.
     pub unopened: u64,
-    /// Refusals by peers' hosts.
+    /// ICMP "port unreachable" errors received.
     pub refusals: u64,
-    /// Packets and refusals lost since the agent did not keep up, or the kernel had no room.
+    /// Packets and refusals dropped because the agent fell behind or the kernel's buffer was full.
     pub lost: u64,
     /// Open QUIC connections.
     pub connections: usize,
-    /// Standing links.
+    /// Established links.
     pub links: usize,
 }
 
-/// The network. Cheap to clone; all clones are one. End it with [`Net::close`].
+/// A handle to the network. Clones are cheap and share their state. Stop it with [`Net::close`].
 #[derive(Clone)]
 pub struct Net {
     pub(crate) inner: Arc<Inner>,
@@ -102,22 +102,22 @@ pub(crate) struct Inner {
     since: Instant,
     pub(crate) keys: NodeKeys,
     credentials: RwLock<Credentials>,
-    shown: Arc<Shown>,
+    resolver: Arc<CertResolver>,
     pub(crate) book: Arc<Book>,
     pub(crate) packets: Arc<Packets>,
     pub(crate) events: mpsc::Sender<NetEvent>,
     pub(crate) endpoint: Endpoint,
-    pub(crate) handshakes: Places,
-    pub(crate) joins: Places,
+    pub(crate) handshakes: ConcurrencyLimit,
+    pub(crate) joins: ConcurrencyLimit,
     pub(crate) handovers: Semaphore,
-    pub(crate) join_rate: PerHost,
-    pub(crate) handover_rate: PerHost,
+    pub(crate) join_rate: HostRateLimiter,
+    pub(crate) handover_rate: HostRateLimiter,
     socket: Arc<Socket>,
     local: SocketAddr,
     client: quinn::ClientConfig,
-    pub(crate) asker: quinn::ClientConfig,
-    pub(crate) heir: quinn::ClientConfig,
-    pub(crate) unknown: quinn::ClientConfig,
+    pub(crate) request_client: quinn::ClientConfig,
+    pub(crate) handover_client: quinn::ClientConfig,
+    pub(crate) voucher_client: quinn::ClientConfig,
     tables: Mutex<Tables>,
     next_id: AtomicU64,
     tasks: Mutex<Vec<AbortHandle>>,
@@ -127,31 +127,31 @@ pub(crate) struct Inner {
 pub(crate) struct Tables {
     pub(crate) connections: HashMap<u64, Arc<Conn>>,
     pub(crate) links: HashMap<LinkId, Arc<Link>>,
-    /// Connections that carry our requests to a peer; whoever opens one holds the lock.
-    pub(crate) asking: HashMap<NodeId, Arc<tokio::sync::Mutex<Vec<Weak<Conn>>>>>,
-    /// What connections that ended had counted.
-    pub(crate) ended: Paths,
+    /// The connections that carry requests to each peer. A task holds the lock while it opens a new one.
+    pub(crate) request_connections: HashMap<NodeId, Arc<tokio::sync::Mutex<Vec<Weak<Conn>>>>>,
+    /// The summed statistics of closed connections.
+    pub(crate) closed: PathStats,
     dialling: HashSet<NodeId>,
 }
 
 impl Net {
-    /// Opens the port and starts; everything that happens arrives through `events`, which should be read without pause.
+    /// Binds the port and starts the network. The caller must read `events` continuously.
     ///
     /// # Errors
-    /// [`NetError`] if the port cannot be had or the keys are unusable.
+    /// [`NetError`] if the port cannot be bound or the keys are unusable.
     pub async fn start(config: NetConfig, events: mpsc::Sender<NetEvent>) -> Result<Self, NetError> {
         let NetConfig { bind, keys, credentials, generation, since } = config;
         let anchor = Anchor::new(&credentials).map_err(|e| NetError::Keys(e.to_string()))?;
-        let shown = Shown::new(&keys, &credentials)?;
+        let resolver = CertResolver::new(&keys, &credentials)?;
         let book = Arc::new(Book::new(anchor));
         let sealer = Sealer::new(keys.id(), keys.seal_secret(), credentials.cluster, generation);
         let packets = Arc::new(Packets::new(sealer, Arc::clone(&book), events.clone()));
-        let plane = Arc::clone(&packets);
-        let socket = Socket::bind(bind, plane).map_err(|source| NetError::bind(bind, source))?;
-        let server = tls::server(&shown, &book)?;
-        let client = tls::client(&shown, &book)?;
-        let heir = tls::heir(&shown, &book)?;
-        let unknown = tls::unknown(&book)?;
+        let handler = Arc::clone(&packets);
+        let socket = Socket::bind(bind, handler).map_err(|source| NetError::bind(bind, source))?;
+        let server = tls::server(&resolver, &book)?;
+        let client = tls::client(&resolver, &book)?;
+        let handover_client = tls::handover_client(&resolver, &book)?;
+        let voucher_client = tls::voucher_client(&book)?;
         let endpoint = Endpoint::new_with_abstract_socket(
             endpoint_config(&keys),
             Some(server),
@@ -167,22 +167,22 @@ impl Net {
             since,
             keys,
             credentials: RwLock::new(credentials),
-            shown,
+            resolver,
             book,
             packets,
             events,
             endpoint,
-            handshakes: Places::new(MAX_HANDSHAKES.0, MAX_HANDSHAKES.1),
-            joins: Places::new(MAX_JOINS.0, MAX_JOINS.1),
+            handshakes: ConcurrencyLimit::new(MAX_HANDSHAKES.0, MAX_HANDSHAKES.1),
+            joins: ConcurrencyLimit::new(MAX_JOINS.0, MAX_JOINS.1),
             handovers: Semaphore::new(MAX_HANDOVERS),
-            join_rate: PerHost::new(JOIN_RATE),
-            handover_rate: PerHost::new(JOIN_RATE),
+            join_rate: HostRateLimiter::new(JOIN_RATE),
+            handover_rate: HostRateLimiter::new(JOIN_RATE),
             socket,
             local,
-            asker: tls::asker(&client),
+            request_client: tls::request_client(&client),
             client,
-            heir,
-            unknown,
+            handover_client,
+            voucher_client,
             tables: Mutex::default(),
             next_id: AtomicU64::new(1),
             tasks: Mutex::default(),
@@ -192,33 +192,33 @@ impl Net {
         Ok(Self { inner })
     }
 
-    /// Where it listens.
+    /// The address that the network listens on.
     #[must_use]
     pub fn local_addr(&self) -> SocketAddr {
         self.inner.local
     }
 
-    /// What this node shows and trusts now.
+    /// This node's current credentials.
     #[must_use]
     pub fn credentials(&self) -> Credentials {
         self.inner.credentials()
     }
 
-    /// Shows and trusts something else from now on. Connections that stand go on.
+    /// Replaces the credentials. Established connections are not affected.
     ///
     /// # Errors
-    /// [`NetError`] if the certificate is not this node's; nothing has changed then.
+    /// [`NetError`] if the certificate is not this node's. Nothing changes in that case.
     pub fn change_credentials(&self, credentials: Credentials) -> Result<(), NetError> {
         let inner = &self.inner;
         let anchor = Anchor::new(&credentials).map_err(|e| NetError::Keys(e.to_string()))?;
-        inner.shown.change(&inner.keys, &credentials)?;
+        inner.resolver.change(&inner.keys, &credentials)?;
         inner.book.trust(anchor);
         *inner.credentials.write().unwrap_or_else(PoisonError::into_inner) = credentials;
         Ok(())
     }
 
-    /// Takes a change of the roster. A removal drops connections and keys before this returns.
-    pub fn peer(&self, change: &PeerChange) {
+    /// Applies a roster change. A removal drops the peer's connections and keys before this returns.
+    pub fn update_peer(&self, change: &PeerChange) {
         let inner = &self.inner;
         match change {
             PeerChange::Admitted { entry, addresses } => match inner.book.admit(entry, addresses) {
@@ -228,13 +228,13 @@ impl Net {
                 }
             },
             PeerChange::Removed { node } | PeerChange::Forgotten { node } => {
-                // Who is told that it was removed ends for good; who was forgotten may come back.
+                // A node that receives `Removed` exits for good. A forgotten node may rejoin.
                 let closing = if matches!(change, PeerChange::Forgotten { .. }) {
                     inner.book.forget(*node);
-                    Closing::Hangup
+                    CloseReason::Hangup
                 } else {
                     inner.book.remove(*node);
-                    Closing::Removed
+                    CloseReason::Removed
                 };
                 inner.packets.sealer().remove(*node);
                 let theirs: Vec<_> =
@@ -246,7 +246,7 @@ impl Net {
         }
     }
 
-    /// Seals a packet and sends it to where the peer was last heard. Never blocks; a lost packet is lost.
+    /// Seals a packet and sends it to the peer's current address. Does not block or retransmit.
     pub fn send_packet(&self, to: NodeId, bytes: Vec<u8>) {
         let inner = &self.inner;
         let Some(address) = inner.book.packet_address(to) else { return };
@@ -257,42 +257,45 @@ impl Net {
         }
     }
 
-    /// Dials a peer; `LinkUp` or `LinkDown` answers. A dial that is under way already answers for both.
+    /// Dials a peer. `LinkUp` or `LinkDown` reports the result. Does nothing if a dial to the peer is in progress.
     pub fn dial(&self, peer: NodeId) {
         if self.inner.tables().dialling.insert(peer) {
             tokio::spawn(Arc::clone(&self.inner).dial(peer));
         }
     }
 
-    /// Whether another agent with this node's own keys answers at an address: one of the two runs on a copy of the other's
-    /// data directory, and ends. Nobody does if there is no answer within a second. The own entry must be in the book here and there.
-    pub async fn twin_at(&self, address: SocketAddr, asking: Asking) -> Twin {
+    /// Checks whether a duplicate of this node, an agent with the same keys, replies at `address` within a second. If
+    /// so, one of the two must exit. Both agents must have this node's own entry in their book.
+    pub async fn check_duplicate_at(&self, address: SocketAddr, phase: AgentPhase) -> DuplicateCheck {
         let inner = &self.inner;
         let attempt = async {
-            let connection = inner.connect_to(&inner.client, inner.me, address, DIAL_ONE).await?;
-            Ok::<_, String>(twin::ask(&connection, asking, inner.generation, inner.age()).await)
+            let connection = inner.connect_to(&inner.client, inner.me, address, ADDRESS_TIMEOUT).await?;
+            Ok::<_, String>(duplicate::check(&connection, phase, inner.generation, inner.uptime()).await)
         };
-        tokio::time::timeout(DIAL_ONE, attempt).await.unwrap_or(Ok(Twin::Nobody)).unwrap_or(Twin::Nobody)
+        tokio::time::timeout(ADDRESS_TIMEOUT, attempt)
+            .await
+            .unwrap_or(Ok(DuplicateCheck::NotFound))
+            .unwrap_or(DuplicateCheck::NotFound)
     }
 
-    /// Finds out which member answers at an address, notes that it is there, and tells the agent ([`NetEvent::Met`]): how
-    /// hosts that have all moved meet again. Nothing comes of an address where no other member answers within a second.
-    pub async fn meet(&self, address: SocketAddr) {
+    /// Records which member replies at `address` and emits [`NetEvent::Located`]. This reconnects a cluster whose hosts
+    /// have all changed address. Does nothing if no other member replies within a second.
+    pub async fn locate_peer(&self, address: SocketAddr) {
         let inner = &self.inner;
         let attempt = async {
             let connecting = inner.endpoint.connect_with(inner.client.clone(), address, tls::ANY_MEMBER).ok()?;
             let connection = connecting.await.ok()?;
             let peer = serve::peer_of(inner, &connection).map(|(peer, _)| peer);
-            Closing::Idle.close(&connection, "met");
+            CloseReason::Idle.close(&connection, "met");
             peer.filter(|peer| *peer != inner.me)
         };
-        if let Ok(Some(peer)) = tokio::time::timeout(DIAL_ONE, attempt).await {
-            inner.book.heard(peer, address);
-            inner.emit(NetEvent::Met { peer }).await;
+        if let Ok(Some(peer)) = tokio::time::timeout(ADDRESS_TIMEOUT, attempt).await {
+            inner.book.record_source(peer, address);
+            inner.emit(NetEvent::Located { peer }).await;
         }
     }
 
-    /// Queues a frame. Unknown links are ignored: their `LinkDown` is on its way.
+    /// Queues a frame. Ignores an unknown link, because its `LinkDown` event is already queued.
     pub fn send_frame(&self, link: LinkId, bytes: Arc<[u8]>, class: FrameClass) {
         let found = self.inner.tables().links.get(&link).map(Arc::clone);
         if let Some(link) = found {
@@ -300,7 +303,7 @@ impl Net {
         }
     }
 
-    /// Ends a link; `LinkDown` follows. Requests live on.
+    /// Closes a link, which emits `LinkDown`. Requests are not affected.
     pub fn hangup(&self, link: LinkId, reason: &str) {
         let found = self.inner.tables().links.get(&link).map(Arc::clone);
         if let Some(link) = found {
@@ -308,7 +311,7 @@ impl Net {
         }
     }
 
-    /// Counters.
+    /// The traffic and connection counters.
     #[must_use]
     pub fn stats(&self) -> NetStats {
         let counters = &self.inner.packets.counters;
@@ -326,11 +329,11 @@ impl Net {
         }
     }
 
-    /// Says goodbye to all peers and stops. The port is free once all clones of the handle are dropped.
+    /// Closes all connections gracefully and stops. The port is freed once all clones of the handle are dropped.
     pub async fn close(&self) {
-        self.inner.endpoint.close(Closing::Stopping.code(), b"the agent stops");
-        // A peer that does not confirm notices by itself.
-        let _best_effort = tokio::time::timeout(GOODBYE, self.inner.endpoint.wait_idle()).await;
+        self.inner.endpoint.close(CloseReason::Stopping.code(), b"the agent stops");
+        // A peer that misses the close detects it by timeout.
+        let _best_effort = tokio::time::timeout(CLOSE_TIMEOUT, self.inner.endpoint.wait_idle()).await;
         let tasks = std::mem::take(&mut *self.inner.tasks.lock().unwrap_or_else(PoisonError::into_inner));
         tasks.iter().for_each(AbortHandle::abort);
     }
@@ -340,15 +343,15 @@ fn endpoint_config(keys: &NodeKeys) -> EndpointConfig {
     let reset = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, keys.derive::<32>("stateless reset").as_slice());
     let ids = u64::from_be_bytes(*keys.derive::<8>("connection ids"));
     let mut config = EndpointConfig::new(Arc::new(reset));
-    // Greased packets could look like sealed ones.
+    // With a greased QUIC bit, QUIC packets could look like sealed packets.
     config.grease_quic_bit(false);
     config.cid_generator(move || Box::new(HashedConnectionIdGenerator::from_key(ids)));
     config
 }
 
 impl Inner {
-    /// For how long this agent has run.
-    pub(crate) fn age(&self) -> Duration {
+    /// How long this agent has been running.
+    pub(crate) fn uptime(&self) -> Duration {
         self.since.elapsed()
     }
 
@@ -366,29 +369,29 @@ impl Inner {
         }
     }
 
-    /// Enters a connection and attends to it; none if the peer was removed meanwhile.
-    pub(crate) fn enter(self: &Arc<Self>, quinn: quinn::Connection, peer: NodeId) -> Option<Arc<Conn>> {
+    /// Registers a connection and starts serving it. Returns `None` if the peer was removed in the meantime.
+    pub(crate) fn register(self: &Arc<Self>, quinn: quinn::Connection, peer: NodeId) -> Option<Arc<Conn>> {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let conn = Arc::new(Conn::new(id, quinn, peer));
         self.tables().connections.insert(id, Arc::clone(&conn));
-        // After the insertion: a removal either sees the connection in the table, or is seen here.
+        // Check after inserting: a concurrent removal either finds the connection in the table or is seen here.
         if !self.book.may_link(peer) {
             self.tables().connections.remove(&id);
-            Closing::Removed.close(&conn.quinn, "no longer a member");
+            CloseReason::Removed.close(&conn.quinn, "no longer a member");
             return None;
         }
-        // Whoever dialled us was a stranger until now.
+        // An inbound connection has the small window of an unauthenticated peer until this point.
         conn.quinn.set_receive_window(quinn::VarInt::from_u32(tls::CONNECTION_WINDOW));
         let remote = conn.quinn.remote_address();
-        self.book.heard(peer, SocketAddr::new(remote.ip().to_canonical(), remote.port()));
-        tokio::spawn(serve::attend(Arc::clone(self), Arc::clone(&conn)));
+        self.book.record_source(peer, SocketAddr::new(remote.ip().to_canonical(), remote.port()));
+        tokio::spawn(serve::serve_streams(Arc::clone(self), Arc::clone(&conn)));
         Some(conn)
     }
 
-    pub(crate) fn leave(&self, conn: &Conn) {
+    pub(crate) fn unregister(&self, conn: &Conn) {
         let mut tables = self.tables();
         if tables.connections.remove(&conn.id).is_some() {
-            tables.ended.count(&conn.quinn);
+            tables.closed.count(&conn.quinn);
         }
     }
 
@@ -415,7 +418,7 @@ impl Inner {
             let (send, recv) = serve::greet(&conn, self.generation).await?;
             Ok::<_, String>((conn, send, recv))
         };
-        let result = tokio::time::timeout(DIAL, attempt).await;
+        let result = tokio::time::timeout(DIAL_TIMEOUT, attempt).await;
         self.tables().dialling.remove(&peer);
         match result.unwrap_or_else(|_| Err("no answer within 3 s".into())) {
             Ok((conn, send, recv)) => self.run_link(conn, send, recv, false).await,
@@ -423,7 +426,7 @@ impl Inner {
         }
     }
 
-    /// A new connection, by the peer's addresses in order.
+    /// Opens a new connection, trying the peer's addresses in order.
     pub(crate) async fn connect(
         self: &Arc<Self>,
         peer: NodeId,
@@ -433,8 +436,8 @@ impl Inner {
         let mut reasons = Vec::new();
         let several = addresses.len() > 1;
         for address in addresses {
-            match self.connect_to(client, peer, address, if several { DIAL_ONE } else { DIAL }).await {
-                Ok(quinn) => return self.enter(quinn, peer).ok_or(NetError::UnknownPeer(peer)),
+            match self.connect_to(client, peer, address, if several { ADDRESS_TIMEOUT } else { DIAL_TIMEOUT }).await {
+                Ok(quinn) => return self.register(quinn, peer).ok_or(NetError::UnknownPeer(peer)),
                 Err(why) => reasons.push(format!("{address}: {why}")),
             }
         }
@@ -447,9 +450,9 @@ impl Inner {
         client: &quinn::ClientConfig,
         peer: NodeId,
         address: SocketAddr,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<quinn::Connection, String> {
-        let result = self.connect_as(client, peer, address, patience).await;
+        let result = self.connect_as(client, peer, address, timeout).await;
         if self.book.take_stale(peer) {
             self.emit(NetEvent::Stale { peer }).await;
         }
@@ -461,24 +464,24 @@ impl Inner {
         client: &quinn::ClientConfig,
         peer: NodeId,
         address: SocketAddr,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<quinn::Connection, String> {
         let refusals = self.packets.refusals();
         let name = tls::expected_name(peer);
         let connecting = self.endpoint.connect_with(client.clone(), address, &name).map_err(|e| e.to_string())?;
         let done = tokio::select! {
-            done = tokio::time::timeout(patience, connecting) => done,
-            () = refusal_of(address, refusals) => return Err("nobody listens there".into()),
+            done = tokio::time::timeout(timeout, connecting) => done,
+            () = wait_for_refusal(address, refusals) => return Err("nobody listens there".into()),
         };
         let Ok(done) = done else { return Err("no answer".into()) };
-        if done.as_ref().is_err_and(says_unknown) {
-            self.introduce(peer, address);
+        if done.as_ref().is_err_and(is_unknown_error) {
+            self.send_vouchers(peer, address);
         }
         done.map_err(|e| explain(&e))
     }
 }
 
-async fn refusal_of(address: SocketAddr, mut refusals: broadcast::Receiver<SocketAddr>) {
+async fn wait_for_refusal(address: SocketAddr, mut refusals: broadcast::Receiver<SocketAddr>) {
     loop {
         match refusals.recv().await {
             Ok(refused) if refused == address => return,

@@ -1,47 +1,47 @@
-//! What can go wrong at the network's door, each with its remedy.
+//! Network errors. The messages suggest a remedy where there is one.
 
 use std::io;
 use std::net::SocketAddr;
 
 use dunlin_gossip::id::NodeId;
 
-/// An error of the network.
+/// A network error.
 #[derive(Debug, thiserror::Error)]
 pub enum NetError {
-    /// Somebody has the port.
+    /// Another socket is bound to the address.
     #[error("{0} is in use; is another agent running on this host? choose another port with --bind")]
     AddressInUse(SocketAddr),
-    /// The address is not one of this host.
-    #[error("{0} is no address of this host; choose one with --bind (0.0.0.0 for all)")]
+    /// The address does not belong to this host.
+    #[error("{0} is not an address of this host; choose one with --bind (0.0.0.0 for all)")]
     NotOurAddress(SocketAddr),
-    /// The system refuses the socket.
+    /// The operating system failed to open the socket.
     #[error("cannot open UDP {address}: {source}")]
     Socket {
-        /// Where.
+        /// The address to bind.
         address: SocketAddr,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
     /// The keys or certificates are unusable.
     #[error("the keys of this node are unusable: {0}; restore the data directory's keys folder")]
     Keys(String),
     /// The peer is not in the roster, or has no address.
-    #[error("node {0} is not in the roster here")]
+    #[error("node {0} is not in this node's roster")]
     UnknownPeer(NodeId),
-    /// No address of the peer answered.
+    /// No address of the peer replied.
     #[error("node {node} cannot be reached: {why}")]
     Unreachable {
-        /// Which.
+        /// The peer.
         node: NodeId,
-        /// What each address said.
+        /// The error for each address.
         why: String,
     },
-    /// A header larger than what a request may have.
-    #[error("a request's header has at most {max} bytes, not {found}")]
+    /// A request header exceeds the size limit.
+    #[error("the request header has {found} bytes; the limit is {max}")]
     HeaderTooLarge {
-        /// The bound.
+        /// The limit in bytes.
         max: usize,
-        /// What was given.
+        /// The header's size in bytes.
         found: usize,
     },
     /// The network was closed.

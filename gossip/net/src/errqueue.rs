@@ -1,18 +1,18 @@
-//! The socket's error queue (Linux `IP_RECVERR`): which destinations answered "nobody listens here".
+//! Reads the socket's error queue (Linux `IP_RECVERR`) to learn which destinations replied "port unreachable".
 //!
-//! The only place of this package with system calls of its own.
+//! This is the only module of the crate that makes system calls directly.
 
 use std::io;
 use std::mem::{self, MaybeUninit};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::RawFd;
 
-/// What one call found.
+/// The result of one read from the error queue.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Queued {
     /// A peer's host refused a datagram to this address.
     Refused(SocketAddr),
-    /// Some other error, of no consequence to us.
+    /// Any other error. It is ignored.
     Other,
     /// The queue is empty.
     Empty,
@@ -36,7 +36,7 @@ fn set(fd: RawFd, level: libc::c_int, option: libc::c_int) -> io::Result<()> {
 #[repr(C, align(8))]
 struct Control([u8; 512]);
 
-/// Takes one entry off the error queue. Never blocks.
+/// Removes one entry from the error queue. Does not block.
 pub(crate) fn take(fd: RawFd) -> Queued {
     let mut name: MaybeUninit<libc::sockaddr_storage> = MaybeUninit::zeroed();
     let mut control = Control([0; 512]);
@@ -67,7 +67,7 @@ pub(crate) fn take(fd: RawFd) -> Queued {
 }
 
 fn is_refusal(message: &libc::msghdr) -> bool {
-    // SAFETY: `message` was filled by a successful `recvmsg` and its control buffer is alive; the macros stay inside it.
+    // SAFETY: a successful `recvmsg` filled `message`, and its control buffer is alive. The macros stay inside it.
     let mut header = unsafe { libc::CMSG_FIRSTHDR(message) };
     while !header.is_null() {
         // SAFETY: the macros returned a pointer to a whole header inside the control buffer.
@@ -83,7 +83,7 @@ fn is_refusal(message: &libc::msghdr) -> bool {
             let from_network = matches!(error.ee_origin, libc::SO_EE_ORIGIN_ICMP | libc::SO_EE_ORIGIN_ICMP6);
             return from_network && i32::try_from(error.ee_errno) == Ok(libc::ECONNREFUSED);
         }
-        // SAFETY: as above; `header` is inside the buffer of `message`.
+        // SAFETY: `header` is inside the live control buffer of `message`, and the macro stays inside that buffer.
         header = unsafe { libc::CMSG_NXTHDR(message, header) };
     }
     false

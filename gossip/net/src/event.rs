@@ -1,4 +1,4 @@
-//! What the network tells the agent.
+//! The events that the network sends to the agent.
 
 use std::net::SocketAddr;
 
@@ -6,100 +6,100 @@ use dunlin_gossip::contract::LinkId;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::wire::Record;
 
-use crate::handover::HandoverAsked;
+use crate::handover::HandoverRequest;
 use crate::join::JoinAttempt;
 use crate::request::{RecvHalf, SendHalf};
 
-/// Something that happened on the network.
+/// A network event.
 #[derive(Debug)]
 pub enum NetEvent {
-    /// An authentic packet, opened.
+    /// An authenticated and decrypted packet.
     Packet {
-        /// Its sender, as the seal proves.
+        /// The authenticated sender.
         from: NodeId,
-        /// Its content.
+        /// The payload.
         bytes: Vec<u8>,
     },
-    /// The peer's host says that nobody listens on its port.
+    /// The peer's host replied with ICMP "port unreachable".
     Refused {
-        /// Which peer.
+        /// The peer.
         node: NodeId,
     },
     /// A frame from a link.
     Frame {
-        /// Which link.
+        /// The link.
         link: LinkId,
-        /// Its content.
+        /// The payload.
         bytes: Vec<u8>,
     },
-    /// The transport took so many bytes of frames off our hands (or dropped them for good).
+    /// Frames left a link's queue: they were passed to QUIC or dropped.
     Credit {
-        /// Which link.
+        /// The link.
         link: LinkId,
-        /// How many.
+        /// The total size of those frames.
         bytes: u64,
     },
-    /// A link stands.
+    /// A link was established.
     LinkUp {
-        /// Its number.
+        /// The link's id.
         link: LinkId,
         /// The authenticated peer.
         peer: NodeId,
         /// True if the peer dialled.
         inbound: bool,
     },
-    /// A link is gone, or a dial failed (then `link` is none). Each link that stood gets exactly one.
+    /// A link closed, or a dial failed. Each `LinkUp` is followed by exactly one `LinkDown` with its id.
     LinkDown {
-        /// Its number, if it ever stood.
+        /// The link's id, or `None` for a failed dial.
         link: Option<LinkId>,
         /// The peer.
         peer: NodeId,
-        /// Why, for people.
+        /// The reason, for people.
         reason: String,
     },
-    /// A peer asks for something over a stream of its own (logs, exec).
+    /// A peer opened a request stream, for example for logs or exec.
     Request {
-        /// Who asks.
+        /// The requesting peer.
         peer: NodeId,
-        /// What for; the format is the agents' business.
+        /// The request header. The agent defines its format.
         header: Vec<u8>,
-        /// The answer's way.
+        /// The stream for the response.
         send: SendHalf,
-        /// What follows the header.
+        /// The request body, which follows the header.
         recv: RecvHalf,
     },
-    /// A member turned us away: the roster there says that we were removed.
+    /// A member rejected this node because its roster lists this node as removed.
     Expelled {
-        /// Which member.
+        /// The member.
         by: NodeId,
     },
-    /// Another agent with this node's keys has run for longer: this one runs on a copy of its data directory, and must end.
-    Outlasted {
-        /// Where the other one is.
+    /// A duplicate of this node has run longer, so this agent must exit.
+    DuplicateNode {
+        /// The other agent's address.
         by: SocketAddr,
     },
-    /// A member answered at an address that [`Net::meet`](crate::Net::meet) tried.
-    Met {
-        /// Which member.
+    /// A member replied at an address that [`Net::locate_peer`](crate::Net::locate_peer) tried.
+    Located {
+        /// The member.
         peer: NodeId,
     },
-    /// A member and this node do not accept each other's certificates: one of them is out of date.
+    /// A certificate was rejected between this node and a member, because one of them has stale credentials.
     Stale {
-        /// Which member.
+        /// The member.
         peer: NodeId,
     },
-    /// A member asks for the authority in force.
-    Handover(HandoverAsked),
-    /// A newcomer with a token asks to be admitted.
+    /// A member requests the current CA.
+    Handover(HandoverRequest),
+    /// A new node presents a join token and requests admission.
     Join(JoinAttempt),
-    /// Members vouch for nodes that may be new here: their admissions, which are facts like any other.
+    /// Admission records that members vouched for and that the local roster may lack. They merge like any other fact.
     Vouched(Vec<Record>),
-    /// Somebody was turned away: a wrong token, a certificate that the roster does not admit (once that has gone on for a
-    /// while), garbage. Rate limited.
+    /// Traffic was rejected: a wrong token, a malformed packet, or a certificate that the roster has not admitted for
+    /// some time. These events are rate limited.
     Rejected {
-        /// From where.
+        /// The sender's address.
         from: SocketAddr,
-        /// Why, in one line, without secrets.
+        /// The reason in one line, without secrets.
         why: String,
     },
 }

@@ -1,8 +1,9 @@
-//! How a member gets the authority that is in force from another one: a connection for nothing else.
+//! CA handover: a member fetches the current CA from another member over a dedicated connection.
 //!
-//! Each side is known by its key, which the roster admits; certificates are not looked at, since this is what those use whose
-//! certificate has expired, or is by an authority that is trusted no more, or who do not know the peer's. They may do nothing
-//! else. With the authority goes who was removed, so that nobody holds it who would give it to one of those.
+//! Each side identifies the other by the key that the roster admits, and does not verify the certificate. A node needs
+//! a handover exactly when its certificate has expired or is from a retired CA, or when it does not know the peer's CA.
+//! Such a node may do nothing else. The reply includes the removal records, so that the receiver does not pass the CA
+//! on to a removed node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,13 +16,13 @@ use tokio::sync::oneshot;
 use zeroize::{Zeroize as _, Zeroizing};
 
 use crate::authority::{Authority, Credentials};
-use crate::conn::{Closing, explain, says_unknown, tells_removal};
-use crate::endpoint::{DIAL, Net};
+use crate::conn::{CloseReason, explain, is_unknown_error, proves_removal};
+use crate::endpoint::{DIAL_TIMEOUT, Net};
 use crate::error::NetError;
 use crate::event::NetEvent;
 use crate::join::{read_message, read_records, write_message, write_records};
 
-/// For the whole exchange.
+/// Timeout of the whole exchange.
 const TIMEOUT: Duration = Duration::from_secs(10);
 const VERSION: u16 = 1;
 
@@ -34,54 +35,54 @@ struct Head {
     facts: u32,
 }
 
-/// A member asks for the authority in force; the facts are who was removed. Dropping it refuses.
+/// A member's request for the current CA. Dropping it refuses the request.
 #[derive(Debug)]
-pub struct HandoverAsked {
-    /// Who asks.
+pub struct HandoverRequest {
+    /// The requesting member.
     pub peer: NodeId,
     reply: oneshot::Sender<Vec<Vec<u8>>>,
 }
 
-impl HandoverAsked {
-    /// Hands it over, together with these facts (records' bytes).
+impl HandoverRequest {
+    /// Sends the CA together with `facts`, the encoded removal records.
     pub fn answer(self, facts: Vec<Vec<u8>>) {
-        // Who asked and has gone needs no answer.
+        // The requester may have disconnected.
         let _gone = self.reply.send(facts);
     }
 }
 
-/// What a member handed over.
+/// A member's reply to a request for the current CA.
 #[derive(Clone, Debug)]
-pub struct Handed {
-    /// Who.
+pub struct HandoverReply {
+    /// The member that replied.
     pub by: NodeId,
-    /// The authority that is in force there.
+    /// That member's current CA.
     pub authority: Authority,
-    /// Earlier ones that are still trusted there.
+    /// The previous CAs that the member still trusts.
     pub previous: Vec<Arc<[u8]>>,
-    /// Who was removed, as records' bytes; to be believed first.
+    /// The encoded removal records. Apply them before using the CA.
     pub facts: Vec<Vec<u8>>,
 }
 
-/// The answering side.
+/// The server side of a handover.
 pub(crate) async fn serve(
     connection: &Connection,
     peer: NodeId,
     credentials: impl FnOnce() -> Option<Credentials>,
-    decide: impl AsyncFnOnce(HandoverAsked),
+    decide: impl AsyncFnOnce(HandoverRequest),
 ) -> Result<(), String> {
     let exchange = async {
         let (mut send, mut recv) = connection.accept_bi().await.map_err(|e| explain(&e))?;
         let request = read_message(&mut recv).await?;
-        // A newer one may have appended something, here and in the answer.
+        // A newer version may append fields to the request and to the reply.
         let (version, _): (u16, _) = codec::decode_known(&request).map_err(|_| "a malformed request")?;
         if version < VERSION {
-            return Err(format!("a request of format {version}, {VERSION} is understood"));
+            return Err(format!("unsupported handover format {version}; expected {VERSION}"));
         }
         let (reply, decision) = oneshot::channel();
-        decide(HandoverAsked { peer, reply }).await;
+        decide(HandoverRequest { peer, reply }).await;
         let facts = decision.await.map_err(|_| "the agent is busy")?;
-        let credentials = credentials().ok_or("it was removed meanwhile")?;
+        let credentials = credentials().ok_or("the node was removed during the handover")?;
         let mut head = Head {
             version: VERSION,
             authority: credentials.authority.certificate().to_vec(),
@@ -101,8 +102,8 @@ pub(crate) async fn serve(
     tokio::time::timeout(TIMEOUT, exchange).await.unwrap_or_else(|_| Err("a handover took too long".into()))
 }
 
-/// The asking side.
-async fn ask(connection: &Connection, by: NodeId) -> Result<Handed, String> {
+/// The client side of a handover.
+async fn fetch(connection: &Connection, by: NodeId) -> Result<HandoverReply, String> {
     let exchange = async {
         let (mut send, mut recv) = connection.open_bi().await.map_err(|e| explain(&e))?;
         write_message(&mut send, &codec::encode(&VERSION)).await?;
@@ -112,7 +113,7 @@ async fn ask(connection: &Connection, by: NodeId) -> Result<Handed, String> {
         let key = Zeroizing::new(head.authority_key);
         let facts = read_records(&mut recv, head.facts).await?;
         let authority = Authority::from_parts(&head.authority, &key).map_err(|e| e.to_string())?;
-        Ok(Handed { by, authority, previous: head.previous, facts })
+        Ok(HandoverReply { by, authority, previous: head.previous, facts })
     };
     let result = tokio::time::timeout(TIMEOUT, exchange).await;
     let result = result.unwrap_or_else(|_| Err("a handover took too long".into()));
@@ -120,28 +121,28 @@ async fn ask(connection: &Connection, by: NodeId) -> Result<Handed, String> {
 }
 
 impl Net {
-    /// Asks a member for the authority that is in force there.
+    /// Requests the current CA from a member.
     ///
     /// # Errors
-    /// [`NetError`] if it is unknown or does not answer.
-    pub async fn ask_for_authority(&self, peer: NodeId) -> Result<Handed, NetError> {
+    /// [`NetError`] if the member is unknown or does not reply.
+    pub async fn request_authority(&self, peer: NodeId) -> Result<HandoverReply, NetError> {
         let inner = &self.inner;
         let addresses = inner.book.dial_addresses(peer).ok_or(NetError::UnknownPeer(peer))?;
         let mut reasons = Vec::new();
         for address in addresses {
-            let handed = match inner.connect_as(&inner.heir, peer, address, DIAL).await {
+            let handed = match inner.connect_as(&inner.handover_client, peer, address, DIAL_TIMEOUT).await {
                 Ok(connection) => {
-                    let handed = ask(&connection, peer).await;
+                    let handed = fetch(&connection, peer).await;
                     let end = connection.close_reason();
-                    if end.as_ref().is_some_and(says_unknown) {
-                        inner.introduce(peer, address);
+                    if end.as_ref().is_some_and(is_unknown_error) {
+                        inner.send_vouchers(peer, address);
                     }
-                    // Where the authority was replaced meanwhile, nothing but this connection tells us. The peer has
-                    // shown that it holds the key which the roster admits for it.
-                    if end.is_some_and(|end| tells_removal(&connection, &end)) {
+                    // After a CA rotation, only this connection can report that this node was removed. The report is
+                    // trusted because the peer has proved that it holds its admitted key.
+                    if end.is_some_and(|end| proves_removal(&connection, &end)) {
                         inner.emit(NetEvent::Expelled { by: peer }).await;
                     }
-                    Closing::Idle.close(&connection, "done");
+                    CloseReason::Idle.close(&connection, "done");
                     handed
                 }
                 Err(why) => Err(why),
@@ -162,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_bytes_of_a_handover_are_fixed() {
+    fn handover_wire_format_is_stable() {
         assert_eq!(codec::encode(&VERSION), [1]);
         let previous = vec![Arc::from([4, 5])];
         let head = Head { version: VERSION, authority: vec![1, 2], authority_key: vec![3], previous, facts: 300 };

@@ -1,9 +1,9 @@
-//! Joining: a newcomer with a token and no certificate talks once to any member and leaves with all it needs.
+//! The join protocol: a new node with a join token gets its credentials from any member in one exchange.
 //!
-//! The newcomer trusts the host only if its certificate was made by the authority whose fingerprint the token carries; only
-//! then does it send the token's secret, its public keys, and a signature over this very TLS session, which proves that the
-//! key is its own. The answer holds its certificate, the authority (every member can admit, hence holds its key) and the
-//! roster. Whether the token is good is the agent's decision, not made here.
+//! The new node trusts a host only if its certificate is from the CA whose fingerprint is in the token. It then sends
+//! the token's secret, its public keys, and a signature over this TLS session that proves it owns the key. The reply
+//! holds its certificate, the roster and the CA with its key (every member can admit nodes). The agent validates the
+//! token; this module does not.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -19,29 +19,29 @@ use tokio::sync::{broadcast, oneshot};
 use zeroize::{Zeroize as _, Zeroizing};
 
 use crate::authority::{Authority, Credentials};
-use crate::conn::{Closing, explain, printable};
+use crate::conn::{CloseReason, explain, printable};
 use crate::error::NetError;
-use crate::keys::{NodeKeys, node_id, verifies};
-use crate::socket::{Plane, Socket};
-use crate::tls::{Anchor, JOIN_NAME, newcomer};
+use crate::keys::{NodeKeys, node_id, verify_signature};
+use crate::socket::{PacketHandler, Socket};
+use crate::tls::{Anchor, JOIN_NAME, join_client};
 use crate::token::{JoinToken, secret_hash};
 use crate::vouch::{Voucher, vouch};
 
-/// Largest message of the exchange.
+/// Maximum size of one message.
 const MAX_MESSAGE: usize = 64 * 1024;
-/// Largest request: it is kept while its newcomer waits for its turn. One takes 300 bytes.
-const MAX_ASK: usize = 4 * 1024;
-/// Bytes of records that an answer may hold: admissions of 10,000 members take less than a tenth of that, a removal 100 bytes.
+/// Maximum size of a join request, which stays in memory while it is queued. A typical one has 300 bytes.
+const MAX_REQUEST: usize = 4 * 1024;
+/// Maximum bytes of records in a reply. 10,000 admissions take less than a tenth of it; a removal takes 100 bytes.
 const MAX_ANSWER: usize = 64 * 1024 * 1024;
-/// For a host to decide and be read; for a newcomer to hear the decision, and again for what comes with it.
+/// Timeout for the host to decide and reply, and for the new node to get the decision and, again, the records.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
-/// For reaching one address.
+/// Timeout for connecting to one address.
 const CONNECT: Duration = Duration::from_secs(3);
 const LABEL: &[u8] = b"EXPORTER-dunlin-join";
 const VERSION: u16 = 1;
 
 #[derive(Serialize, Deserialize)]
-struct Ask {
+struct Request {
     version: u16,
     token: TokenId,
     secret: [u8; 32],
@@ -51,84 +51,84 @@ struct Ask {
     addresses: Vec<SocketAddr>,
 }
 
-impl Drop for Ask {
+impl Drop for Request {
     fn drop(&mut self) {
         self.secret.zeroize();
     }
 }
 
 #[derive(Serialize, Deserialize)]
-enum Answer {
+enum JoinReply {
     Accepted {
         cluster: ClusterId,
         authority: Vec<u8>,
         authority_key: Vec<u8>,
-        /// Earlier authorities that are still trusted.
+        /// Previous CAs that are still trusted.
         previous: Vec<Arc<[u8]>>,
         certificate: Vec<u8>,
         records: u32,
-        /// What the newcomer shows to members that have not heard of its admission.
+        /// Proof of admission for members whose roster does not list the new node yet.
         #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "codec::tail")]
         vouchers: Option<Vec<Voucher>>,
     },
     Refused(JoinRefusal),
 }
 
-/// True if bytes read as one of the messages that strangers send, here or as vouchers. For tests that feed it anything.
+/// True if `bytes` decode as a join message or as vouchers, which unauthenticated peers send. Used for fuzzing.
 #[must_use]
-pub fn join_message_reads(bytes: &[u8]) -> bool {
+pub fn is_join_message(bytes: &[u8]) -> bool {
     let is_vouchers = codec::decode_known::<Vec<Voucher>>(bytes).is_ok();
-    is_vouchers || codec::decode_known::<Ask>(bytes).is_ok() || codec::decode_known::<Answer>(bytes).is_ok()
+    is_vouchers || codec::decode_known::<Request>(bytes).is_ok() || codec::decode_known::<JoinReply>(bytes).is_ok()
 }
 
-/// Why a host does not admit a newcomer.
+/// Why a host refuses a join.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
 pub enum JoinRefusal {
-    /// No such token, or another secret.
+    /// The token is unknown or its secret is wrong.
     #[error("the token is unknown, was removed, or its secret is wrong")]
     WrongToken,
-    /// Its time is over.
+    /// The token has expired.
     #[error("the token has expired")]
     Expired,
-    /// Something else, in words.
+    /// Any other reason, as text.
     #[error("{0}")]
     Other(String),
 }
 
-/// Why a join did not succeed. Nothing was changed on this host.
+/// Why a join failed. Nothing was changed on this host.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
-    /// Nobody answered.
-    #[error("no host could be reached: {}; check the addresses given with --join, and that UDP passes", list(.0))]
+    /// No seed replied.
+    #[error("no host could be reached: {}; check the addresses given with --join, and that UDP is allowed", list(.0))]
     Unreachable(Vec<(String, String)>),
-    /// The token's time is over.
-    #[error("{seed}: the join token has expired; make a new one with 'dunlin token create' on any member")]
+    /// The token has expired.
+    #[error("{seed}: the join token has expired; create a new one with 'dunlin token create' on any member")]
     Expired {
-        /// Who said so.
+        /// The seed that refused.
         seed: String,
     },
     /// The cluster does not know the token.
     #[error(
-        "{seed}: the join token is unknown there or was removed; make a new one with 'dunlin token create' on any member"
+        "{seed}: the join token is unknown or was revoked; create a new one with 'dunlin token create' on any member"
     )]
     WrongToken {
-        /// Who said so.
+        /// The seed that refused.
         seed: String,
     },
-    /// A host of another cluster answered, or one that has another authority by now: a stranger cannot tell.
+    /// The seed belongs to another cluster, or its CA was rotated. A new node cannot tell these cases apart.
     #[error(
-        "{seed} belongs to another cluster than the join token, or its authority was replaced since; check --join and --token, or make a new token with 'dunlin token create'"
+        "{seed}: the join token is for another cluster or a replaced CA; check --join and --token, or run 'dunlin token create'"
     )]
     OtherCluster {
-        /// Which.
+        /// The seed that replied.
         seed: String,
     },
     /// The host gave another reason.
     #[error("{seed} refused: {reason}")]
     Refused {
-        /// Who.
+        /// The seed that refused.
         seed: String,
-        /// Why.
+        /// The seed's reason.
         reason: String,
     },
 }
@@ -137,33 +137,33 @@ fn list(reasons: &[(String, String)]) -> String {
     reasons.iter().map(|(seed, why)| format!("{seed} ({why})")).collect::<Vec<_>>().join(", ")
 }
 
-/// What a newcomer leaves with.
+/// The result of a successful join.
 #[derive(Clone, Debug)]
 pub struct Joined {
-    /// Cluster, authority and own certificate; not yet on disk.
+    /// The new node's credentials. They are not on disk yet.
     pub credentials: Credentials,
-    /// The roster, as records' bytes.
+    /// The encoded roster records.
     pub roster_records: Vec<Vec<u8>>,
 }
 
-/// A newcomer at the door, its possession of the key already proved. Dropping it refuses.
+/// A join request from a node that has proved it owns its key. Dropping it refuses the join.
 #[derive(Debug)]
 pub struct JoinAttempt {
-    /// Where it comes from.
+    /// The source address.
     pub from: SocketAddr,
-    /// The token it shows.
+    /// The id of the presented token.
     pub token: TokenId,
-    /// SHA-256 of the secret it knows; compare with the token's.
+    /// SHA-256 of the presented secret. Compare it with the token's hash.
     pub secret_hash: [u8; 32],
-    /// Who it will be.
+    /// The new node's id.
     pub node: NodeId,
     /// Its TLS public key (DER), to be certified by [`Authority::certify`].
     pub public_key: Vec<u8>,
     /// Its sealing key.
     pub seal_key: [u8; 32],
-    /// The name that it wants.
+    /// The requested node name.
     pub name: String,
-    /// Where it says it can be reached.
+    /// The addresses that the node advertises.
     pub addresses: Vec<SocketAddr>,
     reply: oneshot::Sender<Result<Admission, JoinRefusal>>,
 }
@@ -175,13 +175,13 @@ pub(crate) struct Admission {
 }
 
 impl JoinAttempt {
-    /// Admits it, with its certificate and the roster (its own record included).
+    /// Admits the node. `roster_records` must include the node's own admission.
     pub fn accept(self, certificate: Vec<u8>, roster_records: Vec<Vec<u8>>) {
-        // A newcomer that has gone needs no answer.
+        // The new node may have disconnected.
         let _gone = self.reply.send(Ok(Admission { certificate, roster_records }));
     }
 
-    /// Turns it away.
+    /// Refuses the join.
     pub fn refuse(self, why: JoinRefusal) {
         let _gone = self.reply.send(Err(why));
     }
@@ -199,14 +199,14 @@ pub(crate) async fn read_message(recv: &mut RecvStream) -> Result<Zeroizing<Vec<
     recv.read_exact(&mut length).await.map_err(|e| e.to_string())?;
     let length = usize::try_from(u32::from_be_bytes(length)).unwrap_or(usize::MAX);
     if length > MAX_MESSAGE {
-        return Err(format!("a message of {length} bytes; {MAX_MESSAGE} are allowed"));
+        return Err(format!("a message has {length} bytes; the limit is {MAX_MESSAGE}"));
     }
     let mut bytes = Zeroizing::new(vec![0; length]);
     recv.read_exact(&mut bytes).await.map_err(|e| e.to_string())?;
     Ok(bytes)
 }
 
-/// Records after the head of an answer, which tells their number.
+/// Writes the records that follow a reply's header. The header holds their count.
 pub(crate) async fn write_records(send: &mut SendStream, records: &[Vec<u8>]) -> Result<(), String> {
     for record in records {
         write_message(send, record).await?;
@@ -214,7 +214,7 @@ pub(crate) async fn write_records(send: &mut SendStream, records: &[Vec<u8>]) ->
     Ok(())
 }
 
-/// Reads as many records, if they fit: nobody counts how many nodes came and went.
+/// Reads `count` records. The limit is on their total size, because the number of past nodes is unbounded.
 pub(crate) async fn read_records(recv: &mut RecvStream, count: u32) -> Result<Vec<Vec<u8>>, String> {
     let (mut records, mut room) = (Vec::new(), MAX_ANSWER);
     for _ in 0..count {
@@ -225,8 +225,8 @@ pub(crate) async fn read_records(recv: &mut RecvStream, count: u32) -> Result<Ve
     Ok(records)
 }
 
-/// The first of these records that fit into an answer. The others come with all else that a newcomer copies.
-fn fitting(records: &[Vec<u8>]) -> &[Vec<u8>] {
+/// The prefix of `records` that fits into a reply. The new node gets the rest when it syncs the state.
+fn records_that_fit(records: &[Vec<u8>]) -> &[Vec<u8>] {
     let mut size = 0;
     let fits = |record: &&Vec<u8>| {
         size += record.len();
@@ -235,47 +235,47 @@ fn fitting(records: &[Vec<u8>]) -> &[Vec<u8>] {
     records.get(..records.iter().take_while(fits).count()).unwrap_or(records)
 }
 
-/// What is signed: this TLS session and the request, so that neither can be used elsewhere.
-fn proof(connection: &Connection, ask: &[u8]) -> Result<Vec<u8>, String> {
+/// The bytes to sign. They bind the request to this TLS session, so that the signature cannot be replayed.
+fn proof(connection: &Connection, request: &[u8]) -> Result<Vec<u8>, String> {
     let mut session = [0; 32];
     connection.export_keying_material(&mut session, LABEL, &[]).map_err(|_| "no session secret")?;
-    Ok([LABEL, &session, ask].concat())
+    Ok([LABEL, &session, request].concat())
 }
 
-/// Reads what a newcomer asks for. The error is for the host's events.
-pub(crate) async fn read_ask(
+/// Reads and verifies a join request. The error text goes into the host's events.
+pub(crate) async fn read_request(
     connection: &Connection,
     from: SocketAddr,
     recv: &mut RecvStream,
     reply: oneshot::Sender<Result<Admission, JoinRefusal>>,
 ) -> Result<JoinAttempt, String> {
-    let ask_bytes = read_message(recv).await?;
-    if ask_bytes.len() > MAX_ASK {
-        return Err(format!("a request to join of {} bytes; {MAX_ASK} are allowed", ask_bytes.len()));
+    let request_bytes = read_message(recv).await?;
+    if request_bytes.len() > MAX_REQUEST {
+        return Err(format!("join request of {} bytes; the limit is {MAX_REQUEST}", request_bytes.len()));
     }
     let signature = read_message(recv).await?;
-    // A newer one may have appended something.
-    let (ask, _): (Ask, _) = codec::decode_known(&ask_bytes).map_err(|_| "a malformed request to join")?;
-    if ask.version < VERSION {
-        return Err(format!("a request to join of format {}, {VERSION} is understood", ask.version));
+    // A newer version may append fields.
+    let (request, _): (Request, _) = codec::decode_known(&request_bytes).map_err(|_| "malformed join request")?;
+    if request.version < VERSION {
+        return Err(format!("unsupported join format {}; expected {VERSION}", request.version));
     }
-    if !verifies(&ask.public_key, &proof(connection, &ask_bytes)?, &signature) {
-        return Err("a request to join without proof of its key".into());
+    if !verify_signature(&request.public_key, &proof(connection, &request_bytes)?, &signature) {
+        return Err("join request with an invalid signature".into());
     }
     Ok(JoinAttempt {
         from,
-        token: ask.token,
-        secret_hash: secret_hash(&ask.secret),
-        node: node_id(&ask.public_key),
-        public_key: ask.public_key.clone(),
-        seal_key: ask.seal_key,
-        name: printable(&ask.name).chars().take(64).collect(),
-        addresses: ask.addresses.clone(),
+        token: request.token,
+        secret_hash: secret_hash(&request.secret),
+        node: node_id(&request.public_key),
+        public_key: request.public_key.clone(),
+        seal_key: request.seal_key,
+        name: printable(&request.name).chars().take(64).collect(),
+        addresses: request.addresses.clone(),
         reply,
     })
 }
 
-pub(crate) async fn answer(
+pub(crate) async fn write_reply(
     send: &mut SendStream,
     keys: &NodeKeys,
     credentials: &Credentials,
@@ -284,12 +284,12 @@ pub(crate) async fn answer(
 ) -> Result<(), String> {
     let admission = match decision {
         Ok(admission) => admission,
-        Err(why) => return write_message(send, &codec::encode(&Answer::Refused(why.clone()))).await,
+        Err(why) => return write_message(send, &codec::encode(&JoinReply::Refused(why.clone()))).await,
     };
-    let roster = fitting(&admission.roster_records);
+    let roster = records_that_fit(&admission.roster_records);
     let records = u32::try_from(roster.len()).unwrap_or(u32::MAX);
     let key = credentials.authority.key_der();
-    let head = Answer::Accepted {
+    let head = JoinReply::Accepted {
         cluster: credentials.cluster,
         authority: credentials.authority.certificate().to_vec(),
         authority_key: key.to_vec(),
@@ -299,34 +299,34 @@ pub(crate) async fn answer(
         vouchers: vouch(keys, credentials, newcomer, &admission.roster_records),
     };
     write_message(send, &Zeroizing::new(codec::encode(&head))).await?;
-    if let Answer::Accepted { mut authority_key, .. } = head {
+    if let JoinReply::Accepted { mut authority_key, .. } = head {
         authority_key.zeroize();
     }
     write_records(send, roster).await
 }
 
-/// How one host's attempt ended, when not well.
+/// Why the join through one host failed.
 enum Failure {
-    /// This host did not answer; another may.
+    /// The host did not reply. Another one may.
     Unreachable(String),
-    /// Another cluster's; another host may be the right one.
+    /// The host belongs to another cluster. Another host may be in the right one.
     OtherCluster,
-    /// It has decided. Another may know more: of a new token, say.
+    /// The host refused. Another host may have newer state, such as a new token.
     Refused(JoinRefusal),
 }
 
-/// This host's own network: it may have no addresses of that family, say.
+/// A local network error, for example when this host has no address of the seed's family.
 impl From<NetError> for Failure {
     fn from(error: NetError) -> Self {
         Self::Unreachable(error.to_string())
     }
 }
 
-/// Only here to see refusals; a newcomer has no packets yet.
+/// Receives only ICMP refusals. A joining node exchanges no sealed packets.
 #[derive(Debug)]
 struct Refusals(broadcast::Sender<SocketAddr>);
 
-impl Plane for Refusals {
+impl PacketHandler for Refusals {
     fn datagram(&self, _from: SocketAddr, _bytes: &[u8]) {}
 
     fn refused(&self, to: SocketAddr) {
@@ -334,10 +334,10 @@ impl Plane for Refusals {
     }
 }
 
-/// Joins a cluster by way of any of these hosts (`host:port`, names resolved at each call), tried in order.
+/// Joins a cluster through the first of `seeds` (`host:port`) that admits this node. Each call resolves the names.
 ///
 /// # Errors
-/// [`JoinError`] tells hosts that cannot be reached from a refusal, which counts once no other has let the newcomer in.
+/// [`JoinError`] once all seeds have failed. A refusal takes precedence over unreachable seeds.
 pub async fn join(
     seeds: &[String],
     token: &JoinToken,
@@ -346,7 +346,7 @@ pub async fn join(
     addresses: &[SocketAddr],
 ) -> Result<Joined, JoinError> {
     let (mut unreachable, mut other_cluster, mut refusal) = (Vec::new(), None, None);
-    let ask = Ask {
+    let request = Request {
         version: VERSION,
         token: token.id,
         secret: *token.secret(),
@@ -369,11 +369,11 @@ pub async fn join(
         };
         let mut refused_by = None;
         for address in resolved {
-            // Another host of this name may know more. Addresses of the other family are of the same hosts, or dead.
+            // After a refusal, skip the other address family: those addresses are the same hosts, or dead.
             if refused_by.is_some_and(|by: SocketAddr| by.is_ipv4() != address.is_ipv4()) {
                 continue;
             }
-            match attempt(address, token, me, &ask).await {
+            match attempt(address, token, me, &request).await {
                 Ok(joined) => return Ok(joined),
                 Err(Failure::Unreachable(why)) => unreachable.push((seed.clone(), why)),
                 Err(Failure::OtherCluster) => other_cluster = Some(JoinError::OtherCluster { seed: seed.clone() }),
@@ -393,7 +393,7 @@ fn refused(seed: &str, refusal: JoinRefusal) -> JoinError {
     }
 }
 
-async fn attempt(address: SocketAddr, token: &JoinToken, me: &NodeKeys, ask: &Ask) -> Result<Joined, Failure> {
+async fn attempt(address: SocketAddr, token: &JoinToken, me: &NodeKeys, request: &Request) -> Result<Joined, Failure> {
     let local = match address {
         SocketAddr::V4(_) => SocketAddr::from(([0; 4], 0)),
         SocketAddr::V6(_) => SocketAddr::from(([0; 16], 0)),
@@ -401,23 +401,23 @@ async fn attempt(address: SocketAddr, token: &JoinToken, me: &NodeKeys, ask: &As
     let (refusals, mut refused) = broadcast::channel(16);
     let socket = Socket::bind(local, Arc::new(Refusals(refusals))).map_err(|e| NetError::bind(local, e))?;
     let tasks = socket.spawn();
-    let result = talk(address, token, me, ask, socket, &mut refused).await;
+    let result = connect_and_join(address, token, me, request, socket, &mut refused).await;
     tasks.iter().for_each(tokio::task::AbortHandle::abort);
     result
 }
 
-async fn talk(
+async fn connect_and_join(
     address: SocketAddr,
     token: &JoinToken,
     me: &NodeKeys,
-    ask: &Ask,
+    request: &Request,
     socket: Arc<Socket>,
     refused: &mut broadcast::Receiver<SocketAddr>,
 ) -> Result<Joined, Failure> {
-    let (config, mismatch) = newcomer(token.fingerprint)?;
+    let (config, mismatch) = join_client(token.fingerprint)?;
     let runtime = Arc::new(quinn::TokioRuntime);
     let mut endpoint_config = quinn::EndpointConfig::default();
-    // A host's greased packets could look like sealed ones to this socket.
+    // With a greased QUIC bit, the host's packets could look like sealed packets to this socket.
     endpoint_config.grease_quic_bit(false);
     let endpoint = quinn::Endpoint::new_with_abstract_socket(endpoint_config, None, socket, runtime)
         .map_err(|source| NetError::Socket { address, source })?;
@@ -436,25 +436,30 @@ async fn talk(
         Ok(Err(error)) => return unreachable(explain(&error)),
         Err(_) => return unreachable(format!("no answer within {} s", CONNECT.as_secs())),
     };
-    let result = exchange(&connection, token, me, ask).await;
-    Closing::Idle.close(&connection, "done");
-    // Lets the farewell leave; a lost one only costs the host a time-out.
+    let result = exchange(&connection, token, me, request).await;
+    CloseReason::Idle.close(&connection, "done");
+    // Wait until the close is sent. If it is lost, the host only runs into a timeout.
     let _best_effort = tokio::time::timeout(Duration::from_millis(500), endpoint.wait_idle()).await;
     result
 }
 
-/// A step of the exchange. Each has its own time: before the decision a newcomer may have waited long for its turn.
-async fn in_time<T>(what: &str, step: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+/// Runs one step of the exchange. Each step has its own timeout, because the request may be queued for long.
+async fn with_timeout<T>(what: &str, step: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     let late = |_| Err(Failure::Unreachable(format!("no {what} within {} s", TIMEOUT.as_secs())));
     tokio::time::timeout(TIMEOUT, step).await.unwrap_or_else(late)
 }
 
-async fn exchange(connection: &Connection, token: &JoinToken, me: &NodeKeys, ask: &Ask) -> Result<Joined, Failure> {
+async fn exchange(
+    connection: &Connection,
+    token: &JoinToken,
+    me: &NodeKeys,
+    request: &Request,
+) -> Result<Joined, Failure> {
     let lost = |why: String| match connection.close_reason() {
         Some(reason) => Failure::Unreachable(explain(&reason)),
         None => Failure::Unreachable(why),
     };
-    let bytes = Zeroizing::new(codec::encode(ask));
+    let bytes = Zeroizing::new(codec::encode(request));
     let signature = me.sign(&proof(connection, &bytes).map_err(lost)?).map_err(|e| lost(e.to_string()))?;
     let asking = async {
         let (mut send, mut recv) = connection.open_bi().await.map_err(|e| Failure::Unreachable(explain(&e)))?;
@@ -463,18 +468,18 @@ async fn exchange(connection: &Connection, token: &JoinToken, me: &NodeKeys, ask
         let head = read_message(&mut recv).await.map_err(lost)?;
         Ok((head, recv))
     };
-    let (head, mut recv) = in_time("decision", asking).await?;
+    let (head, mut recv) = with_timeout("decision", asking).await?;
     let malformed = |what: &str| Failure::Refused(JoinRefusal::Other(format!("its answer is malformed: {what}")));
     let (cluster, authority, authority_key, previous, certificate, records, vouchers) =
         match codec::decode_known(&head).map(|(answer, _)| answer) {
-            Ok(Answer::Accepted { cluster, authority, authority_key, previous, certificate, records, vouchers }) => {
+            Ok(JoinReply::Accepted { cluster, authority, authority_key, previous, certificate, records, vouchers }) => {
                 (cluster, authority, Zeroizing::new(authority_key), previous, certificate, records, vouchers)
             }
-            Ok(Answer::Refused(why)) => return Err(Failure::Refused(why)),
+            Ok(JoinReply::Refused(why)) => return Err(Failure::Refused(why)),
             Err(_) => return Err(malformed("it may be of a newer version")),
         };
     let reading = async { read_records(&mut recv, records).await.map_err(lost) };
-    let roster_records = in_time("complete answer", reading).await?;
+    let roster_records = with_timeout("complete answer", reading).await?;
     let authority = Authority::from_parts(&authority, &authority_key).map_err(|e| malformed(&e.to_string()))?;
     if cluster != token.cluster || authority.fingerprint() != token.fingerprint {
         return Err(Failure::OtherCluster);
@@ -484,7 +489,7 @@ async fn exchange(connection: &Connection, token: &JoinToken, me: &NodeKeys, ask
     let credentials = Credentials { cluster, authority, previous, certificate, next: None, vouchers };
     let signed = Anchor::new(&credentials).is_ok_and(|anchor| anchor.verify(&credentials.certificate).is_ok());
     if !(ours && signed) {
-        return Err(malformed("the certificate is not ours"));
+        return Err(malformed("the certificate is not for this node"));
     }
     Ok(Joined { credentials, roster_records })
 }
@@ -495,10 +500,10 @@ mod tests {
 
     use super::*;
 
-    /// A change here is a change of format: newcomers and hosts of two versions speak with each other.
+    /// A change here changes the wire format, which nodes of different versions must share.
     #[test]
-    fn the_bytes_of_a_join_are_fixed() {
-        let ask = Ask {
+    fn join_wire_format_is_stable() {
+        let request = Request {
             version: VERSION,
             token: TokenId(7),
             secret: [0x22; 32],
@@ -508,10 +513,10 @@ mod tests {
             addresses: vec![SocketAddr::from(([127, 0, 0, 1], 7400))],
         };
         assert_eq!(
-            hex(&codec::encode(&ask)),
+            hex(&codec::encode(&request)),
             "010722222222222222222222222222222222222222222222222222222222222222220230593333333333333333333333333333333333333333333333333333333333333333026e3101007f000001fbe81c"
         );
-        let accepted = |vouchers| Answer::Accepted {
+        let accepted = |vouchers| JoinReply::Accepted {
             cluster: ClusterId([0x11; 16]),
             authority: vec![1, 2],
             authority_key: vec![3],
@@ -523,17 +528,17 @@ mod tests {
         let first = "0011111111111111111111111111111111020102010301020405020607fb2c01";
         let [without, with] = [None, Some(Vec::new())].map(|vouchers| codec::encode(&accepted(vouchers)));
         assert_eq!((hex(&without), hex(&with)), (first.to_owned(), format!("{first}0100")));
-        assert!(matches!(codec::decode(&without), Ok(Answer::Accepted { vouchers: None, .. })));
+        assert!(matches!(codec::decode(&without), Ok(JoinReply::Accepted { vouchers: None, .. })));
         let refusals = [JoinRefusal::WrongToken, JoinRefusal::Expired, JoinRefusal::Other("no".into())];
-        let refused = refusals.map(|why| hex(&codec::encode(&Answer::Refused(why))));
+        let refused = refusals.map(|why| hex(&codec::encode(&JoinReply::Refused(why))));
         assert_eq!(refused, ["0100", "0101", "0102026e6f"]);
     }
 
     #[test]
-    fn an_answer_holds_what_fits() {
+    fn join_reply_is_truncated_to_the_size_limit() {
         let mut records = vec![vec![0; MAX_ANSWER / 4]; 4];
-        assert_eq!(fitting(&records).len(), 4);
+        assert_eq!(records_that_fit(&records).len(), 4);
         records.push(vec![0]);
-        assert_eq!(fitting(&records).len(), 4, "the newcomer would refuse it, and has been admitted");
+        assert_eq!(records_that_fit(&records).len(), 4, "the admitted node would reject a larger reply");
     }
 }

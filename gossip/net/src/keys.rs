@@ -1,8 +1,8 @@
-//! Key pairs: made, kept on disk, never shown; and the form of key files.
+//! A node's key pairs, and the format of key files.
 //!
-//! Two files under the data directory's `keys/`: `node` holds what this host is (its two secret keys), `cluster` holds what
-//! it belongs to (authority and own certificate) and appears as one piece, so that a crash during a join leaves nothing half
-//! done. Files are written beside, synced, renamed; only their owner may read them. No secret ever reaches a log.
+//! The data directory's `keys/` holds two files. `node` has the node's two secret keys. `cluster` has the CA and the
+//! node's certificate, so a crash during a join leaves no partial state. Each file is written under a temporary name,
+//! synced and renamed. Only its owner can read it. Secrets are never logged.
 
 use std::fmt;
 use std::fs;
@@ -29,45 +29,45 @@ const MAGIC: &str = "dunlin keys ";
 /// The version that this program writes.
 const VERSION: u32 = 1;
 
-/// What went wrong with keys. Nothing was changed.
+/// A key or certificate error. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {
-    /// The operating system refused.
+    /// A file operation failed.
     #[error("{path}: {source}; check the data directory's owner, mode and free space")]
     Io {
-        /// Which file.
+        /// The file.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
-    /// The file is not what was written.
+    /// The file is corrupt.
     #[error(
-        "{path} is damaged ({what}); restore it from a backup, or start this node anew with an empty data directory"
+        "{path} is damaged ({what}); restore it from a backup, or set this node up again with an empty data directory"
     )]
     Damaged {
-        /// Which file.
+        /// The file.
         path: PathBuf,
-        /// In what way.
+        /// The kind of damage.
         what: &'static str,
     },
-    /// A newer program wrote it.
+    /// A newer version of dunlin wrote the file.
     #[error("{path} was written by a newer dunlin (key format {found}); use that version or a later one")]
     Newer {
-        /// Which file.
+        /// The file.
         path: PathBuf,
-        /// Its version.
+        /// The file's format version.
         found: u32,
     },
-    /// A foreign key or certificate is malformed.
+    /// A key or certificate is malformed.
     #[error("{what} is malformed: {detail}")]
     Malformed {
-        /// What.
+        /// The malformed item.
         what: &'static str,
-        /// How.
+        /// What is wrong with it.
         detail: String,
     },
-    /// The operating system has no randomness.
-    #[error("the operating system gave no randomness")]
+    /// The operating system's random number generator failed.
+    #[error("the system's random number generator failed")]
     Entropy,
 }
 
@@ -95,12 +95,12 @@ fn halves(digest: [u8; 32]) -> [[u8; 16]; 2] {
 /// The public key (DER subject public key info) inside a certificate.
 ///
 /// # Errors
-/// If the bytes are no certificate.
+/// If the bytes are not a certificate.
 pub fn certificate_key(certificate: &[u8]) -> Result<Vec<u8>, KeyError> {
     let malformed = |detail: String| KeyError::Malformed { what: "the certificate", detail };
     let (rest, parsed) = x509_parser::parse_x509_certificate(certificate).map_err(|e| malformed(e.to_string()))?;
     if !rest.is_empty() {
-        return Err(malformed("bytes after its end".into()));
+        return Err(malformed("it has trailing bytes".into()));
     }
     Ok(parsed.public_key().raw.to_vec())
 }
@@ -130,7 +130,7 @@ impl fmt::Debug for NodeKeys {
 }
 
 impl NodeKeys {
-    /// New keys, hence a new identity.
+    /// Generates new keys, and with them a new node id.
     ///
     /// # Errors
     /// Only if the system has no randomness.
@@ -146,7 +146,7 @@ impl NodeKeys {
         Self { tls: Arc::new(tls), seal, public, id }
     }
 
-    /// The keys that the data directory holds, or none.
+    /// Loads the keys from the data directory. Returns `None` if it has none.
     ///
     /// # Errors
     /// If the file is unreadable, damaged or of a newer version.
@@ -154,21 +154,21 @@ impl NodeKeys {
         let path = data.join(FOLDER).join("node");
         let Some([tls, seal]) = read(&path, ["tls", "seal"])? else { return Ok(None) };
         let seal: [u8; 32] =
-            seal.as_slice().try_into().map_err(|_| damaged(&path, "its sealing key has another length"))?;
+            seal.as_slice().try_into().map_err(|_| damaged(&path, "its sealing key has the wrong length"))?;
         let tls = key_pair(&tls, "the node's key").map_err(|_| damaged(&path, "its TLS key cannot be read"))?;
         Ok(Some(Self::assemble(tls, StaticSecret::from(seal))))
     }
 
-    /// Writes the keys, whole and synced, readable for their owner only.
+    /// Writes the keys atomically and syncs them. Only the file's owner can read them.
     ///
     /// # Errors
-    /// If the disk refuses; then the old file, if any, still stands.
+    /// If the write fails. An existing file is then unchanged.
     pub fn save(&self, data: &Path) -> Result<(), KeyError> {
         let seal = Zeroizing::new(self.seal.to_bytes());
         write(data, "node", [("tls", self.tls.serialized_der()), ("seal", seal.as_slice())])
     }
 
-    /// The identity.
+    /// The node's id.
     #[must_use]
     pub const fn id(&self) -> NodeId {
         self.id
@@ -198,7 +198,7 @@ impl NodeKeys {
         self.tls.sign(message).map_err(malformed("a signature"))
     }
 
-    /// A secret for one purpose that is the same after each restart (stateless reset, connection ids).
+    /// Derives a secret for `purpose` that is stable across restarts (stateless reset, connection ids).
     pub(crate) fn derive<const N: usize>(&self, purpose: &str) -> Zeroizing<[u8; N]> {
         let mut out = Zeroizing::new([0; N]);
         let kdf = Hkdf::<Sha256>::new(Some(b"dunlin local secret"), self.tls.serialized_der());
@@ -209,8 +209,8 @@ impl NodeKeys {
     }
 }
 
-/// Does a signature by the key of this DER subject public key info stand under the message?
-pub(crate) fn verifies(public_key: &[u8], message: &[u8], signature: &[u8]) -> bool {
+/// True if `signature` is valid for `message` under `public_key` (DER subject public key info).
+pub(crate) fn verify_signature(public_key: &[u8], message: &[u8], signature: &[u8]) -> bool {
     let Ok(key) = SubjectPublicKeyInfo::from_der(public_key) else { return false };
     if key.algorithm() != &rcgen::PKCS_ECDSA_P256_SHA256 {
         return false;
@@ -241,16 +241,16 @@ pub(crate) fn write<const N: usize>(data: &Path, name: &str, fields: [(&str, &[u
         move |source| KeyError::Io { path, source }
     };
     fs::DirBuilder::new().recursive(true).mode(0o700).create(&folder).map_err(fail(&folder))?;
-    let (path, beside) = (folder.join(name), folder.join(format!("{name}.new")));
+    let (path, temporary) = (folder.join(name), folder.join(format!("{name}.new")));
     let mut options = fs::OpenOptions::new();
     options.write(true).create(true).truncate(true).mode(0o600);
-    let mut file = options.open(&beside).map_err(fail(&beside))?;
-    file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).map_err(fail(&beside))?;
-    fs::rename(&beside, &path).map_err(fail(&path))?;
+    let mut file = options.open(&temporary).map_err(fail(&temporary))?;
+    file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).map_err(fail(&temporary))?;
+    fs::rename(&temporary, &path).map_err(fail(&path))?;
     fs::File::open(&folder).and_then(|f| f.sync_all()).map_err(fail(&folder))
 }
 
-/// The fields of a key file in the given order.
+/// Reads the fields of a key file in the order of `labels`. Returns `None` if the file does not exist.
 pub(crate) fn read<const N: usize>(
     path: &Path,
     labels: [&str; N],
@@ -265,9 +265,9 @@ pub(crate) fn read<const N: usize>(
     match version {
         Some(VERSION) => {}
         Some(found) if found > VERSION => return Err(KeyError::Newer { path: path.to_owned(), found }),
-        Some(_) | None => return Err(damaged(path, "its first line is not that of a key file")),
+        Some(_) | None => return Err(damaged(path, "it has no key file header")),
     }
-    let (body, check) = text.rsplit_once("sum ").ok_or_else(|| damaged(path, "its end is missing"))?;
+    let (body, check) = text.rsplit_once("sum ").ok_or_else(|| damaged(path, "it is truncated"))?;
     if check.trim_end() != sum(body) {
         return Err(damaged(path, "its checksum is wrong"));
     }
@@ -287,7 +287,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt as _;
 
     #[test]
-    fn keys_survive_the_disk_and_stay_private() {
+    fn keys_round_trip_through_disk_with_owner_only_mode() {
         let dir = tempfile::tempdir().unwrap();
         assert!(NodeKeys::load(dir.path()).unwrap().is_none());
         let keys = NodeKeys::generate().unwrap();
@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_and_newer_files_are_named() {
+    fn damaged_and_newer_key_files_give_distinct_errors() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("keys/node");
         NodeKeys::generate().unwrap().save(dir.path()).unwrap();
@@ -332,8 +332,8 @@ mod tests {
     fn signatures_are_checked() {
         let keys = NodeKeys::generate().unwrap();
         let signature = keys.sign(b"a").unwrap();
-        assert!(verifies(keys.public_key(), b"a", &signature));
-        assert!(!verifies(keys.public_key(), b"b", &signature));
-        assert!(!verifies(b"junk", b"a", &signature));
+        assert!(verify_signature(keys.public_key(), b"a", &signature));
+        assert!(!verify_signature(keys.public_key(), b"b", &signature));
+        assert!(!verify_signature(b"junk", b"a", &signature));
     }
 }

@@ -1,29 +1,32 @@
-//! The only user of sockets, quinn and rustls: moves bytes between members, and lets newcomers in.
+//! The network transport: carries bytes between members and handles joins, using quinn and rustls.
 //!
-//! One UDP port carries two planes. *Packets* are single sealed datagrams for the membership protocol: no handshake, no
-//! retransmission, and a refusal by the peer's host is an event. *Links* and *requests* are QUIC streams under mutual TLS:
-//! frames of replicated state with back-pressure, and streams for logs and the like. The socket parts the two by the
-//! first byte.
+//! One UDP port carries two kinds of traffic, which the socket tells apart by the first byte:
 //!
-//! Trust comes from outside: the agent tells whom the roster admits ([`Net::peer`]), and a peer is served if and only if its
-//! certificate is the cluster authority's *and* the book admits its key. Removing a peer drops its connections and keys at
-//! once.
+//! - *Packets* are single sealed (encrypted and authenticated) datagrams for the membership protocol. They need no
+//!   handshake and are not retransmitted. An ICMP "port unreachable" from the peer's host becomes an event.
+//! - *Links* and *requests* are QUIC streams with mutual TLS. Links carry frames of replicated state with
+//!   back-pressure. Requests carry logs, exec and similar streams.
+//!
+//! The agent reports which nodes the roster admits ([`Net::update_peer`]). A peer is served only if the cluster's
+//! certificate authority (CA) signed its certificate *and* the roster admits its key. Removing a peer drops its
+//! connections and keys at once.
 //!
 //! Reading order: [`Net`], [`NetEvent`], then the modules `seal`, `socket`, `tls`, `endpoint`, `link`, `join`.
 //!
-//! This crate must never interpret what it carries, decide who belongs, or log a secret.
+//! This crate does not interpret payloads, decide membership, or log secrets.
 
 mod authority;
 mod book;
 mod conn;
+mod duplicate;
 mod endpoint;
 mod error;
 mod errqueue;
 mod event;
-mod gate;
 mod handover;
 mod join;
 mod keys;
+mod limits;
 mod link;
 mod meter;
 mod packets;
@@ -34,22 +37,21 @@ mod serve;
 mod socket;
 mod tls;
 mod token;
-mod twin;
 mod vault;
 mod vouch;
 
-pub use authority::{Authority, CERTIFICATE_LIFETIME, Credentials, certificate_end};
+pub use authority::{Authority, CERTIFICATE_LIFETIME, Credentials, certificate_expiry};
+pub use duplicate::{AgentPhase, DuplicateCheck};
 pub use endpoint::{Net, NetConfig, NetStats};
 pub use error::NetError;
 pub use event::NetEvent;
-pub use handover::{Handed, HandoverAsked};
-pub use join::{JoinAttempt, JoinError, JoinRefusal, Joined, join, join_message_reads};
+pub use handover::{HandoverReply, HandoverRequest};
+pub use join::{JoinAttempt, JoinError, JoinRefusal, Joined, is_join_message, join};
 pub use keys::{KeyError, NodeKeys, certificate_key, node_id};
 pub use meter::Traffic;
-pub use paths::{Paths, Ways};
+pub use paths::{PathStats, QuicStats};
 pub use request::{RecvHalf, SendHalf};
 pub use seal::{Opened, SealError, Sealer};
 pub use token::{JoinToken, TokenError};
-pub use twin::{Asking, Twin};
 pub use vault::VaultKey;
 pub use vouch::Voucher;

@@ -1,4 +1,5 @@
-//! A link: frames over one stream, in order within each class, urgent classes first, with credit for what was taken.
+//! A link: frames over one QUIC stream. Urgent classes go first, each class keeps its order, and frames that leave the
+//! queue are reported as credit.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,16 +13,16 @@ use tokio::sync::{Notify, mpsc};
 use crate::conn::{Conn, explain};
 use crate::event::NetEvent;
 
-/// Bytes given to the transport in one write, so that a later urgent frame waits for no more than that.
+/// Bytes passed to QUIC per write. This bounds how long a later urgent frame waits.
 const BATCH: usize = 64 * 1024;
 
 #[derive(Debug, Default)]
 struct Queue {
     classes: [VecDeque<Arc<[u8]>>; 3],
     bytes: usize,
-    /// Dropped, and not yet told as credit.
+    /// Bytes that were dropped and not yet reported as credit.
     owed: u64,
-    /// Why the link shall end.
+    /// The reason, once the link is to be closed.
     ending: Option<String>,
 }
 
@@ -34,7 +35,7 @@ const fn index(class: FrameClass) -> usize {
 }
 
 impl Queue {
-    /// Takes a frame in; what does not fit is dropped from the least urgent class first and owed as credit.
+    /// Queues a frame. A full queue drops frames of the least urgent class first and counts them as credit.
     fn push(&mut self, frame: Arc<[u8]>, class: FrameClass) {
         let class = index(class);
         while self.bytes + frame.len() > MAX_LINK_QUEUE {
@@ -68,7 +69,7 @@ impl Queue {
     }
 }
 
-/// A link that stands.
+/// An established link.
 #[derive(Debug)]
 pub(crate) struct Link {
     pub(crate) id: LinkId,
@@ -133,7 +134,7 @@ impl Link {
         }
     }
 
-    /// Carries frames until the link ends; returns why.
+    /// Sends and receives frames until the link closes. Returns the reason.
     pub(crate) async fn run(&self, send: SendStream, recv: RecvStream, events: &mpsc::Sender<NetEvent>) -> String {
         let reason = tokio::select! {
             reason = self.write(send, events) => reason,
@@ -202,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_queue_drops_the_least_urgent_and_owes_its_credit() {
+    fn full_queue_drops_least_urgent_frames_and_credits_them() {
         let mut queue = Queue::default();
         for _ in 0..MAX_LINK_QUEUE / MAX_FRAME {
             queue.push(frame(MAX_FRAME, 0), FrameClass::Sync);
@@ -210,7 +211,7 @@ mod tests {
         queue.push(frame(10, 1), FrameClass::Control);
         assert_eq!(queue.owed, MAX_FRAME as u64);
         queue.push(frame(MAX_FRAME, 2), FrameClass::Sync);
-        assert_eq!(queue.owed, 2 * MAX_FRAME as u64, "the same class: the newcomer is dropped");
+        assert_eq!(queue.owed, 2 * MAX_FRAME as u64, "within a class, the new frame is dropped");
         assert!(queue.ending.is_none() && queue.bytes <= MAX_LINK_QUEUE);
     }
 }

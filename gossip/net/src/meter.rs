@@ -1,8 +1,8 @@
-//! Counters of what passes the port, by kind of traffic. Counting must never block or order anything.
+//! Traffic counters for the UDP port. They never block and impose no memory ordering.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// What passed the port since the start, of one kind of traffic.
+/// The totals of one kind of traffic since the start.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Traffic {
     /// Bytes of UDP payload sent.
@@ -16,7 +16,7 @@ pub struct Traffic {
 }
 
 impl Traffic {
-    /// Both together.
+    /// The sum of both.
     #[must_use]
     pub const fn plus(&self, other: &Self) -> Self {
         Self {
@@ -38,13 +38,13 @@ pub(crate) struct Meter {
 }
 
 impl Meter {
-    /// One send of so many bytes, which the kernel cuts into datagrams of `segment` bytes.
+    /// Counts one send of `bytes`, which the kernel splits into datagrams of `segment` bytes (GSO).
     pub(crate) fn sent(&self, bytes: usize, segment: Option<usize>) {
         self.sent_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         self.sent_packets.fetch_add(datagrams(bytes, segment.unwrap_or(bytes)), Ordering::Relaxed);
     }
 
-    /// So many bytes, which the kernel joined from datagrams of `stride` bytes.
+    /// Counts `bytes` that the kernel coalesced from datagrams of `stride` bytes (GRO).
     pub(crate) fn received(&self, bytes: usize, stride: usize) {
         self.received_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         self.received_packets.fetch_add(datagrams(bytes, stride), Ordering::Relaxed);
@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn joined_datagrams_are_counted_apart() {
+    fn coalesced_datagrams_are_counted_separately() {
         let meter = Meter::default();
         meter.sent(2_500, Some(1_000));
         meter.sent(7, None);

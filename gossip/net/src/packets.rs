@@ -1,7 +1,7 @@
-//! The packet plane: opens what the socket takes out of the stream, and says who was turned away.
+//! Opens the sealed packets that the socket receives, and reports rejected traffic.
 //!
-//! Everything here runs inside the socket's receive path: it never blocks. When the agent does not keep up, packets are lost,
-//! which is what a datagram may be.
+//! This code runs in the socket's receive path and never blocks. If the agent falls behind, packets are dropped, which
+//! the datagram protocol tolerates.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -13,59 +13,59 @@ use tokio::sync::{broadcast, mpsc};
 
 use crate::book::Book;
 use crate::event::NetEvent;
-use crate::gate::{Limiter, Rate};
+use crate::limits::{Limiter, Rate};
 use crate::seal::{SealError, Sealer};
-use crate::socket::Plane;
+use crate::socket::PacketHandler;
 
-/// How often somebody turned away is worth an event.
+/// Rate limit for `Rejected` events.
 const REJECTIONS: Rate = Rate { burst: 8, every: Duration::from_secs(5) };
-/// Garbage is cheap to send, so it is reported on an allowance of its own.
+/// Malformed packets are cheap to send, so their events have a separate rate limit.
 const GARBAGE: Rate = Rate { burst: 1, every: Duration::from_secs(10) };
-/// How long a member may be turned away as somebody whom the roster does not know. An agent that starts has yet to read
-/// its roster, and of hosts that join together one may dial another before that has heard of it. A guess: far more than
-/// either takes.
-const STRANGE: Duration = Duration::from_secs(5);
-/// After so long somebody else may have an address.
-const FORGOTTEN: Duration = Duration::from_secs(600);
-/// Addresses remembered of those whom the roster does not know; any more are told of at once.
+/// How long a node that the roster does not list is rejected without an event. A starting agent has not read its roster
+/// yet, and nodes that join together may dial each other before their admissions spread. The value is an estimate, far
+/// above either delay.
+const UNKNOWN_GRACE: Duration = Duration::from_secs(5);
+/// How long a sender's address is remembered. After that, another host may own it.
+const ADDRESS_TTL: Duration = Duration::from_secs(600);
+/// Maximum tracked addresses of unknown nodes. Any further ones are reported immediately.
 const MAX_UNKNOWN: usize = 1_024;
-/// Refusals that a slow dial may be behind.
+/// Refusals buffered for a dial that is slow to read them.
 const REFUSAL_BACKLOG: usize = 256;
 
-/// Reports who was turned away, at a bounded rate.
+/// Reports rejected traffic at a bounded rate.
 #[derive(Debug)]
 pub(crate) struct Reporter {
     events: mpsc::Sender<NetEvent>,
     rejections: Limiter,
     garbage: Limiter,
-    unknown: Unknown,
+    unknown: UnknownSenders,
     /// Senders of packets with a wrong seal.
-    missealed: Missealed,
+    wrong_seals: WrongSealSenders,
 }
 
-/// When those whom the roster does not know were turned away first and last.
+/// The first and last rejection time for each address of a node that the roster does not list.
 #[derive(Debug, Default)]
-struct Unknown(Mutex<HashMap<SocketAddr, (Instant, Instant)>>);
+struct UnknownSenders(Mutex<HashMap<SocketAddr, (Instant, Instant)>>);
 
-impl Unknown {
-    /// Once more. True if that has gone on for too long to pass by itself.
-    fn again(&self, from: SocketAddr, now: Instant) -> bool {
+impl UnknownSenders {
+    /// Records a rejection. True if the rejections have lasted too long to be transient.
+    fn record(&self, from: SocketAddr, now: Instant) -> bool {
         let mut times = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        times.retain(|_, (_, last)| now.saturating_duration_since(*last) < FORGOTTEN);
+        times.retain(|_, (_, last)| now.saturating_duration_since(*last) < ADDRESS_TTL);
         if times.len() >= MAX_UNKNOWN && !times.contains_key(&from) {
             return true;
         }
         let (first, last) = times.entry(from).or_insert((now, now));
         *last = now;
-        now.saturating_duration_since(*first) >= STRANGE
+        now.saturating_duration_since(*first) >= UNKNOWN_GRACE
     }
 }
 
 /// When each address last sent a packet with a wrong seal.
 #[derive(Debug, Default)]
-struct Missealed(Mutex<HashMap<SocketAddr, Instant>>);
+struct WrongSealSenders(Mutex<HashMap<SocketAddr, Instant>>);
 
-impl Missealed {
+impl WrongSealSenders {
     /// Records a packet. True if its sender has sent none for a long time.
     fn record(&self, from: SocketAddr, now: Instant) -> bool {
         let mut times = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -73,7 +73,7 @@ impl Missealed {
         if times.len() >= MAX_UNKNOWN {
             times.clear();
         }
-        times.insert(from, now).is_none_or(|last| now.saturating_duration_since(last) >= FORGOTTEN)
+        times.insert(from, now).is_none_or(|last| now.saturating_duration_since(last) >= ADDRESS_TTL)
     }
 }
 
@@ -81,17 +81,23 @@ impl Reporter {
     fn new(events: mpsc::Sender<NetEvent>) -> Self {
         let now = Instant::now();
         let (rejections, garbage) = (Limiter::new(REJECTIONS, now), Limiter::new(GARBAGE, now));
-        Self { events, rejections, garbage, unknown: Unknown::default(), missealed: Missealed::default() }
+        Self {
+            events,
+            rejections,
+            garbage,
+            unknown: UnknownSenders::default(),
+            wrong_seals: WrongSealSenders::default(),
+        }
     }
 
-    pub(crate) fn rejected(&self, from: SocketAddr, why: &str) {
+    pub(crate) fn report_rejected(&self, from: SocketAddr, why: &str) {
         self.report(&self.rejections, from, why, Instant::now());
     }
 
-    /// The same of somebody whom the roster does not know (yet): once that has gone on for a while.
-    pub(crate) fn unknown(&self, from: SocketAddr, why: &str) {
-        if self.unknown.again(from, Instant::now()) {
-            self.rejected(from, why);
+    /// Reports a node that the roster does not list, once its rejections have lasted for `UNKNOWN_GRACE`.
+    pub(crate) fn report_unknown(&self, from: SocketAddr, why: &str) {
+        if self.unknown.record(from, Instant::now()) {
+            self.report_rejected(from, why);
         } else {
             tracing::debug!(%from, why, "rejected for now");
         }
@@ -100,7 +106,7 @@ impl Reporter {
     /// Reports a wrong seal once per sender. Members keep probing a dead node until it is removed, and a reinstalled
     /// host at its address receives all these packets.
     fn report_wrong_seal(&self, from: SocketAddr, now: Instant) {
-        if self.missealed.record(from, now) {
+        if self.wrong_seals.record(from, now) {
             let why = "a packet was dropped: the seal is wrong; if a dead node had this address, `dunlin node rm` it";
             self.report(&self.garbage, from, why, now);
         }
@@ -110,12 +116,12 @@ impl Reporter {
         tracing::debug!(%from, why, "rejected");
         let Some(held_back) = limiter.pass(now) else { return };
         let more = if held_back > 0 { format!(" (and {held_back} more since the last report)") } else { String::new() };
-        // A full channel means that the agent is behind; this is the least of its worries.
+        // A full channel means that the agent is behind, and this event is not important.
         let _dropped = self.events.try_send(NetEvent::Rejected { from, why: format!("{why}{more}") });
     }
 }
 
-/// Counters of the packet plane.
+/// Counters of sealed packets.
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
     pub(crate) received: AtomicU64,
@@ -124,7 +130,7 @@ pub(crate) struct Counters {
     pub(crate) overrun: AtomicU64,
 }
 
-/// The packet plane.
+/// The receiver of sealed packets and ICMP refusals.
 #[derive(Debug)]
 pub(crate) struct Packets {
     sealer: Mutex<Sealer>,
@@ -157,14 +163,14 @@ impl Packets {
     }
 }
 
-impl Plane for Packets {
+impl PacketHandler for Packets {
     fn datagram(&self, from: SocketAddr, bytes: &[u8]) {
         let opened = self.sealer().open(bytes);
         match opened {
             Ok(opened) => {
                 self.counters.received.fetch_add(1, Ordering::Relaxed);
                 if opened.newest {
-                    self.book.heard(opened.from, from);
+                    self.book.record_source(opened.from, from);
                 }
                 self.emit(NetEvent::Packet { from: opened.from, bytes: opened.bytes });
             }
@@ -176,7 +182,7 @@ impl Plane for Packets {
                         self.reporter.report(&self.reporter.garbage, from, &why, Instant::now());
                     }
                     SealError::Forged => self.reporter.report_wrong_seal(from, Instant::now()),
-                    // All of these happen in a healthy cluster: a record still on its way, a restart, a duplicate.
+                    // These all occur in a healthy cluster: a roster record in transit, a restart, a duplicated packet.
                     SealError::UnknownPeer
                     | SealError::OldGeneration
                     | SealError::Replayed
@@ -189,9 +195,9 @@ impl Plane for Packets {
 
     fn refused(&self, to: SocketAddr) {
         self.counters.refused.fetch_add(1, Ordering::Relaxed);
-        // No dial is waiting: nothing to tell.
+        // The send fails if no dial is waiting, which is fine.
         let _nobody = self.refusals.send(to);
-        for node in self.book.refused(to) {
+        for node in self.book.record_refusal(to) {
             self.emit(NetEvent::Refused { node });
         }
     }
@@ -202,21 +208,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whom_the_roster_does_not_know_yet_is_told_of_once_that_does_not_pass() {
-        let (unknown, start) = (Unknown::default(), Instant::now());
+    fn unknown_node_is_reported_only_after_the_grace_period() {
+        let (unknown, start) = (UnknownSenders::default(), Instant::now());
         let [a, b] = [1, 2].map(|last| SocketAddr::from(([192, 0, 2, last], 7400)));
-        assert!(!unknown.again(a, start) && !unknown.again(a, start + STRANGE / 2));
-        assert!(unknown.again(a, start + STRANGE) && unknown.again(a, start + STRANGE * 2), "it goes on");
-        assert!(!unknown.again(b, start + STRANGE), "another one");
-        assert!(!unknown.again(a, start + STRANGE * 2 + FORGOTTEN), "perhaps another one that has its address now");
+        assert!(!unknown.record(a, start) && !unknown.record(a, start + UNKNOWN_GRACE / 2));
+        assert!(
+            unknown.record(a, start + UNKNOWN_GRACE) && unknown.record(a, start + UNKNOWN_GRACE * 2),
+            "it persists"
+        );
+        assert!(!unknown.record(b, start + UNKNOWN_GRACE), "another address");
+        assert!(!unknown.record(a, start + UNKNOWN_GRACE * 2 + ADDRESS_TTL), "the address may have a new owner");
     }
 
     #[test]
-    fn whoever_fills_the_memory_of_unknown_nodes_hides_nobody() {
-        let (unknown, now) = (Unknown::default(), Instant::now());
+    fn unknown_node_is_reported_at_once_when_the_table_is_full() {
+        let (unknown, now) = (UnknownSenders::default(), Instant::now());
         let stranger = |port: usize| SocketAddr::from(([192, 0, 2, 1], u16::try_from(port).unwrap()));
-        assert!((0..MAX_UNKNOWN).all(|port| !unknown.again(stranger(port), now)));
-        assert!(unknown.again(stranger(MAX_UNKNOWN), now));
+        assert!((0..MAX_UNKNOWN).all(|port| !unknown.record(stranger(port), now)));
+        assert!(unknown.record(stranger(MAX_UNKNOWN), now));
     }
 
     #[test]
@@ -230,7 +239,7 @@ mod tests {
         }
         assert_eq!(reported.len(), 1);
         reported.try_recv().unwrap();
-        reporter.report_wrong_seal(from, now + FORGOTTEN);
+        reporter.report_wrong_seal(from, now + ADDRESS_TTL);
         assert_eq!(reported.len(), 1);
     }
 }

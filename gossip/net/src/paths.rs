@@ -1,5 +1,4 @@
-//! What QUIC noticed of the ways to peers: round trips, losses, and what waits to be written. For people; nothing may be
-//! decided by it.
+//! QUIC statistics: round-trip times, packet loss and queued bytes. They are for display; no decision may use them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,20 +9,20 @@ use dunlin_gossip::id::NodeId;
 use crate::endpoint::Net;
 use crate::link::Link;
 
-/// Sums over connections since the start.
+/// Totals across connections since the start.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Paths {
+pub struct PathStats {
     /// QUIC packets sent.
     pub packets_sent: u64,
-    /// Of these, held for lost; what they carried was sent again.
+    /// Packets considered lost. Their content was retransmitted.
     pub packets_lost: u64,
-    /// Bytes in them.
+    /// Bytes in the lost packets.
     pub bytes_lost: u64,
-    /// How often a connection slowed down for it.
+    /// How often a connection reduced its sending rate.
     pub congestion_events: u64,
 }
 
-impl Paths {
+impl PathStats {
     pub(crate) fn count(&mut self, connection: &quinn::Connection) {
         let path = connection.stats().path;
         self.packets_sent += path.sent_packets;
@@ -33,27 +32,27 @@ impl Paths {
     }
 }
 
-/// The links as QUIC sees them.
+/// The QUIC statistics of all links.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Ways {
-    /// All connections, those that ended included.
-    pub paths: Paths,
-    /// Round trips to linked peers, smoothed.
+pub struct QuicStats {
+    /// Totals of all connections, including closed ones.
+    pub paths: PathStats,
+    /// The smoothed round-trip time to each linked peer.
     pub rtt: BTreeMap<NodeId, Duration>,
-    /// Bytes given to links that were not written yet.
+    /// Bytes queued on links and not written yet.
     pub queued_bytes: usize,
 }
 
 impl Net {
-    /// What QUIC noticed so far.
+    /// The current QUIC statistics.
     #[must_use]
-    pub fn ways(&self) -> Ways {
+    pub fn quic_stats(&self) -> QuicStats {
         let tables = self.inner.tables();
-        let mut paths = tables.ended;
+        let mut paths = tables.closed;
         tables.connections.values().for_each(|conn| paths.count(&conn.quinn));
         let links: Vec<Arc<Link>> = tables.links.values().map(Arc::clone).collect();
         drop(tables);
         let rtt = links.iter().map(|link| (link.conn.peer, link.conn.quinn.rtt())).collect();
-        Ways { paths, rtt, queued_bytes: links.iter().map(|link| link.queued_bytes()).sum() }
+        QuicStats { paths, rtt, queued_bytes: links.iter().map(|link| link.queued_bytes()).sum() }
     }
 }

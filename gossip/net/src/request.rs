@@ -1,7 +1,7 @@
-//! Request streams: a bidirectional stream of their own for logs, exec and the like.
+//! Request streams: one bidirectional QUIC stream per request, for logs, exec and similar operations.
 //!
-//! They share connections that carry no link: what is not read fills a connection's window, and an answer may stay unread for
-//! as long as somebody looks at its first page.
+//! Requests never share a connection with a link. Unread data fills a connection's window, and a response can stay
+//! unread indefinitely, for example in a pager.
 
 use std::io;
 use std::pin::Pin;
@@ -13,12 +13,12 @@ use dunlin_gossip::id::NodeId;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::conn::{Conn, explain};
-use crate::endpoint::{DIAL, Inner, MAX_HEADER, Net};
+use crate::endpoint::{DIAL_TIMEOUT, Inner, MAX_HEADER, Net};
 use crate::error::NetError;
 use crate::serve::REQUEST;
 use crate::tls::MAX_STREAMS;
 
-/// Keeps the connection while either half lives.
+/// Keeps the connection open while either half of a request exists.
 #[derive(Debug)]
 pub(crate) struct Guard(Arc<Conn>);
 
@@ -37,14 +37,14 @@ impl Drop for Guard {
     }
 }
 
-/// The sending half. Dropping or shutting it down ends the stream in order; what was written still arrives.
+/// The sending half. Dropping or shutting it down finishes the stream, and written data still arrives.
 #[derive(Debug)]
 pub struct SendHalf {
     stream: quinn::SendStream,
     _guard: Arc<Guard>,
 }
 
-/// The receiving half. Dropping it tells the peer to stop.
+/// The receiving half. Dropping it signals the peer to stop sending.
 #[derive(Debug)]
 pub struct RecvHalf {
     stream: quinn::RecvStream,
@@ -66,31 +66,33 @@ impl Net {
         }
         let unreachable = |why: String| NetError::Unreachable { node: peer, why };
         let attempt = async {
-            // A connection may end just when it is chosen; then there is another.
-            if let Ok(halves) = open(self.inner.room_to_ask(peer).await?, &header).await {
+            // The chosen connection may close at this moment, so retry once.
+            if let Ok(halves) = open(self.inner.reserve_stream(peer).await?, &header).await {
                 return Ok(halves);
             }
-            open(self.inner.room_to_ask(peer).await?, &header).await.map_err(unreachable)
+            open(self.inner.reserve_stream(peer).await?, &header).await.map_err(unreachable)
         };
-        tokio::time::timeout(DIAL, attempt).await.unwrap_or_else(|_| Err(unreachable("no answer in time".into())))
+        tokio::time::timeout(DIAL_TIMEOUT, attempt)
+            .await
+            .unwrap_or_else(|_| Err(unreachable("no answer in time".into())))
     }
 }
 
 impl Inner {
-    /// Room for one more request, on a connection that has some or a new one.
-    async fn room_to_ask(self: &Arc<Self>, peer: NodeId) -> Result<Arc<Guard>, NetError> {
-        let asking = Arc::clone(self.tables().asking.entry(peer).or_default());
-        // Who comes while a connection is opened waits for it, so that a crowd does not open one each.
-        let mut asking = asking.lock().await;
-        asking.retain(|conn| conn.strong_count() > 0);
+    /// Reserves a stream for a request, on a connection with spare capacity or on a new one.
+    async fn reserve_stream(self: &Arc<Self>, peer: NodeId) -> Result<Arc<Guard>, NetError> {
+        let connections = Arc::clone(self.tables().request_connections.entry(peer).or_default());
+        // Concurrent requests wait for a connection that is being opened, instead of opening one each.
+        let mut connections = connections.lock().await;
+        connections.retain(|conn| conn.strong_count() > 0);
         let has_room = |conn: &Arc<Conn>| {
             conn.quinn.close_reason().is_none() && conn.requests.load(Ordering::Relaxed) < MAX_STREAMS as usize
         };
-        if let Some(conn) = asking.iter().filter_map(Weak::upgrade).find(has_room) {
+        if let Some(conn) = connections.iter().filter_map(Weak::upgrade).find(has_room) {
             return Ok(Guard::new(&conn));
         }
-        let conn = self.connect(peer, &self.asker).await?;
-        asking.push(Arc::downgrade(&conn));
+        let conn = self.connect(peer, &self.request_client).await?;
+        connections.push(Arc::downgrade(&conn));
         Ok(Guard::new(&conn))
     }
 }

@@ -1,11 +1,11 @@
-//! Sealed packets: one UDP datagram, authenticated and encrypted for one peer, without any handshake.
+//! Sealed packets: single UDP datagrams, authenticated and encrypted for one peer without a handshake.
 //!
-//! Layout: first byte, key id (the sender's short id, 8), generation (8), counter (8), ciphertext with its tag (16); the
-//! header is authenticated with it. The key is HKDF-SHA256 of the pair's static X25519 secret, salted by the cluster id and
-//! bound to the sender and its generation; hence each direction and each boot has its own key, and the counter (the nonce)
-//! may begin at zero. A receiver keeps the highest generation of each peer and a window of counters already seen.
+//! Layout in bytes: marker (1), sender's short id (8), generation (8), counter (8), ciphertext, tag (16). The tag also
+//! covers the header. The key is HKDF-SHA256 of the pair's static X25519 secret, salted with the cluster id and bound
+//! to the sender and its generation. Each direction and each boot thus has its own key, so the counter (the nonce) can
+//! start at zero. A receiver keeps each peer's highest generation and a replay window.
 //!
-//! State changes only after a packet proved authentic. What this never does: know addresses, or speak of meaning.
+//! State changes only after a packet is authenticated. This module knows no addresses and does not interpret payloads.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -19,13 +19,13 @@ use sha2::Sha256;
 use x25519_dalek::{PublicKey, StaticSecret};
 use zeroize::Zeroizing;
 
-/// First byte of a sealed packet, version 1. Its two highest bits are clear, which no QUIC packet of ours has.
+/// First byte of a sealed packet, version 1. Its two highest bits are clear, unlike in any QUIC packet that is sent.
 pub(crate) const SEALED: u8 = 0x11;
 const HEADER: usize = 25;
 const TAG: usize = 16;
-/// Counters remembered behind the highest one.
+/// Size of the replay window, in counters.
 const WINDOW: u64 = 2_048;
-/// Removed peers whose newest generation is remembered, so that a return does not reopen the door to old packets.
+/// Maximum removed peers whose replay state is kept, so that readmitting one does not allow replays.
 const MAX_RETIRED: usize = 1_024;
 
 const _: () = assert!(HEADER + TAG <= SEAL_OVERHEAD);
@@ -35,7 +35,7 @@ const _: () = assert!(WINDOW >= 1_024 && WINDOW.is_multiple_of(64));
 /// Why a packet was not sealed or not opened. No state changed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum SealError {
-    /// Not in the book.
+    /// The peer is not admitted.
     #[error("the peer is not in the roster")]
     UnknownPeer,
     /// Larger than `MAX_PACKET`.
@@ -44,16 +44,16 @@ pub enum SealError {
     /// Not a sealed packet at all.
     #[error("not a sealed packet")]
     Garbage,
-    /// The tag is wrong: another recipient, another cluster, or a forgery.
+    /// The tag is wrong: the packet is forged, or is for another recipient or cluster.
     #[error("the seal is wrong")]
     Forged,
     /// From an earlier boot of the peer.
     #[error("from an earlier boot of the peer")]
     OldGeneration,
-    /// Seen before, or too old to tell.
+    /// The packet is a replay, or is older than the replay window.
     #[error("seen before")]
     Replayed,
-    /// The peer's public key is one with which no secret can be agreed.
+    /// The peer's public key is a low-order point, which gives no shared secret.
     #[error("the peer's sealing key is unusable")]
     WeakKey,
 }
@@ -61,15 +61,15 @@ pub enum SealError {
 /// An opened packet.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Opened {
-    /// Its sender.
+    /// The sender.
     pub from: NodeId,
-    /// Its content.
+    /// The payload.
     pub bytes: Vec<u8>,
-    /// True if it is the newest of its sender so far (its address may be followed).
+    /// True if this is the sender's newest packet so far. Only then may its source address be adopted.
     pub newest: bool,
 }
 
-/// Counters already seen: the highest, and one bit for each of the [`WINDOW`] up to it.
+/// The replay window: the highest counter seen, and one bit for each of the last [`WINDOW`] counters.
 struct Window {
     next: u64,
     bits: [u64; (WINDOW / 64) as usize],
@@ -117,7 +117,7 @@ struct Sending {
 
 struct Receiving {
     generation: Generation,
-    /// Absent after a removal, until the first packet after the return.
+    /// `None` after a removal, until the first packet after readmission.
     cipher: Option<ChaCha20Poly1305>,
     window: Window,
 }
@@ -130,16 +130,16 @@ struct Peer {
     receiving: Option<Receiving>,
 }
 
-/// Seals for peers and opens what they sealed.
+/// Seals packets for peers and opens packets from them.
 pub struct Sealer {
     me: NodeId,
     secret: StaticSecret,
     cluster: ClusterId,
     generation: Generation,
     peers: HashMap<u64, Peer>,
-    /// What was received from removed peers, without keys.
+    /// The replay state of removed peers, without keys.
     retired: HashMap<u64, Receiving>,
-    /// Where counters begin: past every counter used for a removed peer, so that a return reuses no nonce.
+    /// The initial counter. It is above every counter used for a removed peer, so a readmission reuses no nonce.
     first_counter: u64,
 }
 
@@ -156,7 +156,7 @@ impl Sealer {
         Self { me, secret, cluster, generation, peers: HashMap::new(), retired: HashMap::new(), first_counter: 0 }
     }
 
-    /// Admits a peer under its public key. The same key again changes nothing.
+    /// Admits a peer with its public key. Admitting the same key again does nothing.
     pub fn admit(&mut self, node: NodeId, public: [u8; 32]) {
         let id = node.short();
         if self.peers.get(&id).is_some_and(|p| p.node == node && p.public == public) {
@@ -206,7 +206,7 @@ impl Sealer {
     /// Opens a sealed packet.
     ///
     /// # Errors
-    /// Says why it is not accepted.
+    /// [`SealError`] with the reason for the rejection.
     pub fn open(&mut self, datagram: &[u8]) -> Result<Opened, SealError> {
         let (head, body) = datagram.split_at_checked(HEADER).ok_or(SealError::Garbage)?;
         if head.first() != Some(&SEALED) || body.len() < TAG || datagram.len() > MAX_DATAGRAM {
@@ -355,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn the_window_equals_a_set_of_seen_counters() {
+    fn replay_window_matches_a_set_of_seen_counters() {
         let mut window = Window::new();
         let mut seen = std::collections::BTreeSet::new();
         let mut state = 1_u64;
@@ -396,13 +396,13 @@ mod tests {
         let later = reborn.seal(idb, b"later").unwrap();
         assert_eq!(b.open(&later), Err(SealError::UnknownPeer));
         b.admit(ida, pa);
-        assert!(b.open(&later).is_ok(), "a return is heard again");
-        assert_eq!(b.open(&later), Err(SealError::Replayed), "but what was seen before it stays seen");
+        assert!(b.open(&later).is_ok(), "a readmitted peer is accepted");
+        assert_eq!(b.open(&later), Err(SealError::Replayed), "replays are still rejected");
         assert_eq!(b.open(&old), Err(SealError::OldGeneration));
     }
 
     #[test]
-    fn a_return_reuses_no_nonce() {
+    fn readmitted_peer_reuses_no_nonce() {
         let (mut a, _, _, idb) = pair();
         let pb = PublicKey::from(&StaticSecret::from([2; 32])).to_bytes();
         let first = a.seal(idb, b"x").unwrap();
@@ -412,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn a_weak_key_seals_nothing() {
+    fn sealing_fails_for_a_weak_key() {
         let (mut a, _, _, idb) = pair();
         a.remove(idb);
         a.admit(idb, [0; 32]);

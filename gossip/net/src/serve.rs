@@ -1,8 +1,8 @@
-//! The receiving end: strangers' handshakes, newcomers, and the streams that peers open.
+//! The server side: inbound handshakes, joins, and the streams that peers open.
 //!
-//! A stream begins with its kind. A link's stream goes on with version and generation, answered by a welcome: in TLS 1.3 a
-//! dialler is done before its own certificate was judged, so only the welcome tells it that it was accepted. A node that
-//! was forgotten may link, which is how it learns of it, and request nothing.
+//! A stream's first byte gives its kind. A link stream continues with a greeting (version and generation), and the
+//! server replies with its own. In TLS 1.3 the client finishes before its certificate is verified, so only this reply
+//! confirms that it was accepted. A forgotten node may open a link to learn its status, but may not send requests.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -15,68 +15,68 @@ use quinn::{Connection, ConnectionError, Incoming, RecvStream, SendStream};
 use rustls_pki_types::CertificateDer;
 use tokio::sync::oneshot;
 
-use crate::conn::{Closing, Conn, explain, says_stale, says_unknown, tells_removal};
-use crate::endpoint::{GOODBYE, Inner, MAX_HEADER};
+use crate::conn::{CloseReason, Conn, explain, is_stale_error, is_unknown_error, proves_removal};
+use crate::endpoint::{CLOSE_TIMEOUT, Inner, MAX_HEADER};
 use crate::event::NetEvent;
-use crate::gate::{Host, Place, Room};
 use crate::handover;
 use crate::join::{self, JoinRefusal};
 use crate::keys::certificate_key;
+use crate::limits::{Host, Permit, Reservation};
 use crate::request::{Guard, halves};
-use crate::{tls, twin, vouch};
+use crate::{duplicate, tls, vouch};
 
 /// First byte of a stream: it carries a link.
 const LINK: u8 = 1;
 /// First byte of a stream: it carries a request.
 pub(crate) const REQUEST: u8 = 2;
-/// Version of the frames' stream.
+/// Version of the link stream format.
 const VERSION: u8 = 1;
-/// For a stranger's handshake, for a newcomer's request, and for the head of a stream.
-const PATIENCE: Duration = Duration::from_secs(3);
-/// For a newcomer's turn: it gives up if nothing is decided 10 s after its handshake.
-const TURN: Duration = Duration::from_secs(6);
+/// Timeout for an inbound handshake, for a join request and for a stream's header.
+const HEAD_TIMEOUT: Duration = Duration::from_secs(3);
+/// Maximum time in the join queue. The new node gives up 10 s after its handshake if there is no decision.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Accepts connections until the endpoint closes.
 pub(crate) async fn accept(inner: Arc<Inner>) {
     while let Some(incoming) = inner.endpoint.accept().await {
-        let is_proved = incoming.remote_address_validated();
-        // Anybody can send in anybody's name: until an address is proved, all share the places of one.
-        let from = if is_proved { incoming.remote_address().ip() } else { Ipv4Addr::UNSPECIFIED.into() };
+        let is_validated = incoming.remote_address_validated();
+        // Source addresses can be spoofed, so all unvalidated addresses share the permits of one host.
+        let from = if is_validated { incoming.remote_address().ip() } else { Ipv4Addr::UNSPECIFIED.into() };
         match inner.handshakes.take(Host::new(from, incoming.local_ip())) {
-            Some(place) => drop(tokio::spawn(receive(Arc::clone(&inner), incoming, place))),
-            None if is_proved => incoming.refuse(),
-            // Who is there proves it within a round trip (RFC 9000 section 8.1.2), and has places of its own then.
+            Some(permit) => drop(tokio::spawn(receive(Arc::clone(&inner), incoming, permit))),
+            None if is_validated => incoming.refuse(),
+            // A real peer validates its address in one round trip (RFC 9000 section 8.1.2), then has its own permits.
             None => drop(incoming.retry()),
         }
     }
 }
 
-async fn receive(inner: Arc<Inner>, incoming: Incoming, place: Place) {
+async fn receive(inner: Arc<Inner>, incoming: Incoming, permit: Permit) {
     let from = incoming.remote_address();
     let from = SocketAddr::new(from.ip().to_canonical(), from.port());
     let Ok(connecting) = incoming.accept() else { return };
-    let connection = match tokio::time::timeout(PATIENCE, connecting).await {
+    let connection = match tokio::time::timeout(HEAD_TIMEOUT, connecting).await {
         Ok(Ok(connection)) => connection,
         Ok(Err(error @ ConnectionError::TransportError(_))) => {
             let (reporter, why) = (&inner.packets.reporter, explain(&error));
             if why.starts_with(tls::UNKNOWN) {
-                reporter.unknown(from, &why);
+                reporter.report_unknown(from, &why);
             } else {
-                reporter.rejected(from, &why);
+                reporter.report_rejected(from, &why);
             }
             return;
         }
-        // The stranger went away, or does not trust us: its own affair.
+        // The client disconnected or does not trust this node. Neither needs a report.
         Ok(Err(_)) | Err(_) => return,
     };
-    drop(place);
+    drop(permit);
     let protocol =
         connection.handshake_data().and_then(|d| d.downcast::<HandshakeData>().ok()).and_then(|d| d.protocol);
     if protocol.as_deref() == Some(tls::JOIN) {
         return receive_newcomer(&inner, &connection, from).await;
     }
     if protocol.as_deref() == Some(tls::HANDOVER) {
-        return receive_heir(&inner, &connection, from).await;
+        return receive_handover(&inner, &connection, from).await;
     }
     if protocol.as_deref() == Some(tls::VOUCHERS) {
         return vouch::receive(&inner, &connection, from).await;
@@ -84,77 +84,77 @@ async fn receive(inner: Arc<Inner>, incoming: Incoming, place: Place) {
     match peer_of(&inner, &connection) {
         Some((peer, Err(why))) => {
             let text = format!("the certificate is out of date, or this node is ({why})");
-            Closing::Stale.close(&connection, &text);
-            inner.packets.reporter.rejected(from, &format!("node {peer}: {text}"));
+            CloseReason::Stale.close(&connection, &text);
+            inner.packets.reporter.report_rejected(from, &format!("node {peer}: {text}"));
             inner.emit(NetEvent::Stale { peer }).await;
         }
-        // The connection lives on in the table.
-        Some((peer, Ok(()))) => drop(inner.enter(connection, peer)),
+        // The connection table keeps the connection alive.
+        Some((peer, Ok(()))) => drop(inner.register(connection, peer)),
         None => {
-            Closing::Refused.close(&connection, "members show a certificate that the roster admits");
-            inner.packets.reporter.rejected(from, "a connection without a certificate that the roster admits");
+            CloseReason::Refused.close(&connection, "members show a certificate that the roster admits");
+            inner.packets.reporter.report_rejected(from, "a connection without a certificate that the roster admits");
         }
     }
 }
 
-/// The member at the other end, and whether an authority that is trusted made its certificate, and for today.
+/// The connection's peer, and whether its certificate is unexpired and from a trusted CA.
 pub(crate) fn peer_of(inner: &Inner, connection: &Connection) -> Option<(NodeId, Result<(), rustls::Error>)> {
     let chain = connection.peer_identity()?.downcast::<Vec<CertificateDer<'static>>>().ok()?;
     let certificate = chain.first()?;
-    let peer = inner.book.lets_in(&certificate_key(certificate).ok()?)?;
+    let peer = inner.book.allowed_peer(&certificate_key(certificate).ok()?)?;
     Some((peer, inner.book.anchor().verify(certificate)))
 }
 
-async fn receive_heir(inner: &Inner, connection: &Connection, from: SocketAddr) {
+async fn receive_handover(inner: &Inner, connection: &Connection, from: SocketAddr) {
     let slot = inner.handovers.try_acquire().ok();
     let slot = slot.filter(|_| inner.handover_rate.pass(Host::of(connection), Instant::now()));
     let (Some((peer, _)), Some(_slot)) = (peer_of(inner, connection), slot) else {
-        Closing::Refused.close(connection, "members alone, and not so often");
-        return inner.packets.reporter.rejected(from, "a request for the authority: of no member, or too many");
+        CloseReason::Refused.close(connection, "members alone, and not so often");
+        return inner.packets.reporter.report_rejected(from, "CA request from a non-member, or too many");
     };
     let decide = async |asked| inner.emit(NetEvent::Handover(asked)).await;
-    // Asked for only once the agent has answered: whoever was removed by then gets nothing.
+    // Checked after the agent has replied, so that a node removed in the meantime gets nothing.
     let credentials = || peer_of(inner, connection).map(|_| inner.credentials());
     if let Err(why) = handover::serve(connection, peer, credentials, decide).await {
-        inner.packets.reporter.rejected(from, &why);
+        inner.packets.reporter.report_rejected(from, &why);
     }
-    Closing::Idle.close(connection, "done");
+    CloseReason::Idle.close(connection, "done");
 }
 
 async fn receive_newcomer(inner: &Inner, connection: &Connection, from: SocketAddr) {
     if let Err(why) = serve_newcomer(inner, connection, from).await {
-        inner.packets.reporter.rejected(from, &why);
+        inner.packets.reporter.report_rejected(from, &why);
     }
-    Closing::Idle.close(connection, "done");
+    CloseReason::Idle.close(connection, "done");
 }
 
 impl Inner {
-    /// Room to wait in for somebody whom the roster does not know, unless too many such come from there. Whom the queue
-    /// turns away has not used up an attempt.
-    pub(crate) fn room_for_stranger(&self, from: Host) -> Option<Room<'_>> {
-        self.joins.line_up(from).filter(|_| self.join_rate.pass(from, Instant::now()))
+    /// Reserves a spot in the join queue, unless the host has exceeded its queue share or its rate limit. A rejection
+    /// by the queue does not count against the rate limit.
+    pub(crate) fn reserve_join(&self, from: Host) -> Option<Reservation<'_>> {
+        self.joins.reserve(from).filter(|_| self.join_rate.pass(from, Instant::now()))
     }
 }
 
-/// Reads a newcomer's request, has it decided when it is its turn, and answers. The error is for the host's events.
+/// Reads a join request, queues it, gets the agent's decision and replies. The error goes into the host's events.
 async fn serve_newcomer(inner: &Inner, connection: &Connection, from: SocketAddr) -> Result<(), String> {
     let crowded = || {
-        Closing::Refused.close(connection, "too many attempts to join at once; try again in a moment");
+        CloseReason::Refused.close(connection, "too many attempts to join at once; try again in a moment");
         "too many attempts to join".to_owned()
     };
-    let room = inner.room_for_stranger(Host::of(connection)).ok_or_else(crowded)?;
+    let reservation = inner.reserve_join(Host::of(connection)).ok_or_else(crowded)?;
     let (reply, decision) = oneshot::channel();
     let asking = async {
         let (send, mut recv) = connection.accept_bi().await.map_err(|e| explain(&e))?;
-        let attempt = join::read_ask(connection, from, &mut recv, reply).await?;
+        let attempt = join::read_request(connection, from, &mut recv, reply).await?;
         Ok::<_, String>((send, recv, attempt))
     };
-    // Before it has a place: whoever says nothing takes nobody else's.
-    let asked = tokio::time::timeout(PATIENCE, asking).await;
-    let (mut send, _recv, attempt) = asked.unwrap_or_else(|_| Err("a newcomer that asked for nothing".into()))?;
-    let _place = room.turn(TURN).await.ok_or_else(crowded)?;
+    // Read the request before taking a permit, so that a silent client blocks no other join.
+    let asked = tokio::time::timeout(HEAD_TIMEOUT, asking).await;
+    let (mut send, _recv, attempt) = asked.unwrap_or_else(|_| Err("no join request was sent in time".into()))?;
+    let _permit = reservation.acquire(QUEUE_TIMEOUT).await.ok_or_else(crowded)?;
     if let Some(end) = connection.close_reason() {
-        return Err(format!("a newcomer went away before its turn: {}", explain(&end)));
+        return Err(format!("a joining node disconnected while queued: {}", explain(&end)));
     }
     let (node, name, credentials) = (attempt.node, attempt.name.clone(), inner.credentials());
     let exchange = async {
@@ -162,39 +162,39 @@ async fn serve_newcomer(inner: &Inner, connection: &Connection, from: SocketAddr
         let busy = |_| Err(JoinRefusal::Other("the agent is busy; try again".into()));
         let decision = decision.await.unwrap_or_else(busy);
         let answering = async {
-            join::answer(&mut send, &inner.keys, &credentials, node, &decision).await?;
+            join::write_reply(&mut send, &inner.keys, &credentials, node, &decision).await?;
             send.finish().map_err(|e| e.to_string())?;
-            // The newcomer closes once it has read everything.
+            // The new node closes the connection once it has read everything.
             connection.closed().await;
             Ok(())
         };
         let Err(why) = &decision else { return answering.await };
-        // It may not care to read that, and others wait.
-        let _unread = tokio::time::timeout(GOODBYE, answering).await;
+        // Use a short timeout: a refused client may never read the reply, and others are waiting.
+        let _unread = tokio::time::timeout(CLOSE_TIMEOUT, answering).await;
         Err(format!("node {node:?} ('{name}') was not admitted: {why}"))
     };
     tokio::time::timeout(join::TIMEOUT, exchange).await.unwrap_or_else(|_| Err("a join took too long".into()))
 }
 
-/// Takes the streams that a peer opens, until the connection ends or carries nothing any more.
-pub(crate) async fn attend(inner: Arc<Inner>, conn: Arc<Conn>) {
+/// Accepts the streams that a peer opens, until the connection closes or becomes unused.
+pub(crate) async fn serve_streams(inner: Arc<Inner>, conn: Arc<Conn>) {
     let end = loop {
         tokio::select! {
             stream = conn.quinn.accept_bi() => match stream {
-                Ok((send, recv)) => drop(tokio::spawn(stream_head(Arc::clone(&inner), Arc::clone(&conn), send, recv))),
+                Ok((send, recv)) => drop(tokio::spawn(serve_stream(Arc::clone(&inner), Arc::clone(&conn), send, recv))),
                 Err(end) => break end,
             },
-            () = conn.unused() => Closing::Idle.close(&conn.quinn, "nothing left to carry"),
+            () = conn.wait_unused() => CloseReason::Idle.close(&conn.quinn, "nothing left to carry"),
         }
     };
-    inner.leave(&conn);
-    if says_unknown(&end) {
-        inner.introduce(conn.peer, conn.quinn.remote_address());
+    inner.unregister(&conn);
+    if is_unknown_error(&end) {
+        inner.send_vouchers(conn.peer, conn.quinn.remote_address());
     }
-    if says_stale(&end) {
+    if is_stale_error(&end) {
         inner.emit(NetEvent::Stale { peer: conn.peer }).await;
     }
-    if tells_removal(&conn.quinn, &end) {
+    if proves_removal(&conn.quinn, &end) {
         inner.emit(NetEvent::Expelled { by: conn.peer }).await;
     }
 }
@@ -202,31 +202,31 @@ pub(crate) async fn attend(inner: Arc<Inner>, conn: Arc<Conn>) {
 enum Head {
     Link(Generation),
     Request(Vec<u8>),
-    /// By one with our own keys that was overtaken, and has run for so long.
+    /// A duplicate node check from a running agent, with its generation and uptime.
     Overtaken(Generation, Duration),
 }
 
-async fn stream_head(inner: Arc<Inner>, conn: Arc<Conn>, mut send: SendStream, mut recv: RecvStream) {
-    let head = match tokio::time::timeout(PATIENCE, read_head(&mut recv)).await {
+async fn serve_stream(inner: Arc<Inner>, conn: Arc<Conn>, mut send: SendStream, mut recv: RecvStream) {
+    let head = match tokio::time::timeout(HEAD_TIMEOUT, read_head(&mut recv)).await {
         Ok(Ok(head)) => head,
-        Ok(Err(why)) => return Closing::Protocol.close(&conn.quinn, &why),
-        Err(_) => return Closing::Protocol.close(&conn.quinn, "a stream without a head"),
+        Ok(Err(why)) => return CloseReason::Protocol.close(&conn.quinn, &why),
+        Err(_) => return CloseReason::Protocol.close(&conn.quinn, "a stream without a head"),
     };
     match head {
         Head::Request(_) if !inner.book.contains(conn.peer) => {
-            Closing::Refused.close(&conn.quinn, "this node was forgotten and must be admitted again first");
+            CloseReason::Refused.close(&conn.quinn, "this node was forgotten and must be admitted again first");
         }
         Head::Request(header) => {
             let (send, recv) = halves(send, recv, Guard::new(&conn));
             inner.emit(NetEvent::Request { peer: conn.peer, header, send, recv }).await;
         }
-        Head::Overtaken(generation, age) => twin::compare(&inner, &conn, generation, age).await,
+        Head::Overtaken(generation, age) => duplicate::compare_uptime(&inner, &conn, generation, age).await,
         Head::Link(generation) => {
             if conn.peer == inner.me {
-                return twin::turn_away(&inner, &conn, generation);
+                return duplicate::reject_duplicate(&inner, &conn, generation);
             }
             if conn.linked.swap(true, Ordering::Relaxed) {
-                return Closing::Protocol.close(&conn.quinn, "a second link on one connection");
+                return CloseReason::Protocol.close(&conn.quinn, "a second link on one connection");
             }
             conn.change.notify_one();
             match send.write_all(&greeting(inner.generation)).await {
@@ -260,7 +260,7 @@ async fn read_head(recv: &mut RecvStream) -> Result<Head, String> {
             recv.read_exact(&mut header).await.map_err(|e| e.to_string())?;
             Ok(Head::Request(header))
         }
-        [twin::OVERTAKEN] => {
+        [duplicate::OVERTAKEN] => {
             let (mut generation, mut millis) = ([0; 8], [0; 8]);
             recv.read_exact(&mut generation).await.map_err(|e| e.to_string())?;
             recv.read_exact(&mut millis).await.map_err(|e| e.to_string())?;
@@ -281,7 +281,7 @@ async fn read_greeting(recv: &mut RecvStream) -> Result<Generation, String> {
     Ok(Generation(u64::from_be_bytes(generation)))
 }
 
-/// The dialler's side of a link's beginning: greets, and waits for the welcome.
+/// The dialler's side of opening a link: sends the greeting and waits for the reply.
 pub(crate) async fn greet(conn: &Conn, mine: Generation) -> Result<(SendStream, RecvStream), String> {
     let ended = |why: String| conn.quinn.close_reason().as_ref().map_or(why, explain);
     conn.linked.store(true, Ordering::Relaxed);
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_link_that_its_dialler_waits_for_no_more_leaves_no_connection() {
+    async fn abandoned_link_dial_closes_its_connection() {
         let [host, dialler] = [(); 2].map(|()| NodeKeys::generate().unwrap());
         let own = Credentials::create_cluster(&host).unwrap();
         let certificate = own.authority.certify(dialler.public_key(), CERTIFICATE_LIFETIME).unwrap().into();
@@ -341,21 +341,21 @@ mod tests {
                 at: Wall(0),
             };
             let admitted = PeerChange::Admitted { entry, addresses: Vec::new() };
-            [&a, &b].into_iter().for_each(|at| at.peer(&admitted));
+            [&a, &b].into_iter().for_each(|at| at.update_peer(&admitted));
         }
-        let conn = b.inner.connect(host.id(), &b.inner.asker).await.unwrap();
-        // Its time ends once it has greeted, and before that is sent: both arrive together.
+        let conn = b.inner.connect(host.id(), &b.inner.request_client).await.unwrap();
+        // The dial times out after writing the greeting but before sending it, so greeting and abort arrive together.
         let mut greeting = Box::pin(greet(&conn, Generation(1)));
         assert!(std::future::poll_fn(|cx| Poll::Ready(greeting.as_mut().poll(cx).is_pending())).await);
         drop(greeting);
-        tokio::time::timeout(Duration::from_secs(20), conn.quinn.closed()).await.expect("an end of the connection");
+        tokio::time::timeout(Duration::from_secs(20), conn.quinn.closed()).await.expect("the connection closes");
     }
 
     #[tokio::test]
-    async fn whom_the_queue_turns_away_has_not_used_up_an_attempt() {
+    async fn rejection_by_the_join_queue_does_not_count_against_the_rate_limit() {
         let keys = NodeKeys::generate().unwrap();
         let (net, _events) = start(&keys, &Credentials::create_cluster(&keys).unwrap()).await;
-        let knock = || net.inner.room_for_stranger(Host::new(Ipv4Addr::LOCALHOST.into(), None));
+        let knock = || net.inner.reserve_join(Host::new(Ipv4Addr::LOCALHOST.into(), None));
         let waiting: Vec<_> = std::iter::from_fn(knock).collect();
         assert!(!waiting.is_empty() && (0..100).all(|_| knock().is_none()));
         drop(waiting);
@@ -363,21 +363,21 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn strangers_that_ask_for_nothing_take_no_place_and_little_memory() {
+    async fn silent_join_clients_take_no_permit_and_little_memory() {
         let (keys, newcomer) = (NodeKeys::generate().unwrap(), NodeKeys::generate().unwrap());
         let credentials = Credentials::create_cluster(&keys).unwrap();
         let authority = credentials.authority.fingerprint();
         let token = JoinToken::generate(credentials.cluster, authority, keys.id(), Wall(1_000)).unwrap();
         let (net, mut events) = start(&keys, &credentials).await;
         let at = net.local_addr();
-        let (config, _) = tls::newcomer(authority).unwrap();
+        let (config, _) = tls::join_client(authority).unwrap();
         let endpoint = quinn::Endpoint::client(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
         let dial = async || endpoint.connect_with(config.clone(), at, tls::JOIN_NAME).unwrap().await.unwrap();
-        // As many as there are places for one address.
+        // As many silent clients as one address has permits.
         let _silent = (dial().await, dial().await);
         let (mut send, _recv) = dial().await.open_bi().await.unwrap();
         let sent = send.write(&vec![0; 1 << 20]).await.unwrap();
-        assert_eq!(sent, usize::try_from(tls::STRANGER_WINDOW).unwrap());
+        assert_eq!(sent, usize::try_from(tls::UNAUTHENTICATED_WINDOW).unwrap());
         let deciding = async {
             while let Some(event) = events.recv().await {
                 if let NetEvent::Join(attempt) = event {
@@ -388,7 +388,7 @@ mod tests {
         let seeds = [at.to_string()];
         let joined = tokio::select! {
             joined = join::join(&seeds, &token, &newcomer, "wader", &[]) => joined,
-            () = deciding => unreachable!("the network lives"),
+            () = deciding => unreachable!("the network is running"),
         };
         assert!(matches!(joined, Err(JoinError::Expired { .. })), "{joined:?}");
     }

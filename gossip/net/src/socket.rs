@@ -1,9 +1,9 @@
-//! One UDP socket for two protocols, told apart by the first byte as RFC 9443 does: sealed packets have its two highest bits
-//! clear, QUIC packets do not (the endpoint must not grease the QUIC bit).
+//! One UDP socket for two protocols, demultiplexed by the first byte as in RFC 9443. Sealed packets have its two
+//! highest bits clear and QUIC packets do not, so the endpoint must not grease the QUIC bit.
 //!
-//! quinn reads through this socket; what is not QUIC is taken out on the way and given to the [`Plane`]. The kernel may join
-//! datagrams of one sender (GRO), so each buffer is walked by its stride. Errors never reach quinn, which would end the
-//! endpoint over one dead peer: they are drained from the error queue, and refusals go to the plane.
+//! quinn reads through this socket, which diverts non-QUIC datagrams to the [`PacketHandler`]. The kernel may coalesce
+//! a sender's datagrams (GRO), so each buffer is split by its stride. Errors never reach quinn, which would stop the
+//! endpoint because of one dead peer. They are drained from the error queue, and refusals go to the handler.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -26,30 +26,30 @@ use tokio::task::AbortHandle;
 use crate::errqueue::{self, Queued};
 use crate::meter::{Meter, Traffic};
 
-/// Sealed packets that wait for room in the kernel; more are lost, as datagrams are.
+/// Maximum sealed packets that wait for space in the kernel's buffer. Further ones are dropped.
 const MAX_OUTBOX: usize = 512;
-/// Batches of nothing but sealed packets taken in one go before others get their turn.
+/// Maximum batches without QUIC data that one poll reads before it yields to other tasks.
 const ROUNDS: usize = 16;
-/// Entries of the error queue taken in one go.
+/// Maximum entries read from the error queue at once.
 const MAX_ERRORS: usize = 64;
-/// Attempts of one send: each failure may report the refusal of an earlier datagram.
+/// Attempts per send, because a failure may only report the refusal of an earlier datagram.
 const SEND_ATTEMPTS: usize = 4;
-/// Asked of the kernel for each direction, so that a burst of bulk does not push out packets. It may give less.
+/// Requested kernel buffer size per direction, so that bulk traffic does not displace packets. The kernel may cap it.
 const KERNEL_BUFFER: usize = 4 * 1024 * 1024;
 
-/// Who takes what is not QUIC. Called from inside quinn's driver: must not block and must not call quinn.
-pub(crate) trait Plane: Send + Sync + fmt::Debug + 'static {
-    /// A datagram that is not QUIC.
+/// Receives everything that is not QUIC. It runs inside quinn's driver, so it must not block or call quinn.
+pub(crate) trait PacketHandler: Send + Sync + fmt::Debug + 'static {
+    /// Handles a datagram that is not QUIC.
     fn datagram(&self, from: SocketAddr, bytes: &[u8]);
-    /// The host at this address said that nobody listens there.
+    /// Handles an ICMP "port unreachable" for the address `to`.
     fn refused(&self, to: SocketAddr);
 }
 
-/// The socket.
+/// The UDP socket that QUIC and sealed packets share.
 pub(crate) struct Socket {
     io: UdpSocket,
     state: UdpSocketState,
-    plane: Arc<dyn Plane>,
+    handler: Arc<dyn PacketHandler>,
     ipv6: bool,
     outbox: Mutex<VecDeque<(SocketAddr, Vec<u8>)>>,
     filled: Notify,
@@ -65,8 +65,8 @@ impl fmt::Debug for Socket {
 }
 
 impl Socket {
-    /// Binds; a wildcard IPv6 address takes IPv4 as well.
-    pub(crate) fn bind(address: SocketAddr, plane: Arc<dyn Plane>) -> io::Result<Arc<Self>> {
+    /// Binds the socket. A wildcard IPv6 address also receives IPv4.
+    pub(crate) fn bind(address: SocketAddr, handler: Arc<dyn PacketHandler>) -> io::Result<Arc<Self>> {
         let socket = socket2::Socket::new(
             socket2::Domain::for_address(address),
             socket2::Type::DGRAM,
@@ -86,7 +86,7 @@ impl Socket {
         Ok(Arc::new(Self {
             io: UdpSocket::from_std(io)?,
             state,
-            plane,
+            handler,
             ipv6: address.is_ipv6(),
             outbox: Mutex::new(VecDeque::new()),
             filled: Notify::new(),
@@ -96,18 +96,18 @@ impl Socket {
         }))
     }
 
-    /// Starts what the socket needs in the background: prompt errors, and the sending of what had to wait.
+    /// Starts the background tasks that drain the error queue and send queued packets.
     pub(crate) fn spawn(self: &Arc<Self>) -> [AbortHandle; 2] {
         let (errors, outbox) = (Arc::clone(self), Arc::clone(self));
         [tokio::spawn(errors.watch_errors()).abort_handle(), tokio::spawn(outbox.flush_outbox()).abort_handle()]
     }
 
-    /// Sends a sealed packet without ever blocking; if the kernel has no room it waits in a short queue.
+    /// Sends a sealed packet without blocking. If the kernel's buffer is full, the packet waits in a short queue.
     ///
-    /// quinn's own way (`try_send` by tokio's readiness) loses the first packets, since a fresh socket is not yet known to
-    /// be writable.
+    /// This bypasses quinn's `try_send`, which relies on tokio's readiness. That drops the first packets, because a new
+    /// socket is not yet known to be writable.
     pub(crate) fn send_packet(&self, to: SocketAddr, bytes: Vec<u8>) {
-        match self.transmit(&transmit(self.reach(to), &bytes), &self.sealed) {
+        match self.transmit(&transmit(self.map_address(to), &bytes), &self.sealed) {
             Ok(()) => {}
             Err(_would_block) => {
                 let mut outbox = self.outbox.lock().unwrap_or_else(PoisonError::into_inner);
@@ -121,25 +121,25 @@ impl Socket {
         }
     }
 
-    /// Sealed packets given up for want of room.
+    /// The number of sealed packets dropped because the queue was full.
     pub(crate) fn lost(&self) -> u64 {
         self.lost.load(Ordering::Relaxed)
     }
 
-    /// What passed: sealed packets (anything that is not QUIC), and QUIC.
+    /// The traffic totals: sealed packets (everything that is not QUIC), and QUIC.
     pub(crate) fn traffic(&self) -> (Traffic, Traffic) {
         (self.sealed.read(), self.quic.read())
     }
 
-    fn reach(&self, to: SocketAddr) -> SocketAddr {
+    fn map_address(&self, to: SocketAddr) -> SocketAddr {
         match to {
             SocketAddr::V4(v4) if self.ipv6 => SocketAddr::new(v4.ip().to_ipv6_mapped().into(), v4.port()),
             other => other,
         }
     }
 
-    /// One send. The only error that leaves is `WouldBlock`; a pending error of an earlier datagram is drained and the send
-    /// tried again, any other loss is for retransmission above.
+    /// Sends once and fails only with `WouldBlock`. A pending error from an earlier datagram is drained and the send is
+    /// retried. Higher layers handle any other loss.
     fn transmit(&self, transmit: &Transmit<'_>, meter: &Meter) -> io::Result<()> {
         for _ in 0..SEND_ATTEMPTS {
             match self.state.try_send((&self.io).into(), transmit) {
@@ -160,7 +160,7 @@ impl Socket {
     fn drain_errors(&self) {
         for _ in 0..MAX_ERRORS {
             match errqueue::take(self.io.as_raw_fd()) {
-                Queued::Refused(to) => self.plane.refused(to),
+                Queued::Refused(to) => self.handler.refused(to),
                 Queued::Other => {}
                 Queued::Empty => return,
             }
@@ -174,7 +174,7 @@ impl Socket {
                 Err(io::ErrorKind::WouldBlock.into())
             });
             debug_assert!(cleared.is_err(), "the readiness was cleared on purpose");
-            // An error that comes again and again (an unusual socket state) must not take the core.
+            // Yield, so that a persistent error (an unusual socket state) cannot monopolize the CPU.
             tokio::task::yield_now().await;
         }
     }
@@ -185,7 +185,7 @@ impl Socket {
             loop {
                 let first = self.outbox.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
                 let Some((to, bytes)) = first else { break };
-                let datagram = transmit(self.reach(to), &bytes);
+                let datagram = transmit(self.map_address(to), &bytes);
                 loop {
                     if self.io.writable().await.is_err() {
                         return;
@@ -198,15 +198,15 @@ impl Socket {
         }
     }
 
-    /// Takes what is not QUIC out of a received batch; true if anything is left for quinn.
-    fn sort(&self, bufs: &mut [IoSliceMut<'_>], metas: &mut [RecvMeta]) -> bool {
+    /// Removes the non-QUIC datagrams from a received batch. True if anything is left for quinn.
+    fn demultiplex(&self, bufs: &mut [IoSliceMut<'_>], metas: &mut [RecvMeta]) -> bool {
         let mut left = false;
         for (buf, meta) in bufs.iter_mut().zip(metas) {
             let from = SocketAddr::new(meta.addr.ip().to_canonical(), meta.addr.port());
             let data = buf.get_mut(..meta.len).unwrap_or_default();
-            meta.len = take_out(data, meta.stride, |datagram| {
+            meta.len = extract_sealed(data, meta.stride, |datagram| {
                 self.sealed.received(datagram.len(), datagram.len());
-                self.plane.datagram(from, datagram);
+                self.handler.datagram(from, datagram);
             });
             self.quic.received(meta.len, meta.stride.min(meta.len));
             left |= meta.len > 0;
@@ -219,8 +219,8 @@ fn transmit(destination: SocketAddr, contents: &[u8]) -> Transmit<'_> {
     Transmit { destination, ecn: None, contents, segment_size: None, src_ip: None }
 }
 
-/// Gives every joined datagram that is not QUIC to `other` and closes the gaps; returns what is left in front.
-fn take_out(data: &mut [u8], stride: usize, mut other: impl FnMut(&[u8])) -> usize {
+/// Passes each non-QUIC datagram in `data` to `other` and compacts the rest. Returns the remaining length.
+fn extract_sealed(data: &mut [u8], stride: usize, mut other: impl FnMut(&[u8])) -> usize {
     let stride = if stride == 0 { data.len() } else { stride };
     let (mut read, mut kept) = (0, 0);
     while read < data.len() {
@@ -256,7 +256,7 @@ impl AsyncUdpSocket for Socket {
             match self.io.try_io(Interest::READABLE, || self.state.recv((&self.io).into(), bufs, meta)) {
                 Ok(count) => {
                     let taken = meta.get_mut(..count).unwrap_or_default();
-                    if self.sort(bufs, taken) {
+                    if self.demultiplex(bufs, taken) {
                         return Poll::Ready(Ok(count));
                     }
                 }
@@ -313,21 +313,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn joined_datagrams_are_told_apart() {
-        // Four joined datagrams of stride 4, the last shorter: QUIC, sealed, QUIC, sealed.
+    fn coalesced_datagrams_are_split_by_protocol() {
+        // Four coalesced datagrams of stride 4, the last one shorter: QUIC, sealed, QUIC, sealed.
         let mut data = *b"\x40aaa\x11bbb\xc0ccc\x11d";
         let mut out = Vec::new();
-        let kept = take_out(&mut data, 4, |d| out.push(d.to_vec()));
+        let kept = extract_sealed(&mut data, 4, |d| out.push(d.to_vec()));
         assert_eq!(&data[..kept], b"\x40aaa\xc0ccc");
         assert_eq!(out, vec![b"\x11bbb".to_vec(), b"\x11d".to_vec()]);
     }
 
     #[test]
-    fn a_last_short_quic_datagram_is_kept() {
+    fn short_last_quic_datagram_is_kept() {
         let mut data = *b"\x11aaa\x11bbb\x40c";
         let mut count = 0;
-        assert_eq!(take_out(&mut data, 4, |_| count += 1), 2);
+        assert_eq!(extract_sealed(&mut data, 4, |_| count += 1), 2);
         assert_eq!((count, &data[..2]), (2, &b"\x40c"[..]));
-        assert_eq!(take_out(&mut [], 0, |_| count += 1), 0);
+        assert_eq!(extract_sealed(&mut [], 0, |_| count += 1), 0);
     }
 }

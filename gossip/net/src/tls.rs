@@ -1,10 +1,11 @@
-//! TLS for QUIC: mutual, by the cluster's own authority, with the roster as the last word.
+//! Mutual TLS for QUIC, based on the cluster's CA and the roster.
 //!
-//! A member is accepted if and only if its certificate is the authority's *and* the book admits its key. Names in
-//! certificates mean nothing; a dialler says whom it expects. A member whose certificate has expired or is by an authority
-//! that is trusted no more may ask for a handover and for nothing else. Sessions are never resumed, since a resumed session would skip
-//! these checks after a removal. A newcomer has no certificate: it offers the join protocol alone and gets nothing else. Nor does
-//! a node show one that the roster here does not know: it offers who vouches for it, and gets nothing else either.
+//! A member is accepted only if the CA signed its certificate *and* the book admits its key. Names in certificates are
+//! ignored; the dialler states which node it expects. TLS sessions are never resumed, because resumption would skip
+//! these checks after a removal.
+//!
+//! Other peers get one protocol each: a member with an expired certificate or a retired CA gets the handover, a new
+//! node gets the join, and a node that the roster does not list may send vouchers. The last two present no certificate.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -28,45 +29,45 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use sha2::{Digest as _, Sha256};
 
 use crate::authority::Credentials;
-use crate::book::{Book, Standing};
+use crate::book::{Book, PeerStatus};
 use crate::error::NetError;
 use crate::keys::{NodeKeys, certificate_key};
 
-/// The protocol of members.
+/// The ALPN protocol for links and requests between members.
 pub(crate) const MEMBER: &[u8] = b"dunlin/1";
-/// The protocol of members that need the authority in force.
+/// The ALPN protocol for fetching the current CA.
 pub(crate) const HANDOVER: &[u8] = b"dunlin-handover/1";
-/// The protocol of newcomers.
+/// The ALPN protocol for joining.
 pub(crate) const JOIN: &[u8] = b"dunlin-join/1";
-/// The protocol of nodes that the roster does not know, and for whom members speak.
+/// The ALPN protocol with which a node that the roster does not list presents its vouchers.
 pub(crate) const VOUCHERS: &[u8] = b"dunlin-vouchers/1";
-/// The TLS alert by which a member turns away a node that was removed.
+/// The TLS alert that rejects a removed node.
 pub(crate) const REMOVED_ALERT: AlertDescription = AlertDescription::CertificateRevoked;
-/// The one by which it turns away whom its roster does not know: that of any error that is told in words.
+/// The TLS alert that rejects a node that the roster does not list. rustls sends it for any `Error::General`.
 pub(crate) const UNKNOWN_ALERT: AlertDescription = AlertDescription::HandshakeFailure;
-/// What is said of a node whose certificate is good, and whom the roster does not know: it begins so.
+/// The start of the error text for a node that has a valid certificate but is not in the roster.
 pub(crate) const UNKNOWN: &str = "the roster here does not admit node";
-/// The name under which a newcomer dials (it does not know whom).
+/// The TLS server name that a new node dials, because it does not know the host's id.
 pub(crate) const JOIN_NAME: &str = "join.dunlin";
-/// Silence after which a connection is gone.
+/// The idle timeout of a connection in milliseconds.
 const IDLE: VarInt = VarInt::from_u32(10_000);
-/// How often an idle connection says that it is there.
+/// The interval between keep-alive packets on an idle connection.
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
-/// Streams that a peer may have open to us on one connection.
+/// Maximum streams that a peer may open on one connection.
 pub(crate) const MAX_STREAMS: u32 = 64;
 /// Bytes in flight per stream and per connection.
 const STREAM_WINDOW: u32 = 1024 * 1024;
 pub(crate) const CONNECTION_WINDOW: u32 = 4 * 1024 * 1024;
-/// Of a connection whose other end has yet to show that it is a member: strangers wait by the thousand, and nobody reads them.
-pub(crate) const STRANGER_WINDOW: u32 = 64 * 1024;
-/// Of one answer to a request: those that nobody reads leave room for all others on the connection.
-const ANSWER_WINDOW: u32 = CONNECTION_WINDOW / MAX_STREAMS;
+/// The window of an unauthenticated connection. It is small because a thousand of them may wait unread.
+pub(crate) const UNAUTHENTICATED_WINDOW: u32 = 64 * 1024;
+/// The window of one response. Unread responses thus leave space for all others on the connection.
+const RESPONSE_WINDOW: u32 = CONNECTION_WINDOW / MAX_STREAMS;
 
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
-/// The cluster's authorities as roots of trust.
+/// The cluster's CAs as trust anchors.
 #[derive(Clone)]
 pub(crate) struct Anchor {
     roots: Arc<RootCertStore>,
@@ -80,7 +81,7 @@ impl fmt::Debug for Anchor {
 }
 
 impl Anchor {
-    /// The authority in force and those that are still trusted.
+    /// Trusts the current CA and the previous ones in `credentials`.
     pub(crate) fn new(credentials: &Credentials) -> Result<Self, Error> {
         let previous = credentials.previous.iter().map(|certificate| &certificate[..]);
         Self::of(std::iter::once(credentials.authority.certificate()).chain(previous))
@@ -94,7 +95,7 @@ impl Anchor {
         Ok(Self { roots: Arc::new(roots), provider: provider() })
     }
 
-    /// Was this certificate made by the authority, and is it valid now?
+    /// Checks that a trusted CA signed the certificate and that it is valid now.
     pub(crate) fn verify(&self, certificate: &[u8]) -> Result<(), Error> {
         self.verify_at(&CertificateDer::from(certificate), UnixTime::now())
     }
@@ -106,12 +107,12 @@ impl Anchor {
     }
 }
 
-/// How much of a certificate is judged during the handshake.
+/// How much of a certificate the handshake verifies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Judge {
-    /// The roster admits its key, and an authority that is trusted made it.
+enum Verify {
+    /// The roster must admit the key, and a trusted CA must have signed the certificate.
     All,
-    /// The roster admits its key; for the rest, what the connection is for decides.
+    /// The roster must admit the key. Further checks depend on the connection's protocol.
     Key,
 }
 
@@ -119,32 +120,32 @@ enum Judge {
 #[derive(Debug)]
 struct MemberVerifier {
     book: Arc<Book>,
-    judge: Judge,
+    verify: Verify,
     provider: Arc<CryptoProvider>,
 }
 
 impl MemberVerifier {
-    fn new(book: &Arc<Book>, judge: Judge) -> Arc<Self> {
-        Arc::new(Self { book: Arc::clone(book), judge, provider: provider() })
+    fn new(book: &Arc<Book>, verify: Verify) -> Arc<Self> {
+        Arc::new(Self { book: Arc::clone(book), verify, provider: provider() })
     }
 
     fn check(&self, certificate: &CertificateDer<'_>, now: UnixTime) -> Result<NodeId, Error> {
-        let made_here = || {
+        let verify_issuer = || {
             self.book.anchor().verify_at(certificate, now).map_err(|error| {
                 Error::General(format!("the certificate was not accepted by this cluster's authority ({error})"))
             })
         };
         let key = certificate_key(certificate).map_err(|e| Error::General(e.to_string()))?;
-        match self.book.standing(&key) {
-            Standing::Admitted(node) | Standing::Forgotten(node) if self.judge == Judge::Key => Ok(node),
-            Standing::Admitted(node) | Standing::Forgotten(node) => {
-                made_here().inspect_err(|_| self.book.note_stale(node))?;
+        match self.book.status(&key) {
+            PeerStatus::Admitted(node) | PeerStatus::Forgotten(node) if self.verify == Verify::Key => Ok(node),
+            PeerStatus::Admitted(node) | PeerStatus::Forgotten(node) => {
+                verify_issuer().inspect_err(|_| self.book.mark_stale(node))?;
                 Ok(node)
             }
-            // The alert that this becomes tells the node that it was removed.
-            Standing::Removed(_) => Err(Error::InvalidCertificate(CertificateError::Revoked)),
-            Standing::Unknown(node) => {
-                made_here()?;
+            // This error becomes the alert that informs the node of its removal.
+            PeerStatus::Removed(_) => Err(Error::InvalidCertificate(CertificateError::Revoked)),
+            PeerStatus::Unknown(node) => {
+                verify_issuer()?;
                 Err(Error::General(format!("{UNKNOWN} {node} (yet, or any more)")))
             }
         }
@@ -155,7 +156,7 @@ impl MemberVerifier {
     }
 }
 
-/// Verifies that the peer holds the certificate's key; the same for all our verifiers.
+/// Implements the signature checks that all verifiers share. They prove that the peer holds the certificate's key.
 macro_rules! signatures {
     ($provider:ident) => {
         fn verify_tls12_signature(
@@ -184,7 +185,7 @@ macro_rules! signatures {
 }
 
 impl ClientCertVerifier for MemberVerifier {
-    /// A newcomer has none; the endpoint refuses it everything but joining.
+    /// A new node has no certificate. `serve` lets such a client only join or present vouchers.
     fn client_auth_mandatory(&self) -> bool {
         false
     }
@@ -226,10 +227,10 @@ impl ServerCertVerifier for MemberVerifier {
     signatures!(provider);
 }
 
-/// The TLS name under which a member is dialled of which only the address is known.
+/// The TLS server name for dialling a member of which only the address is known.
 pub(crate) const ANY_MEMBER: &str = "member.dunlin";
 
-/// The TLS name under which a node is dialled.
+/// The TLS server name for dialling a specific node.
 pub(crate) fn expected_name(node: NodeId) -> String {
     format!("n{node}.dunlin")
 }
@@ -291,18 +292,18 @@ fn transport(stream_window: u32, connection_window: u32) -> Arc<TransportConfig>
     Arc::new(config)
 }
 
-/// The certificates that this node shows; they change while it runs, and connections that stand do not notice.
+/// The certificates that this node presents. They can change at run time without affecting open connections.
 #[derive(Debug)]
-pub(crate) struct Shown(RwLock<Pair>);
+pub(crate) struct CertResolver(RwLock<Pair>);
 
 #[derive(Clone, Debug)]
 struct Pair {
     to_members: Arc<CertifiedKey>,
-    /// By the authority in force, which is the one that tokens name.
+    /// The certificate from the current CA, whose fingerprint join tokens carry.
     to_newcomers: Arc<CertifiedKey>,
 }
 
-impl Shown {
+impl CertResolver {
     pub(crate) fn new(keys: &NodeKeys, credentials: &Credentials) -> Result<Arc<Self>, NetError> {
         Ok(Arc::new(Self(RwLock::new(Pair::new(keys, credentials)?))))
     }
@@ -336,7 +337,7 @@ impl Pair {
     }
 }
 
-impl ResolvesServerCert for Shown {
+impl ResolvesServerCert for CertResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let joins = hello.alpn().is_some_and(|mut protocols| protocols.any(|protocol| protocol == JOIN));
         let Pair { to_members, to_newcomers } = self.pair();
@@ -344,7 +345,7 @@ impl ResolvesServerCert for Shown {
     }
 }
 
-impl ResolvesClientCert for Shown {
+impl ResolvesClientCert for CertResolver {
     fn resolve(&self, _authorities: &[&[u8]], _schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         Some(self.pair().to_members)
     }
@@ -358,65 +359,65 @@ fn config_error(error: impl fmt::Display) -> NetError {
     NetError::Keys(error.to_string())
 }
 
-/// What a node's endpoint serves: members and newcomers.
-pub(crate) fn server(shown: &Arc<Shown>, book: &Arc<Book>) -> Result<quinn::ServerConfig, NetError> {
-    // A certificate that is out of date is good for a handover; `serve` sees to it that it is good for nothing else.
-    let verifier = MemberVerifier::new(book, Judge::Key);
+/// The server configuration for all four protocols.
+pub(crate) fn server(resolver: &Arc<CertResolver>, book: &Arc<Book>) -> Result<quinn::ServerConfig, NetError> {
+    // A stale certificate is enough for a handover. `serve` rejects it for everything else.
+    let verifier = MemberVerifier::new(book, Verify::Key);
     let mut tls = rustls::ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(config_error)?
         .with_client_cert_verifier(verifier)
-        .with_cert_resolver(Arc::clone(shown) as Arc<dyn ResolvesServerCert>);
+        .with_cert_resolver(Arc::clone(resolver) as Arc<dyn ResolvesServerCert>);
     tls.alpn_protocols = vec![MEMBER.to_vec(), HANDOVER.to_vec(), JOIN.to_vec(), VOUCHERS.to_vec()];
     tls.max_early_data_size = 0;
     tls.session_storage = Arc::new(NoServerSessionStorage {});
     tls.send_tls13_tickets = 0;
     let mut config = quinn::ServerConfig::with_crypto(Arc::new(QuicServerConfig::try_from(tls).map_err(config_error)?));
-    config.transport_config(transport(STREAM_WINDOW, STRANGER_WINDOW));
+    config.transport_config(transport(STREAM_WINDOW, UNAUTHENTICATED_WINDOW));
     Ok(config)
 }
 
-/// How a member dials members.
-pub(crate) fn client(shown: &Arc<Shown>, book: &Arc<Book>) -> Result<quinn::ClientConfig, NetError> {
-    member_client(shown, book, Judge::All, MEMBER)
+/// The client configuration for links.
+pub(crate) fn client(resolver: &Arc<CertResolver>, book: &Arc<Book>) -> Result<quinn::ClientConfig, NetError> {
+    member_client(resolver, book, Verify::All, MEMBER)
 }
 
-/// The same, to ask for something.
-pub(crate) fn asker(client: &quinn::ClientConfig) -> quinn::ClientConfig {
+/// The client configuration for requests, with a smaller window per stream.
+pub(crate) fn request_client(client: &quinn::ClientConfig) -> quinn::ClientConfig {
     let mut config = client.clone();
-    config.transport_config(transport(ANSWER_WINDOW, CONNECTION_WINDOW));
+    config.transport_config(transport(RESPONSE_WINDOW, CONNECTION_WINDOW));
     config
 }
 
-/// How a member dials one from which it needs the authority in force.
-pub(crate) fn heir(shown: &Arc<Shown>, book: &Arc<Book>) -> Result<quinn::ClientConfig, NetError> {
-    member_client(shown, book, Judge::Key, HANDOVER)
+/// The client configuration for fetching the current CA from a member.
+pub(crate) fn handover_client(resolver: &Arc<CertResolver>, book: &Arc<Book>) -> Result<quinn::ClientConfig, NetError> {
+    member_client(resolver, book, Verify::Key, HANDOVER)
 }
 
 fn member_client(
-    shown: &Arc<Shown>,
+    resolver: &Arc<CertResolver>,
     book: &Arc<Book>,
-    judge: Judge,
+    verify: Verify,
     protocol: &[u8],
 ) -> Result<quinn::ClientConfig, NetError> {
-    let shown = Arc::clone(shown) as Arc<dyn ResolvesClientCert>;
-    finish_client(believing(MemberVerifier::new(book, judge))?.with_client_cert_resolver(shown), protocol)
+    let resolver = Arc::clone(resolver) as Arc<dyn ResolvesClientCert>;
+    finish_client(client_builder(MemberVerifier::new(book, verify))?.with_client_cert_resolver(resolver), protocol)
 }
 
-/// How a member dials one whose roster does not know it: its certificate would be refused, and it shows none.
-pub(crate) fn unknown(book: &Arc<Book>) -> Result<quinn::ClientConfig, NetError> {
-    finish_client(believing(MemberVerifier::new(book, Judge::Key))?.with_no_client_auth(), VOUCHERS)
+/// The client configuration for presenting vouchers. It sends no certificate, because the peer would reject it.
+pub(crate) fn voucher_client(book: &Arc<Book>) -> Result<quinn::ClientConfig, NetError> {
+    finish_client(client_builder(MemberVerifier::new(book, Verify::Key))?.with_no_client_auth(), VOUCHERS)
 }
 
-/// How a newcomer dials; the flag is set if a host of another cluster answers.
-pub(crate) fn newcomer(fingerprint: [u8; 32]) -> Result<(quinn::ClientConfig, Arc<AtomicBool>), NetError> {
+/// The client configuration for joining. The flag is set if a host of another cluster replies.
+pub(crate) fn join_client(fingerprint: [u8; 32]) -> Result<(quinn::ClientConfig, Arc<AtomicBool>), NetError> {
     let mismatch = Arc::new(AtomicBool::new(false));
     let verifier = FingerprintVerifier { fingerprint, provider: provider(), mismatch: Arc::clone(&mismatch) };
-    Ok((finish_client(believing(Arc::new(verifier))?.with_no_client_auth(), JOIN)?, mismatch))
+    Ok((finish_client(client_builder(Arc::new(verifier))?.with_no_client_auth(), JOIN)?, mismatch))
 }
 
-/// A dialler that believes whom this verifier does.
-fn believing(
+/// Starts a client configuration that verifies servers with `verifier`.
+fn client_builder(
     verifier: Arc<dyn ServerCertVerifier>,
 ) -> Result<ConfigBuilder<rustls::ClientConfig, WantsClientCert>, NetError> {
     let builder = rustls::ClientConfig::builder_with_provider(provider());
@@ -438,7 +439,7 @@ fn finish_client(mut tls: rustls::ClientConfig, protocol: &[u8]) -> Result<quinn
 mod tests {
     use super::*;
 
-    /// Dials once and lets what the server may say about resumption arrive.
+    /// Dials once and waits for any session tickets from the server.
     async fn visit(endpoint: &quinn::Endpoint, config: &quinn::ClientConfig, node: NodeId, at: std::net::SocketAddr) {
         let connecting = endpoint.connect_with(config.clone(), at, &expected_name(node)).unwrap();
         let Err(connecting) = connecting.into_0rtt() else { panic!("early data would be sent, which can be replayed") };
@@ -448,7 +449,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn no_session_is_resumed_and_no_early_data_is_taken() {
+    async fn server_offers_no_tls_resumption_or_early_data() {
         let keys = NodeKeys::generate().unwrap();
         let credentials = Credentials::create_cluster(&keys).unwrap();
         let book = Arc::new(Book::new(Anchor::new(&credentials).unwrap()));
@@ -463,22 +464,22 @@ mod tests {
             at: dunlin_gossip::time::Wall(0),
         };
         book.admit(&entry, &[]).unwrap();
-        let shown = Shown::new(&keys, &credentials).unwrap();
+        let resolver = CertResolver::new(&keys, &credentials).unwrap();
         let loopback = std::net::SocketAddr::from(([127, 0, 0, 1], 0));
-        let host = quinn::Endpoint::server(server(&shown, &book).unwrap(), loopback).unwrap();
+        let host = quinn::Endpoint::server(server(&resolver, &book).unwrap(), loopback).unwrap();
         let at = host.local_addr().unwrap();
         let serving = tokio::spawn(async move {
             while let Some(incoming) = host.accept().await {
                 incoming.await.unwrap().closed().await;
             }
         });
-        // A client that would love to resume and to send early.
+        // A client that tries to resume and to send early data.
         let mut tls = rustls::ClientConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&rustls::version::TLS13])
             .unwrap()
             .dangerous()
-            .with_custom_certificate_verifier(MemberVerifier::new(&book, Judge::All))
-            .with_client_cert_resolver(Arc::clone(&shown) as Arc<dyn ResolvesClientCert>);
+            .with_custom_certificate_verifier(MemberVerifier::new(&book, Verify::All))
+            .with_client_cert_resolver(Arc::clone(&resolver) as Arc<dyn ResolvesClientCert>);
         tls.alpn_protocols = vec![MEMBER.to_vec()];
         tls.resumption = Resumption::in_memory_sessions(8);
         tls.enable_early_data = true;

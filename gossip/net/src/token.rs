@@ -1,7 +1,7 @@
-//! Join tokens as text: `dunlin1.` and 160 characters that carry the way in.
+//! The text form of join tokens: `dunlin1.` followed by 160 characters.
 //!
-//! A token names the cluster, proves it (the fingerprint of its authority, so that a newcomer cannot be lured elsewhere), and
-//! carries a secret of which the cluster keeps only the hash. A checksum finds a mistyped character before anything is sent.
+//! A token holds the cluster's id, the fingerprint of its CA and a secret. The fingerprint stops a false host from
+//! capturing a new node. The cluster stores only the secret's hash. A checksum detects typos before anything is sent.
 
 use std::fmt;
 
@@ -19,41 +19,41 @@ const PREFIX: &str = "dunlin1.";
 const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 const BODY: usize = 112;
 const SUM: usize = 8;
-/// Characters after the prefix; a multiple of four, so that each character carries six bits of meaning.
+/// Characters after the prefix. It is a multiple of four, so every character carries six significant bits.
 const TEXT: usize = (BODY + SUM) / 3 * 4;
 
 const _: () = assert!((BODY + SUM).is_multiple_of(3));
 
-/// Why a text is no usable token.
+/// Why a text is not a valid join token.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum TokenError {
-    /// It does not begin like one.
-    #[error("this is no join token: one begins with '{PREFIX}'; make one with 'dunlin token create' on any member")]
+    /// The token prefix is missing.
+    #[error("not a join token (tokens start with '{PREFIX}'); create one with 'dunlin token create' on any member")]
     NotAToken,
-    /// A newer program made it.
+    /// A newer version of dunlin created the token.
     #[error("this join token was made by a newer dunlin (format {0}); install that version on this host")]
     Newer(u32),
-    /// Something was cut off or added.
-    #[error("the join token has {found} characters instead of {}; copy it whole, in one line", TEXT + PREFIX.len())]
+    /// The token is too short or too long.
+    #[error("the join token has {found} characters instead of {}; copy all of it as one line", TEXT + PREFIX.len())]
     Length {
-        /// How many there are.
+        /// The actual number of characters.
         found: usize,
     },
-    /// A character that no token holds.
-    #[error("character {position} of the join token ('{character}') cannot be part of one; copy it again")]
+    /// A character is outside the token alphabet.
+    #[error("character {position} of the join token ('{character}') is invalid; copy it again")]
     BadCharacter {
-        /// Where, from 1.
+        /// The 1-based position.
         position: usize,
-        /// Which.
+        /// The invalid character.
         character: char,
     },
     /// Exactly one character is wrong.
     #[error("character {position} of the join token is wrong; copy it again")]
     OneWrong {
-        /// Where, from 1.
+        /// The 1-based position.
         position: usize,
     },
-    /// The checksum is wrong in more than one place.
+    /// The checksum is wrong, and no change of a single character fixes it.
     #[error("the join token is damaged (several characters are wrong); copy it again")]
     Damaged,
 }
@@ -61,7 +61,7 @@ pub enum TokenError {
 /// A join token.
 #[derive(Clone, PartialEq, Eq)]
 pub struct JoinToken {
-    /// The cluster to which it leads.
+    /// The cluster to join.
     pub cluster: ClusterId,
     /// SHA-256 of the cluster authority's certificate.
     pub fingerprint: [u8; 32],
@@ -69,7 +69,7 @@ pub struct JoinToken {
     pub issuer: NodeId,
     /// Its public id.
     pub id: TokenId,
-    /// Not good from then on.
+    /// The expiry time.
     pub expires: Wall,
     secret: [u8; 32],
 }
@@ -86,7 +86,7 @@ impl fmt::Debug for JoinToken {
     }
 }
 
-/// The hash under which the cluster knows a token's secret.
+/// The hash of a token's secret, as the cluster stores it.
 pub(crate) fn secret_hash(secret: &[u8; 32]) -> [u8; 32] {
     Sha256::digest(secret).into()
 }
@@ -116,7 +116,7 @@ impl JoinToken {
         &self.secret
     }
 
-    /// The text that is handed to an operator. It is a secret.
+    /// The token's text form for operators. It is a secret.
     #[must_use]
     pub fn to_text(&self) -> Zeroizing<String> {
         let mut body = Zeroizing::new(Vec::with_capacity(BODY + SUM));
@@ -131,10 +131,10 @@ impl JoinToken {
         Zeroizing::new(format!("{PREFIX}{}", *Zeroizing::new(BASE64.encode(&*body))))
     }
 
-    /// Reads a token's text; white space around it does not matter.
+    /// Parses a token's text, ignoring surrounding whitespace.
     ///
     /// # Errors
-    /// [`TokenError`] says what is wrong and where.
+    /// [`TokenError`] with the problem and its position.
     pub fn parse(text: &str) -> Result<Self, TokenError> {
         let text = text.trim();
         let (version, body) =
@@ -144,7 +144,7 @@ impl JoinToken {
             Ok(newer @ 2..) => return Err(TokenError::Newer(newer)),
             Ok(0) | Err(_) => return Err(TokenError::NotAToken),
         }
-        if let Some((at, character)) = body.chars().enumerate().find(|(_, c)| !is_ours(*c)) {
+        if let Some((at, character)) = body.chars().enumerate().find(|(_, c)| !is_token_character(*c)) {
             return Err(TokenError::BadCharacter { position: PREFIX.len() + at + 1, character });
         }
         if body.len() != TEXT {
@@ -152,9 +152,8 @@ impl JoinToken {
         }
         match open(body.as_bytes()) {
             Some(bytes) => Self::from_bytes(&bytes).ok_or(TokenError::Damaged),
-            None => {
-                Err(culprit(body.as_bytes()).map_or(TokenError::Damaged, |position| TokenError::OneWrong { position }))
-            }
+            None => Err(find_wrong_character(body.as_bytes())
+                .map_or(TokenError::Damaged, |position| TokenError::OneWrong { position })),
         }
     }
 
@@ -176,7 +175,7 @@ impl JoinToken {
     }
 }
 
-fn is_ours(c: char) -> bool {
+fn is_token_character(c: char) -> bool {
     u8::try_from(c).is_ok_and(|b| ALPHABET.contains(&b))
 }
 
@@ -193,8 +192,8 @@ fn open(text: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
     (checksum(body) == sum).then_some(bytes)
 }
 
-/// The position (from 1, in the whole token) of the one wrong character: the place where some other one makes it right.
-fn culprit(text: &[u8]) -> Option<usize> {
+/// Finds the 1-based position in the token at which replacing one character makes the checksum valid.
+fn find_wrong_character(text: &[u8]) -> Option<usize> {
     let mut trial = Zeroizing::new(text.to_vec());
     for at in 0..text.len() {
         for &candidate in ALPHABET {
@@ -226,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn one_changed_character_is_named() {
+    fn single_wrong_character_is_reported_with_its_position() {
         let text = token().to_text();
         for at in [PREFIX.len(), PREFIX.len() + 77, text.len() - 1] {
             let mut bad = text.as_bytes().to_vec();
@@ -239,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn other_texts_are_told_apart() {
+    fn malformed_tokens_give_distinct_errors() {
         let text = token().to_text();
         assert_eq!(JoinToken::parse("hello"), Err(TokenError::NotAToken));
         assert_eq!(JoinToken::parse("dunlin7.x"), Err(TokenError::Newer(7)));

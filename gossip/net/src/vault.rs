@@ -1,4 +1,4 @@
-//! Seals small secrets for the replicated state, with a key that every member derives from the authority's key.
+//! Seals small secrets for the replicated state, with a key that every member derives from the CA's key.
 //!
 //! The nonce is derived from the secret and its context. Two nodes that seal the same secret therefore write the same
 //! bytes, and their records do not conflict.
@@ -15,7 +15,7 @@ use crate::authority::Authority;
 
 const NONCE: usize = 12;
 
-/// The key with which the members under one authority seal and open secrets.
+/// The key with which all members that share a CA seal and open secrets.
 pub struct VaultKey {
     authority: u64,
     cipher_key: Zeroizing<[u8; 32]>,
@@ -33,7 +33,7 @@ fn derive(salt: &[u8], input: &[u8]) -> Zeroizing<[u8; 32]> {
 }
 
 impl VaultKey {
-    /// Derives the key of an authority.
+    /// Derives the key from a CA.
     #[must_use]
     pub fn new(authority: &Authority) -> Self {
         let secret = authority.key_der();
@@ -41,7 +41,7 @@ impl VaultKey {
         Self { authority: authority.serial(), cipher_key, nonce_key }
     }
 
-    /// The serial number of its authority.
+    /// The serial number of the key's CA.
     #[must_use]
     pub const fn authority(&self) -> u64 {
         self.authority
@@ -61,7 +61,7 @@ impl VaultKey {
         Some([nonce, &encrypted].concat())
     }
 
-    /// Decrypts a secret. None if the key or the context is another one, or the bytes are damaged.
+    /// Decrypts a secret. Returns `None` if the key or the context differs, or the bytes are damaged.
     #[must_use]
     pub fn open(&self, context: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
         let (nonce, msg) = sealed.split_at_checked(NONCE)?;
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn member_that_was_handed_the_authority_opens_and_seals_alike() {
+    fn members_with_the_same_authority_seal_and_open_identically() {
         let made = authority();
         let handed = VaultKey::new(&Authority::from_parts(made.certificate(), &made.key_der()).unwrap());
         let sealed = VaultKey::new(&made).seal(b"host", b"hunter2").unwrap();
@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn secret_stays_closed_to_another_key_or_context() {
+    fn secret_does_not_open_with_another_key_or_context() {
         let key = VaultKey::new(&authority());
         let sealed = key.seal(b"host", b"hunter2").unwrap();
         assert_eq!(VaultKey::new(&authority()).open(b"host", &sealed), None);

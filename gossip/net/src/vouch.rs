@@ -1,12 +1,12 @@
-//! How a node comes to belong where nobody has heard of its admission, since whoever admitted it was lost.
+//! Vouchers: a node proves its admission after the admitting member was lost before the record spread.
 //!
-//! A certificate does not prove an admission: whoever holds the authority's key can make one, and a removed node may still
-//! hold it. So a member that admits a newcomer also signs the admission with its own key. The newcomer keeps this
-//! *voucher*, together with those of its admitter. Turned away by a member whose roster does not know it, it shows them
-//! over a connection that is good for nothing else.
+//! A certificate does not prove admission, because anyone with the CA's key can issue one, including a removed node.
+//! The admitting member therefore also signs the admission record with its own key. The new node keeps this *voucher*
+//! together with the admitter's vouchers. When a member whose roster lacks the node rejects it, the node presents them
+//! over a dedicated connection.
 //!
-//! A voucher counts while its signer is a member there, and brings a fact like any other that spreads: a removal wins over
-//! it, and it does not bring back whom the flock has forgotten.
+//! A voucher is valid while its signer is in the receiver's roster. Its record merges like any other fact: a removal
+//! overrides it, and it does not bring back a forgotten node.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -18,62 +18,62 @@ use serde::{Deserialize, Serialize};
 
 use crate::authority::Credentials;
 use crate::book::Book;
-use crate::conn::{Closing, explain};
+use crate::conn::{CloseReason, explain};
 use crate::endpoint::Inner;
 use crate::event::NetEvent;
-use crate::gate::Host;
 use crate::join::{read_message, write_message};
-use crate::keys::{NodeKeys, verifies};
+use crate::keys::{NodeKeys, verify_signature};
+use crate::limits::Host;
 use crate::tls::expected_name;
 
-/// What is signed begins with this, so that it is nothing else that the key signs.
+/// The domain separator at the start of the signed bytes.
 const LABEL: &[u8] = b"dunlin admission";
-/// Vouchers that a node keeps and shows: its own, and those of the last who were admitted one by the other before it.
-const MOST: usize = 8;
-/// For the whole exchange.
+/// Maximum vouchers that a node keeps and presents: its own, and the most recent ones in its chain of admitters.
+const MAX_VOUCHERS: usize = 8;
+/// Timeout of the whole exchange.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A member's signature under the admission of a node.
+/// A node's admission record, signed by the admitting member.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Voucher {
     by: NodeId,
-    /// The record's bytes.
+    /// The encoded admission record.
     admission: Vec<u8>,
     signature: Vec<u8>,
 }
 
-fn signed(cluster: ClusterId, admission: &[u8]) -> Vec<u8> {
+fn signed_bytes(cluster: ClusterId, admission: &[u8]) -> Vec<u8> {
     [LABEL, &cluster.0, admission].concat()
 }
 
 impl Voucher {
-    /// The admission, if a member has signed it.
+    /// The admission record, if a current member signed it.
     fn admission(&self, cluster: ClusterId, book: &Book) -> Option<Record> {
         let key = book.public_key(self.by)?;
-        let is_signed = verifies(&key, &signed(cluster, &self.admission), &self.signature);
+        let is_signed = verify_signature(&key, &signed_bytes(cluster, &self.admission), &self.signature);
         Record::read(&self.admission).ok().filter(|_| is_signed)
     }
 }
 
-/// What a newcomer gets whose admission is among these records: our word for it, and the word of others for us.
+/// The vouchers for `newcomer`: this node's own, plus a new one for its admission, which must be in `records`.
 pub(crate) fn vouch(keys: &NodeKeys, own: &Credentials, newcomer: NodeId, records: &[Vec<u8>]) -> Option<Vec<Voucher>> {
     let id = RecordId::roster(newcomer);
     let admission = records.iter().find(|bytes| Record::read(bytes).is_ok_and(|record| *record.id() == id))?;
-    let signature = keys.sign(&signed(own.cluster, admission)).ok()?;
+    let signature = keys.sign(&signed_bytes(own.cluster, admission)).ok()?;
     let voucher = Voucher { by: keys.id(), admission: admission.clone(), signature };
-    let too_many = (own.vouchers.len() + 1).saturating_sub(MOST);
+    let too_many = (own.vouchers.len() + 1).saturating_sub(MAX_VOUCHERS);
     Some(own.vouchers.iter().skip(too_many).cloned().chain([voucher]).collect())
 }
 
-/// The answering side. What members vouch for goes to the agent.
+/// Receives vouchers and passes the valid admission records to the agent.
 pub(crate) async fn receive(inner: &Inner, connection: &Connection, from: SocketAddr) {
     let listening = async {
-        let _room = inner.room_for_stranger(Host::of(connection)).ok_or("too many whom the roster does not know")?;
+        let _reservation = inner.reserve_join(Host::of(connection)).ok_or("too many whom the roster does not know")?;
         let (_send, mut recv) = connection.accept_bi().await.map_err(|e| explain(&e))?;
         let shown = read_message(&mut recv).await?;
         let (vouchers, _): (Vec<Voucher>, _) = codec::decode_known(&shown).map_err(|_| "malformed vouchers")?;
         let cluster = inner.credentials().cluster;
-        let vouchers = vouchers.iter().take(MOST);
+        let vouchers = vouchers.iter().take(MAX_VOUCHERS);
         let admissions: Vec<Record> = vouchers.filter_map(|v| v.admission(cluster, &inner.book)).collect();
         if admissions.is_empty() {
             return Err("a node for which no member here vouches".to_owned());
@@ -83,22 +83,24 @@ pub(crate) async fn receive(inner: &Inner, connection: &Connection, from: Socket
     };
     let heard = tokio::time::timeout(TIMEOUT, listening).await;
     match heard.unwrap_or_else(|_| Err("vouchers that took too long".into())) {
-        Ok(()) => Closing::Idle.close(connection, "done"),
+        Ok(()) => CloseReason::Idle.close(connection, "done"),
         Err(why) => {
-            Closing::Refused.close(connection, &why);
-            inner.packets.reporter.unknown(from, &why);
+            CloseReason::Refused.close(connection, &why);
+            inner.packets.reporter.report_unknown(from, &why);
         }
     }
 }
 
 impl Inner {
-    /// The roster of this member does not know us: shows it who vouches for us, if anybody does.
-    pub(crate) fn introduce(&self, to: NodeId, at: SocketAddr) {
+    /// Presents this node's vouchers, if it has any, to a member whose roster does not list it.
+    pub(crate) fn send_vouchers(&self, to: NodeId, at: SocketAddr) {
         let vouchers = self.credentials().vouchers;
         if vouchers.is_empty() {
             return;
         }
-        let Ok(connecting) = self.endpoint.connect_with(self.unknown.clone(), at, &expected_name(to)) else { return };
+        let Ok(connecting) = self.endpoint.connect_with(self.voucher_client.clone(), at, &expected_name(to)) else {
+            return;
+        };
         let showing = async move {
             let connection = connecting.await.map_err(|e| explain(&e))?;
             let (mut send, _recv) = connection.open_bi().await.map_err(|e| explain(&e))?;
@@ -108,8 +110,8 @@ impl Inner {
             Ok::<_, String>(explain(&connection.closed().await))
         };
         tokio::spawn(async move {
-            let told = tokio::time::timeout(TIMEOUT, showing).await;
-            tracing::debug!(%to, ?told, "a member does not know this node, and was shown who vouches for it");
+            let result = tokio::time::timeout(TIMEOUT, showing).await;
+            tracing::debug!(%to, ?result, "sent vouchers to a member whose roster does not list this node");
         });
     }
 }
@@ -127,15 +129,15 @@ mod tests {
     use crate::tls::Anchor;
 
     #[test]
-    fn the_bytes_of_vouchers_are_fixed() {
+    fn voucher_wire_format_is_stable() {
         let voucher = Voucher { by: NodeId([0x11; 16]), admission: vec![1, 2], signature: vec![3] };
         assert_eq!(hex(&codec::encode(&vec![voucher])), "01111111111111111111111111111111110201020103");
-        let said = "64756e6c696e2061646d697373696f6e222222222222222222222222222222220102";
-        assert_eq!(hex(&signed(ClusterId([0x22; 16]), &[1, 2])), said);
+        let expected = "64756e6c696e2061646d697373696f6e222222222222222222222222222222220102";
+        assert_eq!(hex(&signed_bytes(ClusterId([0x22; 16]), &[1, 2])), expected);
     }
 
     #[test]
-    fn the_word_of_members_counts_and_no_other() {
+    fn voucher_is_valid_only_if_a_current_member_signed_it() {
         let [host, newcomer, removed] = [(); 3].map(|()| NodeKeys::generate().unwrap());
         let own = Credentials::create_cluster(&host).unwrap();
         let book = Book::new(Anchor::new(&own).unwrap());
@@ -146,7 +148,7 @@ mod tests {
         let records = [b"another".to_vec(), record(&newcomer).bytes().to_vec()];
         let by = |keys: &NodeKeys| vouch(keys, &own, newcomer.id(), &records).unwrap().remove(0);
         for keys in [&host, &removed] {
-            assert_eq!(by(keys).admission(own.cluster, &book), None, "it is no member yet");
+            assert_eq!(by(keys).admission(own.cluster, &book), None, "the signer is not a member yet");
             let entry = RosterEntry {
                 node: keys.id(),
                 name: NodeName::new("n").unwrap(),
@@ -166,23 +168,23 @@ mod tests {
         for worthless in [by(&removed), forged, altered] {
             assert_eq!(worthless.admission(own.cluster, &book), None);
         }
-        assert_eq!(by(&host).admission(ClusterId([0; 16]), &book), None, "said in another cluster");
+        assert_eq!(by(&host).admission(ClusterId([0; 16]), &book), None, "signed for another cluster");
         assert_eq!(vouch(&host, &own, removed.id(), &records), None, "it was not admitted");
     }
 
     #[test]
-    fn of_a_long_line_of_admitters_the_last_are_kept() {
+    fn long_voucher_chain_keeps_the_most_recent() {
         let [host, newcomer] = [(); 2].map(|()| NodeKeys::generate().unwrap());
         let mut own = Credentials::create_cluster(&host).unwrap();
         let stamp = Stamp::Fact { author: Actor { node: host.id(), generation: Generation(1) } };
         let record = Record::write(RecordId::roster(newcomer.id()), stamp, Hlc(1), None).bytes().to_vec();
         let first = Voucher { by: host.id(), admission: Vec::new(), signature: Vec::new() };
         own.vouchers = vec![first.clone()];
-        for _ in 1..MOST {
+        for _ in 1..MAX_VOUCHERS {
             own.vouchers = vouch(&host, &own, newcomer.id(), std::slice::from_ref(&record)).unwrap();
         }
-        assert_eq!((own.vouchers.len(), own.vouchers.first()), (MOST, Some(&first)));
+        assert_eq!((own.vouchers.len(), own.vouchers.first()), (MAX_VOUCHERS, Some(&first)));
         let next = vouch(&host, &own, newcomer.id(), &[record]).unwrap();
-        assert!(next.len() == MOST && !next.contains(&first));
+        assert!(next.len() == MAX_VOUCHERS && !next.contains(&first));
     }
 }

@@ -1,8 +1,8 @@
 //! The archives of `docker save` and `docker load`.
 //!
-//! Docker up to 24 writes `ID/layer.tar`, later versions an OCI layout, and the containerd store may compress the layers.
-//! All of them end with a `manifest.json` that names the configuration. So [`read`] ignores the paths of layers, and
-//! recognises a layer by its diff id: the digest of its uncompressed content.
+//! Docker up to 24 writes `ID/layer.tar`, later versions an OCI layout, and the containerd store may compress the
+//! layers. All of them end with a `manifest.json` that names the configuration. So [`read`] ignores the paths of
+//! layers, and recognises a layer by its diff id: the digest of its uncompressed content.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -46,7 +46,7 @@ pub(crate) fn compress(content: &File) -> impl Read {
 }
 
 /// Reads an archive of one image, passes each wanted layer to `take` once, and returns the image's configuration.
-/// One layer at a time lies in a nameless file in `scratch`.
+/// The current layer is buffered in an unnamed file in `scratch`.
 ///
 /// # Errors
 /// The archive is malformed or lacks a wanted layer, or `take` fails.
@@ -104,10 +104,11 @@ fn unpack(entry: impl Read, file: &mut File) -> io::Result<(Digest, u64)> {
     file.rewind().and(copied)
 }
 
-/// Streams an image as an archive that `docker load` stores under `tag`. Of an index it takes one processor's image.
+/// Streams an image as an archive that `docker load` stores under `tag`. From an index it takes the image for one CPU
+/// architecture.
 ///
 /// # Errors
-/// A blob is missing, or the index has no image for the processor.
+/// A blob is missing, or the index has no image for the architecture.
 pub fn write(store: &Store, image: &Digest, architecture: &str, tag: &str) -> Result<Box<dyn Read + Send>, StoreError> {
     let mut manifest = store.manifest(image)?;
     if let Some(child) = manifest.child_for(architecture) {

@@ -1,4 +1,4 @@
-//! The catalog of whole images, and the deletion of what it does not name.
+//! The catalog of complete images, and garbage collection of the blobs that it does not list.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -28,7 +28,7 @@ pub struct Entry {
     pub digest: Digest,
     /// The size of all its blobs.
     pub bytes: u64,
-    /// The processor that it is for. An index names none.
+    /// The image's CPU architecture. An index has none.
     pub architecture: Option<String>,
     /// When it was pushed, in milliseconds since 1970; 0 if this node does not know.
     pub pushed_ms: u64,

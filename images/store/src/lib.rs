@@ -1,10 +1,10 @@
 //! Container images on one node's disk.
 //!
-//! A [`Store`] holds blobs under their digests, and a catalog of the images whose blobs are all there. [`archive`] reads
-//! what `docker save` writes, and writes what `docker load` reads. [`files`] packs a folder as an image.
-//! Every call blocks, and none holds a layer in memory.
+//! A [`Store`] holds blobs under their digests, and a catalog of the images whose blobs are all there. [`archive`]
+//! reads what `docker save` writes, and writes what `docker load` reads. [`files`] packs a folder as an image. Every
+//! call blocks, and none holds a layer in memory.
 //!
-//! Never here: sockets, peers, and the decision which images a node needs.
+//! This package opens no sockets, knows no peers, and does not decide which images a node needs.
 
 pub mod archive;
 mod blobs;

@@ -83,7 +83,7 @@ impl Manifest {
         self.manifests.iter().map(|child| &child.digest)
     }
 
-    /// The manifest that an index names for Linux on a processor.
+    /// The manifest that an index lists for Linux on a CPU architecture.
     pub(crate) fn child_for(&self, architecture: &str) -> Option<&Digest> {
         let fits = |child: &&Child| child.platform["os"] == "linux" && child.platform["architecture"] == architecture;
         self.manifests.iter().find(fits).map(|child| &child.digest)

@@ -24,7 +24,7 @@ pub struct AddressBook {
 }
 
 impl AddressBook {
-    /// Continues the turn of an earlier agent, whose history is lost: the addresses before `newest` were used last.
+    /// Continues the rotation of an earlier agent, whose history is lost: the addresses before `newest` were used last.
     pub fn continue_after(&mut self, newest: Ipv4Addr) {
         [.., self.cursor] = newest.octets();
     }
@@ -41,7 +41,7 @@ impl AddressBook {
         self.used.range(subnet.network()..=subnet.broadcast()).next().is_some()
     }
 
-    /// Takes the address of these subnets that has been free for longest; none if all are used or rest.
+    /// Takes the address of these subnets that has been free for longest; none if all are in use or quarantined.
     pub fn take(&mut self, subnets: impl IntoIterator<Item = Ipv4Net>, now: Instant) -> Option<Ipv4Addr> {
         let of_subnet = |subnet: Ipv4Net| subnet.hosts().filter(move |address| *address != gateway(subnet));
         let free = subnets.into_iter().flat_map(of_subnet).filter(|address| !self.used.contains(address));

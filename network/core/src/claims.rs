@@ -1,4 +1,4 @@
-//! Decides who has a subnet or a virtual address when several claim it. The result does not depend on the order of arrival.
+//! Decides which claim on a subnet or a virtual address wins. The result does not depend on the order of arrival.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -82,7 +82,8 @@ impl AddressTable {
     }
 }
 
-/// Merges the concurrent claims of one service. It keeps its older address, and counts as deployed if either side says so.
+/// Merges the concurrent claims of one service. It keeps its older address, and counts as deployed if either claim says
+/// so.
 #[must_use]
 pub fn merge_claims(one: AddressClaim, other: AddressClaim) -> AddressClaim {
     let (since, address) = (one.since, one.address).min((other.since, other.address));

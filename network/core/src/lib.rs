@@ -1,8 +1,9 @@
-//! The service network as data: who has which address, who may reach whom, and what a name means to whom.
+//! The service network as data: addresses, reachability, and DNS names per client.
 //!
-//! A node's core builds a [`NetworkMap`] from the replicated state. Nodes that know the same build the same map. Two pure
-//! functions read it: [`HostPlan::new`] says what one host's tunnel and firewall must do, and [`NetworkNames`] answers DNS
-//! questions by who asks. The agent applies the plan to the kernel; the simulator sends packets through it.
+//! A node's core builds a [`NetworkMap`] from the replicated state. Nodes with the same state build the same map. Two
+//! pure functions read it: [`HostPlan::new`] computes what one host's tunnel and firewall must do, and [`NetworkNames`]
+//! answers DNS queries depending on the client. The agent applies the plan to the kernel; the simulator sends packets
+//! through it.
 #![no_std]
 #![forbid(unsafe_code)]
 

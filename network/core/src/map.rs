@@ -91,7 +91,7 @@ pub struct Membership {
     pub aliases: Vec<String>,
     /// One more stable address, for the members of this network only.
     pub fixed_address: Option<Ipv4Addr>,
-    /// True if the network gives no way out.
+    /// True if the network has no access to the outside.
     pub is_internal: bool,
 }
 
@@ -117,7 +117,7 @@ pub struct Replica {
     pub node: NodeId,
     /// Its place in the network.
     pub location: Location,
-    /// How far it is.
+    /// Its readiness.
     pub readiness: Readiness,
     /// True if its node is suspect. Clients are sent there only if no other replica is as ready.
     pub is_suspect: bool,
@@ -134,7 +134,7 @@ pub enum Location {
     Outside,
 }
 
-/// How far a replica is.
+/// The readiness of a replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Readiness {
     /// It has its address and may send, but does not run yet or waits for a restart.
@@ -208,8 +208,8 @@ impl Service {
 impl NetworkMap {
     /// The address at which `from` reaches a replica's container.
     ///
-    /// Two hosts have the same subnet until the loser has moved its containers. Meanwhile nobody else reaches the loser's
-    /// containers, and the loser does not reach the winner's, since its own bridge owns their addresses.
+    /// Two hosts have the same subnet until the loser has moved its containers. Meanwhile no other host reaches the
+    /// loser's containers, and the loser does not reach the winner's, since its own bridge owns their addresses.
     #[must_use]
     pub fn address_from(&self, from: NodeId, replica: &Replica) -> Option<Ipv4Addr> {
         let address = replica.address()?;

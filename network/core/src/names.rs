@@ -1,4 +1,4 @@
-//! Names inside Compose networks. The answer depends on who asks, and not on which node answers.
+//! Names inside Compose networks. The answer depends on the client, and not on which node answers.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;

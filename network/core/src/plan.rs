@@ -49,15 +49,16 @@ pub struct Peer {
 /// One Compose network, as one host sees it.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Network {
-    /// The members on this host: containers, and the host's own addresses if a process or a host-network container is one.
+    /// The members on this host: containers, and the host's addresses if a process or host-network container is a
+    /// member.
     pub senders: BTreeSet<Ipv4Addr>,
     /// The members on all hosts. A host that is a member stands here with its pool address and its service address.
     pub members: BTreeSet<Ipv4Addr>,
-    /// Fixed addresses from Compose files. They are translated for `senders` only, since any network may use any address.
+    /// Fixed addresses from Compose files. They are translated only for `senders`, as any network may use any address.
     pub fixed_addresses: BTreeMap<Ipv4Addr, Backends>,
 }
 
-/// Where a stable address leads.
+/// The backends of a stable address.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Backends {
     /// The containers that get new connections, sorted. Without any, connections are refused.

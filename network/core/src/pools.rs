@@ -156,7 +156,7 @@ impl Pools {
     }
 }
 
-/// The choice that counts among concurrent ones: an operator's latest, or else the first that a node made by itself.
+/// The winner among concurrent choices: an operator's latest, or else the first that a node made by itself.
 pub fn winning_choice(choices: impl IntoIterator<Item = PoolChoice>) -> Option<PoolChoice> {
     choices.into_iter().max_by_key(|choice| {
         (choice.is_requested.then_some(choice.since), Reverse(choice.since), choice.first, choice.prefix_len)

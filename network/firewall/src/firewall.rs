@@ -19,7 +19,7 @@ use crate::{Config, Error, firewalld};
 /// The calls that skip `iptables` and `firewall-cmd` after one has failed. Running them each second keeps a core busy.
 const RETRY_PAUSE: u8 = 3;
 
-/// Something that another program took away, and that is back now.
+/// Something that another program removed, and that the firewall has restored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Repair {
     /// Our nftables tables.
@@ -62,7 +62,7 @@ pub struct Firewall {
     open_at: Option<(u32, LegacyFingerprint)>,
     /// The calls left until the other firewalls are tried again; none unless the last try failed.
     retry_in: Option<u8>,
-    /// The repairs that the caller has not been told of.
+    /// The repairs that have not been reported to the caller.
     repairs: Vec<Repair>,
 }
 

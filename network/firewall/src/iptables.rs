@@ -137,7 +137,7 @@ impl Backend {
 /// The change that [`update`] makes to our rules.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Mode {
-    /// Writes them anew: those of an earlier run may name another port.
+    /// Rewrites them: those of an earlier run may name another port.
     Replace,
     /// Writes them only if some are missing.
     Repair,

@@ -128,7 +128,7 @@ impl Builder<'_> {
 
     /// Adds each network's sets, the rule that accepts its members, and the rules for its fixed addresses.
     fn add_networks(&mut self, numbers: &mut NetworkNumbers) {
-        // Each chain has a twin for the host's own packets, which may come from any of its addresses.
+        // Each chain has a counterpart for the host's own packets, which may come from any of its addresses.
         let [mut accept, mut translated, mut refused]: [(Vec<String>, Vec<String>); 3] = Default::default();
         for (name, network) in &self.plan.networks {
             let number = numbers.number(name);
@@ -242,7 +242,8 @@ impl Builder<'_> {
             "iifname \"lo\" accept",
             "ip daddr {subnets} ip daddr @hosts drop",
         ];
-        // A container with a way out reaches its own host, as on any Docker network, unless another firewall objects.
+        // A container with outside access reaches its own host, as on any Docker network, unless another firewall drops
+        // the packet.
         let container_to_host = rules![
             "meta nfproto ipv6 drop",
             "ip saddr != {subnets} drop",

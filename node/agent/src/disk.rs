@@ -1,8 +1,8 @@
-//! The node's disk: a map from slot to bytes in one redb file, and a thread that commits in groups.
+//! The node's state file: a map from slot to bytes in one redb file, and a thread that commits in groups.
 //!
-//! What was confirmed survives `kill -9` at any byte: each commit is one durable redb transaction (fsync before it returns,
-//! torn commits are rolled back at the next open). Values carry a checksum of their own, so that a rotten one is skipped
-//! by name and costs one record, which peers will give again. The core's loop never waits for an fsync.
+//! Confirmed writes survive `kill -9` at any point: each commit is one redb transaction with an fsync, and the next
+//! open rolls back a torn commit. Each value has its own checksum, so corruption costs one record, which is reported by
+//! name and which peers send again. The core's loop never waits for an fsync.
 
 mod header;
 
@@ -28,30 +28,30 @@ use tokio::sync::watch;
 
 const FILE: &str = "state.redb";
 const FORMAT: u64 = 1;
-/// redb's own cache; the core holds everything in memory, so the disk needs little.
+/// Size of redb's cache. It can be small, because the core holds everything in memory.
 const CACHE_BYTES: usize = 2 << 20;
-/// Requests waiting for the disk; beyond it the loop waits too, since a node whose disk hangs should not look well.
+/// Maximum queued requests. Beyond it the loop blocks, because a node whose disk hangs should not look healthy.
 const QUEUE: usize = 16_384;
-/// Requests of one commit.
+/// Maximum number of requests in one commit.
 const GROUP: usize = 4_096;
 
 const RECORDS: TableDefinition<'static, &[u8], &[u8]> = TableDefinition::new("records");
 const META: TableDefinition<'static, &str, &[u8]> = TableDefinition::new("meta");
-/// Stands among the meta data while an agent runs: only one that ends in order takes it away.
+/// This metadata key exists while an agent runs. Only a clean shutdown removes it.
 const RUNNING: &str = "running";
 
-/// What is known of the disk now; only the newest matters.
+/// The progress of the disk thread. Only the latest value matters.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Progress {
     /// Everything up to this request is durable.
     pub persisted: PersistSeq,
     /// The disk failed, with this message; nothing after `persisted` will become durable.
     pub failed: Option<String>,
-    /// Commits so far.
+    /// The number of commits so far.
     pub commits: u64,
-    /// How long they took, together.
+    /// The total duration of all commits.
     pub spent: Duration,
-    /// How long the last one took.
+    /// The duration of the last commit.
     pub last: Duration,
 }
 
@@ -59,13 +59,13 @@ pub struct Progress {
 #[derive(Debug, thiserror::Error)]
 pub enum DiskError {
     /// The file belongs to another cluster.
-    #[error("{} belongs to cluster {found}, and this node's keys to cluster {expected}; restore the folder as one, or start with an empty --data-dir", .path.display())]
+    #[error("{} belongs to cluster {found}, and this node's keys to cluster {expected}; restore the whole directory from one backup, or start with an empty --data-dir", .path.display())]
     OtherCluster {
         /// The file.
         path: PathBuf,
-        /// Whose it is.
+        /// The cluster that the file belongs to.
         found: ClusterId,
-        /// Whose it should be.
+        /// The cluster of this node's keys.
         expected: ClusterId,
     },
     /// A newer dunlin wrote it.
@@ -84,22 +84,22 @@ pub enum DiskError {
         /// Its format.
         found: u8,
     },
-    /// The file is not what was written.
+    /// The file is corrupt.
     #[error("{} is damaged: {detail}; move it away and join again with --join and a token; the only node of a cluster needs its backup", .path.display())]
     Damaged {
         /// The file.
         path: PathBuf,
-        /// How.
+        /// The kind of damage.
         detail: String,
     },
-    /// The system refuses to write.
+    /// The operating system refused a write.
     #[error("cannot write {}: {detail}; {remedy}", .path.display())]
     Refused {
         /// The file.
         path: PathBuf,
-        /// The system's words.
+        /// The system's error message.
         detail: String,
-        /// What helps.
+        /// What the operator should do.
         remedy: &'static str,
     },
 }
@@ -112,15 +112,15 @@ impl DiskError {
                 Self::Damaged { path, detail: io.to_string() }
             }
             redb::Error::Io(io) if io.kind() == std::io::ErrorKind::UnexpectedEof => {
-                Self::Damaged { path, detail: "it was cut off".into() }
+                Self::Damaged { path, detail: "it is truncated".into() }
             }
             redb::Error::Io(io) => Self::Refused { path, detail: io.to_string(), remedy: remedy(io) },
             redb::Error::DatabaseAlreadyOpen => Self::Refused {
                 path,
                 detail: "another process has it open".into(),
-                remedy: "stop that one, or choose another --data-dir",
+                remedy: "stop that process, or choose another --data-dir",
             },
-            // redb calls a newer format corrupt, and a flipped bit in its number an older format.
+            // redb reports a newer format as corruption, and a flipped bit in the format number as an older format.
             other => match header::file_format(&path) {
                 Some(found) if found != header::READABLE => Self::OtherFileFormat { path, found },
                 Some(_) | None => Self::Damaged { path, detail: other.to_string() },
@@ -138,20 +138,20 @@ fn remedy(error: &std::io::Error) -> &'static str {
     }
 }
 
-/// What an open disk held.
+/// The contents of the state file at the time it was opened.
 #[derive(Debug)]
 pub struct Loaded {
     /// Every readable record.
     pub records: Vec<Record>,
     /// The generation of this boot, already durable.
     pub generation: Generation,
-    /// True if no earlier boot left its generation here.
+    /// True if the file has no generation from an earlier boot.
     pub first: bool,
-    /// True if the boot before this one did not end in order.
+    /// True if the previous boot did not shut down cleanly.
     pub crashed: bool,
-    /// Entries that could not be read and were left out, by name or else in hexadecimal, with the reason.
+    /// The unreadable entries that were skipped, each as its name (or hexadecimal slot) and the reason.
     pub skipped: Vec<String>,
-    /// The registers of those entries that are desired state, each with the entry's stamp.
+    /// The registers of the skipped entries that hold desired state, each with the entry's timestamp.
     pub damaged: BTreeMap<RecordId, Hlc>,
 }
 
@@ -165,7 +165,7 @@ pub struct Disk {
     jobs: Option<mpsc::SyncSender<Job>>,
     progress: watch::Receiver<Progress>,
     thread: Option<JoinHandle<Database>>,
-    /// The boot before did not end in order, which peers learn from this one.
+    /// The previous boot did not shut down cleanly. This boot reports that to peers.
     crashed: bool,
 }
 
@@ -182,7 +182,7 @@ impl Disk {
     /// [`DiskError`]; nothing was changed then.
     pub fn open(data: &Path, cluster: ClusterId, wall: Wall, chance: u64) -> Result<(Self, Loaded), DiskError> {
         let path = data.join(FILE);
-        let (database, loaded) = answer(&path, || open(&path, cluster, wall, chance))?;
+        let (database, loaded) = catch_damage(&path, || open(&path, cluster, wall, chance))?;
         let crashed = loaded.crashed;
         let (jobs, queue) = mpsc::sync_channel(QUEUE);
         let (report, progress) = watch::channel(Progress::default());
@@ -200,15 +200,15 @@ impl Disk {
         Ok((Self { jobs: Some(jobs), progress, thread: Some(thread), crashed }, loaded))
     }
 
-    /// Queues changes; they become durable in order, and `progress` tells when.
+    /// Queues changes. They become durable in order, and `progress` reports when.
     pub fn persist(&self, seq: PersistSeq, ops: Vec<PersistOp>) {
         if let Some(jobs) = &self.jobs {
-            // A thread that has gone said why in `progress`.
+            // If the thread has exited, it has reported the reason in `progress`.
             let _gone = jobs.send(Job { seq, ops });
         }
     }
 
-    /// Where the disk's thread says how far it is.
+    /// Returns a receiver for the disk thread's progress.
     #[must_use]
     pub fn progress(&self) -> watch::Receiver<Progress> {
         self.progress.clone()
@@ -220,26 +220,26 @@ impl Drop for Disk {
         self.jobs = None;
         let ended = self.thread.take().and_then(|thread| thread.join().ok());
         let Progress { failed, commits, .. } = self.progress.borrow().clone();
-        // A start that fails commits nothing, and has told nobody of the crash before it.
-        let is_told = !self.crashed || commits > 0;
-        let is_over = is_told && failed.is_none() && !std::thread::panicking();
+        // A failed start commits nothing, so it has not reported the previous crash to any peer.
+        let is_reported = !self.crashed || commits > 0;
+        let is_clean = is_reported && failed.is_none() && !std::thread::panicking();
         let close = move || {
-            if let Some(database) = ended.filter(|_| is_over) {
-                // If that fails, the next boot takes this one for a crash: a minute without new work.
-                let _unsaid = set_running(&database, false);
+            if let Some(database) = ended.filter(|_| is_clean) {
+                // If this fails, the next boot assumes a crash and takes no new work for a minute.
+                let _best_effort = set_running(&database, false);
             }
         };
-        // Here too redb may panic on a page that was garbled since, and the next boot tells of it.
+        // redb may panic here on a page that was corrupted meanwhile. The next boot reports the damage.
         let _damaged = catch_unwind(AssertUnwindSafe(close));
     }
 }
 
-/// Where the state file of a data directory is.
+/// The path of the state file in a data directory.
 pub(crate) fn file(data: &Path) -> PathBuf {
     data.join(FILE)
 }
 
-/// True if there is no state file, or none with anything in it: who starts from that knows nobody.
+/// True if the state file is missing or has no records. A node that starts from it knows no peers.
 ///
 /// # Errors
 /// [`DiskError`]; nothing was changed then.
@@ -248,7 +248,7 @@ pub(crate) fn is_empty(data: &Path, cluster: ClusterId) -> Result<bool, DiskErro
     if !path.exists() {
         return Ok(true);
     }
-    answer(&path, || {
+    catch_damage(&path, || {
         let fail = |error: redb::Error| DiskError::from_redb(&path, &error);
         let database = database(&path).map_err(fail)?;
         check_owner(&database, &path, cluster)?;
@@ -259,7 +259,7 @@ pub(crate) fn is_empty(data: &Path, cluster: ClusterId) -> Result<bool, DiskErro
 /// Creates the state of a new cluster's first node, with the records that this generation writes.
 ///
 /// # Errors
-/// [`DiskError`]; the file may then hold a part, which the next try removes.
+/// [`DiskError`]; the file may then be incomplete, and the next attempt removes it.
 pub(crate) fn create(
     data: &Path,
     cluster: ClusterId,
@@ -270,15 +270,15 @@ pub(crate) fn create(
     fill(data, cluster, Some(generation), &records(generation))
 }
 
-/// Creates the state of a node that has just joined: records, and no boot yet.
+/// Creates the state of a node that has just joined: records, but no generation yet.
 ///
 /// # Errors
-/// [`DiskError`]; the file may then hold a part, which the next try removes.
+/// [`DiskError`]; the file may then be incomplete, and the next attempt removes it.
 pub(crate) fn seed(data: &Path, cluster: ClusterId, records: &[Record]) -> Result<(), DiskError> {
     fill(data, cluster, None, records)
 }
 
-/// Makes sure that the next boot's generation is above one that peers know of this node.
+/// Makes the next boot's generation higher than `newest`, the highest that peers know for this node.
 ///
 /// # Errors
 /// [`DiskError`]; nothing was changed then.
@@ -300,7 +300,7 @@ fn fill(data: &Path, cluster: ClusterId, generation: Option<Generation>, records
     commit(&database, &[job]).map_err(fail)
 }
 
-/// Opens or creates the file, readable for its owner only: specifications hold what their authors put into environments.
+/// Opens or creates the file, readable only by its owner: the environments in specifications may hold secrets.
 fn database(path: &Path) -> Result<Database, redb::Error> {
     let mut options = OpenOptions::new();
     options.read(true).write(true).create(true).truncate(false).mode(0o600);
@@ -374,7 +374,7 @@ fn write_meta(database: &Database, cluster: ClusterId, generation: Option<Genera
     Ok(())
 }
 
-/// Durable before it returns, like all else.
+/// Sets or clears the [`RUNNING`] marker. The change is durable when this returns.
 fn set_running(database: &Database, is_running: bool) -> Result<(), redb::Error> {
     let transaction = database.begin_write()?;
     {
@@ -406,7 +406,7 @@ fn read_records(database: &Database, loaded: &mut Loaded) -> Result<(), redb::Er
         match unwrap(slot.value(), value.value()) {
             Ok(record) => loaded.records.push(record),
             Err(why) => {
-                let named = Record::of_slot(slot.value());
+                let named = Record::parse_slot(slot.value());
                 let name = named.as_ref().map_or_else(|| hex(slot.value()), |(id, _)| register_text(id));
                 loaded.skipped.push(format!("{name}: {why}"));
                 loaded.damaged.extend(named);
@@ -435,10 +435,10 @@ fn unwrap(slot: &[u8], value: &[u8]) -> Result<Record, String> {
     Record::read(bytes).map_err(|e| e.to_string())
 }
 
-/// redb panics on some garbled pages instead of answering; to the operator both are the same damage.
-fn answer<T>(path: &Path, work: impl FnOnce() -> Result<T, DiskError>) -> Result<T, DiskError> {
+/// Runs `work` and reports a panic as damage, because redb panics on some corrupt pages.
+fn catch_damage<T>(path: &Path, work: impl FnOnce() -> Result<T, DiskError>) -> Result<T, DiskError> {
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| {
-        Err(DiskError::Damaged { path: path.to_owned(), detail: "its structure makes no sense".into() })
+        Err(DiskError::Damaged { path: path.to_owned(), detail: "its structure is corrupt".into() })
     })
 }
 
@@ -456,7 +456,7 @@ fn commit_all(
         }
         let last = group.last().map_or(PersistSeq(0), |job| job.seq);
         let began = Instant::now();
-        let done = answer(path, || commit(&group).map_err(|error| DiskError::from_redb(path, &error)));
+        let done = catch_damage(path, || commit(&group).map_err(|error| DiskError::from_redb(path, &error)));
         if let Err(error) = done {
             report.send_modify(|progress| progress.failed = Some(error.to_string()));
             return;

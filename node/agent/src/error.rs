@@ -1,4 +1,4 @@
-//! Why an agent does not start, or ends against its operator's wish.
+//! The errors that keep an agent from starting or make it exit.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -11,71 +11,72 @@ use crate::identity::lock::LockError;
 use crate::identity::setup::SetupError;
 use crate::network::NetworkError;
 
-/// Why the agent does not run (any more). What it started runs on, unless the node was removed or runs elsewhere.
+/// Why the agent did not start or has exited. Its workloads keep running, unless the node was removed or is a
+/// duplicate.
 #[derive(Debug, thiserror::Error)]
 pub enum AgentError {
-    /// The data directory.
+    /// The data directory cannot be locked.
     #[error(transparent)]
     Lock(#[from] LockError),
-    /// Who we are.
+    /// The node's identity cannot be loaded or created.
     #[error(transparent)]
     Setup(#[from] SetupError),
-    /// The state.
+    /// The state file cannot be used.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// The port.
+    /// The gossip port cannot be opened.
     #[error(transparent)]
     Net(#[from] NetError),
-    /// DNS.
+    /// The DNS server cannot start.
     #[error(transparent)]
     Dns(#[from] DnsError),
-    /// The service network.
+    /// The service network cannot start.
     #[error(transparent)]
     Network(#[from] NetworkError),
-    /// The API's socket.
+    /// The API socket cannot be opened.
     #[error(transparent)]
     Api(#[from] ApiError),
-    /// Two addresses where one of each family is meant.
+    /// Both of the node's addresses are of the same IP family.
     #[error(
-        "--second-address {second} is of the same family as {first}, where this node is reached: give one of IPv4 and one of IPv6"
+        "--second-address {second} has the same IP family as this node's address {first}; one must be IPv4, the other IPv6"
     )]
     SameFamily {
-        /// As given.
+        /// The value of `--second-address`.
         second: IpAddr,
-        /// The other one.
+        /// The node's main address.
         first: IpAddr,
     },
-    /// The system refuses something elementary.
-    #[error("the system refuses {what}: {source}")]
+    /// The operating system denied a basic resource.
+    #[error("cannot get {what} from the system: {source}")]
     System {
-        /// What.
+        /// The resource.
         what: &'static str,
-        /// Why.
+        /// The system's error.
         source: std::io::Error,
     },
-    /// Two agents run on copies of one data directory.
-    #[error("an agent with the keys of this node runs at {at}, so that {} is a copy of its data directory; stop that agent for good, or join this host as a node of its own with an empty --data-dir", .data.display())]
+    /// Duplicate node: another agent runs on a copy of this data directory, or on its original.
+    #[error("duplicate node: an agent with this node's keys runs at {at}, so {} is a copy of its data directory; stop that agent permanently, or join as a new node with an empty --data-dir", .data.display())]
     Clone {
-        /// Where the other one answers.
+        /// The address of the other agent.
         at: SocketAddr,
-        /// The data directory here.
+        /// This agent's data directory.
         data: std::path::PathBuf,
     },
-    /// The same, told by what peers say alone.
-    #[error("peers heard of newer boots of this node again and again while this agent ran, so that {} is a copy of a data directory with which another agent runs, which cannot be reached from here; stop that agent for good, or join this host as a node of its own with an empty --data-dir", .data.display())]
+    /// Duplicate node that cannot be reached: peers keep reporting newer generations of this node.
+    #[error("duplicate node: peers keep reporting newer boots of this node, so {} is a copy of a data directory that an unreachable agent uses; stop that agent permanently, or join as a new node with an empty --data-dir", .data.display())]
     Overtaken {
-        /// The data directory here.
+        /// This agent's data directory.
         data: std::path::PathBuf,
     },
-    /// The core panics, whatever is left out.
+    /// The core keeps panicking, although the offending records are skipped.
     #[error(
-        "the agent's core panics ({why}), also without the records at which it did; this is a fault in dunlin: report it with the log, and try another version"
+        "the agent's core keeps panicking ({why}) although it skips the offending records; this is a bug in dunlin: report it with the log, and try another version"
     )]
     Panicked {
-        /// What the panic said.
+        /// The panic message.
         why: String,
     },
-    /// The core says that this agent must not go on.
+    /// The core reported a fatal error.
     #[error("the agent stops: {0}")]
     Fatal(String),
 }

@@ -24,15 +24,15 @@ pub(crate) use peers::{Request, SURVEY};
 pub(crate) use store::{ImageStore, append_body, current, parse_digest, read_pieces};
 
 use crate::api::Context;
-use crate::api::call::Door;
+use crate::api::call::LoopHandle;
 use crate::api::relay;
 use crate::driver::Drivers;
 
-/// Lookups under way at a time: more than nearly every file has images.
+/// Maximum number of concurrent lookups. Almost no Compose file has more images.
 const MAX_LOOKUPS: usize = 32;
-/// How long all lookups of a deploy may take. The command line waits 15 s beyond its own time-out.
+/// Timeout for all lookups of a deploy. The CLI waits 15 s longer than its own timeout.
 const ALL_LOOKUPS: Duration = Duration::from_secs(10);
-/// Nodes that are tried for one lookup: one may be gone, or of a version that does not know the question.
+/// How many nodes are tried for one lookup. A node may be down, or too old to know the request.
 const MAX_ENGINES: usize = 3;
 /// How often images are released. A guess.
 const RELEASE_EVERY: Duration = Duration::from_secs(3_600);
@@ -48,7 +48,7 @@ pub(crate) async fn pin(
         let entries = context.drivers.image_store()?.current_entries().await?.into_iter();
         stored::pin(services, policies, &entries.map(|(name, entry)| (name, entry.digest.to_string())).collect());
     }
-    let pinning = context.door.pinning(stack.clone()).await?;
+    let pinning = context.handle.pinning(stack.clone()).await?;
     let engines = pinning.engines.as_slice();
     let answer = |lookup: Lookup| async move { resolve(context, engines, &lookup).await.map(|found| (lookup, found)) };
     let answers = stream::iter(pinning.lookups(services, policies)).map(answer).buffer_unordered(MAX_LOOKUPS);
@@ -59,14 +59,14 @@ pub(crate) async fn pin(
 /// The digest that an image has in its registry; none if the registry lacks it or does not answer.
 pub(crate) async fn digest_in_registry(context: &Context, image: &str) -> Result<Option<String>, Problem> {
     let (engines, lookup) =
-        (context.door.engines().await?, Lookup { image: image.to_owned(), local: LocalImage::Ignored });
+        (context.handle.engines().await?, Lookup { image: image.to_owned(), local: LocalImage::Ignored });
     Ok(match tokio::time::timeout(ALL_LOOKUPS, resolve(context, &engines, &lookup)).await {
         Ok(Some(Resolved::Digest(digest))) => Some(digest),
         Ok(Some(Resolved::Built) | None) | Err(_) => None,
     })
 }
 
-/// The answer of the first engine that can be asked.
+/// Returns the answer of the first reachable engine.
 async fn resolve(context: &Context, engines: &[NodeId], lookup: &Lookup) -> Option<Resolved> {
     for node in engines.iter().copied().take(MAX_ENGINES) {
         if node == context.me {
@@ -74,22 +74,22 @@ async fn resolve(context: &Context, engines: &[NodeId], lookup: &Lookup) -> Opti
         }
         match relay::resolve_image(&context.net, node, lookup).await {
             Ok(answer) => return answer,
-            Err(problem) => tracing::debug!(%node, why = %problem, "a node was not asked for a digest"),
+            Err(problem) => tracing::debug!(%node, why = %problem, "cannot ask a node for a digest"),
         }
     }
     None
 }
 
-/// Tends the images of the engine and of the store, for as long as the agent runs.
-pub(crate) async fn maintain(door: Door, drivers: Arc<Drivers>) {
+/// Maintains the images of the engine and of the store, until the agent stops.
+pub(crate) async fn maintain(handle: LoopHandle, drivers: Arc<Drivers>) {
     let Ok(store) = drivers.image_store() else { return };
-    tokio::join!(copies::maintain(store), release_unused(door, drivers));
+    tokio::join!(copies::maintain(store), release_unused(handle, drivers));
 }
 
-/// Has the engine release unused images now and then.
-async fn release_unused(door: Door, drivers: Arc<Drivers>) {
+/// Periodically has the engine release unused images.
+async fn release_unused(handle: LoopHandle, drivers: Arc<Drivers>) {
     loop {
         sleep(RELEASE_EVERY).await;
-        drivers.release_images(async { door.images_in_use().await.ok() }).await;
+        drivers.release_images(async { handle.images_in_use().await.ok() }).await;
     }
 }

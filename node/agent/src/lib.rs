@@ -1,10 +1,11 @@
 //! The agent: a tokio shell around the node's pure core.
 //!
-//! One loop owns the core and everything that it decides (`run`); around it stand the disk's thread, the network, the
-//! drivers, the name server and the API, each of which speaks with the loop through one bounded channel. The agent
-//! decides nothing about placement, membership or names: it carries inputs to the core and does what the core puts out.
+//! One loop (`run`) owns the core. The disk thread, the network, the drivers, the DNS server and the API each talk to
+//! the loop through one bounded channel. The agent makes no decisions about placement, membership or DNS names: it
+//! passes inputs to the core and carries out the core's outputs.
 //!
-//! Reading order: [`settings`], [`identity`], `start`, `run`, [`disk`], [`api`], [`driver`], [`keeper`], [`dns`], [`network`], `status`.
+//! Reading order: [`settings`], [`identity`], `start`, `run`, [`disk`], [`api`], [`driver`], [`keeper`], [`dns`],
+//! [`network`], `status`.
 
 pub mod api;
 pub mod disk;

@@ -1,7 +1,7 @@
 //! Opens the cluster's registry logins for this node's engine, and seals them again after `ca rotate`.
 //!
-//! The key comes from the certificate authority. A node keeps the keys of its earlier authorities in memory until it
-//! restarts, so its pulls go on while the cluster changes over.
+//! The key is derived from the certificate authority (CA). A node keeps the keys of its earlier CAs in memory until it
+//! restarts, so its pulls keep working during a rotation.
 
 use std::time::Duration;
 
@@ -16,8 +16,8 @@ use crate::api::types::registry::{LoginBody, Password, RegistryRow};
 use crate::host::clock;
 use crate::run::Agent;
 
-/// How long a node leaves the sealing to the node that made the authority. A node that was away also learns of
-/// logouts in this time, which it would otherwise undo.
+/// How long other nodes leave the resealing to the node that created the CA. A node that was offline also learns of
+/// logouts in this time. Resealing would otherwise undo them.
 const RESEAL_DELAY: Duration = Duration::from_secs(60);
 
 /// The keys of this node, and the logins that it has seen.
@@ -25,7 +25,7 @@ const RESEAL_DELAY: Duration = Duration::from_secs(60);
 pub(crate) struct Keyring {
     current: VaultKey,
     earlier: Vec<VaultKey>,
-    /// When the current key came.
+    /// When the current key was installed.
     since: Instant,
     /// The hashes of the records that the engine's logins were read from; none if they must be read again.
     read_from: Option<Vec<u64>>,
@@ -38,7 +38,7 @@ fn context(registry: &str, username: &str) -> Vec<u8> {
     codec::encode(&("registry login", registry, username))
 }
 
-/// The record of a login.
+/// Encrypts a login into its record.
 pub(crate) fn seal(key: &VaultKey, login: &LoginBody, since: Wall) -> Option<RegistryLogin> {
     let sealed = key.seal(&context(&login.registry, &login.username), login.password.0.as_bytes())?;
     Some(RegistryLogin { username: login.username.clone(), since, authority: key.authority(), sealed })
@@ -55,7 +55,7 @@ impl Keyring {
         Self { current, earlier: Vec::new(), since: clock::now(), read_from: None, rows: None }
     }
 
-    /// Takes the key of an authority that is in force from now on.
+    /// Switches to the key of a new CA.
     pub(crate) fn switch_to(&mut self, authority: &Authority) {
         self.earlier.push(std::mem::replace(&mut self.current, VaultKey::new(authority)));
         (self.since, self.read_from) = (clock::now(), None);
@@ -108,10 +108,10 @@ impl Agent {
         let events = keyring.rows.as_ref().map(|before| changes(before, &rows)).unwrap_or_default();
         keyring.rows = Some(rows);
         self.drivers.set_logins(opened);
-        events.into_iter().for_each(|event| self.tell(event));
+        events.into_iter().for_each(|event| self.log_event(event));
     }
 
-    /// Seals the logins with the current key that an earlier authority has sealed.
+    /// Reseals with the current key all logins that an earlier CA's key has sealed.
     pub(crate) fn reseal_logins(&mut self) {
         let keyring = &self.keyring;
         let reseal = |(registry, login): (String, RegistryLogin)| {
@@ -123,7 +123,7 @@ impl Agent {
         requests.into_iter().for_each(|request| self.request_unattended(request));
     }
 
-    /// Seals the logins that the node which made the authority has not: it had not seen them, or it has failed.
+    /// Reseals the logins that the node that created the CA has missed, because it had not seen them or has failed.
     pub(crate) fn reseal_overdue_logins(&mut self) {
         if clock::now().since(self.keyring.since) >= RESEAL_DELAY && self.node.gossip().is_synced() {
             self.reseal_logins();

@@ -1,8 +1,7 @@
-//! The one loop: wait for the next wake, give it to the core, do what the core puts out, sleep until its deadline.
+//! The agent's loop: wait for an input or the core's deadline, pass it to the core, and carry out the core's outputs.
 //!
-//! Everything that decides lives in the core and runs on this task alone, one turn after the other; no other task ever
-//! touches it. A turn never waits for a disk, a peer or a process. Each turn is timed, and slow ones are logged with what
-//! caused them, since a node that thinks too long looks dead to its peers.
+//! The core makes all decisions. It runs only on this task, one turn at a time. A turn never waits for a disk, a peer
+//! or a process. Slow turns are logged with their cause, because a node with long turns looks dead to its peers.
 
 mod sources;
 
@@ -14,33 +13,33 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_core::contract::{
-    AtHand, DriverEvent, Event, EventReason, Input, Output, Outputs, Reply, Request, RequestId, TrustEvent,
+    CurrentRecord, DriverEvent, Event, EventReason, Input, Output, Outputs, Reply, Request, RequestId, TrustEvent,
 };
 use dunlin_core::images::{self, Pinning};
 use dunlin_core::{Node, query};
 use dunlin_gossip::contract::{GossipEvent, GossipInput, GossipOutput, PersistSeq};
 use dunlin_gossip::id::{Generation, NodeId};
-use dunlin_gossip::model::Asker;
+use dunlin_gossip::model::Requester;
 use dunlin_net::{Net, NetEvent};
 use tokio::sync::oneshot;
 
 use sources::Wake;
-pub(crate) use sources::{Asked, Sources};
+pub(crate) use sources::{Sources, StopSignals};
 
 use crate::api::call::Call;
 use crate::api::queue::answer_listing;
 use crate::api::read;
 use crate::api::relay;
 use crate::disk::{Disk, Progress};
-use crate::dns::Names;
+use crate::dns::NameServer;
 use crate::driver::Drivers;
 use crate::host::clock;
-use crate::identity::certificates::Custody;
+use crate::identity::certificates::CertManager;
 use crate::identity::join::{Certifier, Newcomer};
 use crate::identity::seeds;
 use crate::network::{Network, Report};
 use crate::registries::Keyring;
-use crate::status::counters::Watch;
+use crate::status::counters::Counters;
 use crate::status::events::EventLog;
 use crate::watchdog::Pulse;
 
@@ -50,44 +49,44 @@ const SLOW_TURN: Duration = Duration::from_millis(100);
 /// Why the loop ended.
 #[derive(Debug)]
 pub(crate) enum End {
-    /// Somebody asked the agent to stop.
+    /// A signal stopped the agent.
     Stopped,
-    /// The agent must not go on.
+    /// A fatal error stopped the agent.
     Fatal(String),
-    /// The disk is older than what peers know: start anew above this generation.
+    /// The disk is stale: peers know this newer generation. The agent must restart above it.
     DiskIsOld(Generation),
-    /// Another agent with this node's keys was there before: this one runs on a copy.
+    /// Duplicate node: the agent at this address has the same keys and started earlier.
     Outlasted(SocketAddr),
-    /// A handler panicked over the record with this hash: start anew without its meaning.
+    /// A handler panicked over a record. The agent must restart and skip that record.
     Poisoned {
-        /// Which.
+        /// The record's hash.
         record: u64,
-        /// What the panic said.
+        /// The panic message.
         why: String,
     },
 }
 
-/// Who waits for a reply.
+/// The recipient of a reply from the core.
 enum Pending {
     Api(oneshot::Sender<Reply>),
     Newcomer(Box<Newcomer>),
 }
 
-/// The loop's own: the core, and everything that carries out what it says.
+/// The state of the loop: the core, and the components that carry out its outputs.
 pub(crate) struct Agent {
     pub(crate) me: NodeId,
-    pub(crate) custody: Custody,
+    pub(crate) certs: CertManager,
     pub(crate) keyring: Keyring,
     pub(crate) node: Node,
     pub(crate) net: Net,
     pub(crate) disk: Disk,
     pub(crate) drivers: Arc<Drivers>,
-    pub(crate) names: Names,
+    pub(crate) names: NameServer,
     pub(crate) network: Network,
     pub(crate) events: EventLog,
-    pub(crate) watch: Watch,
+    pub(crate) counters: Counters,
     pulse: Arc<Pulse>,
-    at_hand: AtHand,
+    at_hand: CurrentRecord,
     pending: BTreeMap<RequestId, Pending>,
     next_request: u64,
     persisted: PersistSeq,
@@ -95,28 +94,28 @@ pub(crate) struct Agent {
     end: Option<End>,
 }
 
-/// What an agent is made of.
+/// The components from which an [`Agent`] is built.
 pub(crate) struct Parts {
     pub(crate) me: NodeId,
-    pub(crate) custody: Custody,
+    pub(crate) certs: CertManager,
     pub(crate) net: Net,
     pub(crate) disk: Disk,
     pub(crate) drivers: Drivers,
-    pub(crate) names: Names,
+    pub(crate) names: NameServer,
     pub(crate) network: Network,
     pub(crate) pulse: Arc<Pulse>,
-    pub(crate) at_hand: AtHand,
+    pub(crate) at_hand: CurrentRecord,
 }
 
 impl Agent {
     pub(crate) fn new(parts: Parts, node: Node, first: Outputs) -> Self {
-        let Parts { me, custody, net, disk, drivers, names, network, pulse, at_hand } = parts;
+        let Parts { me, certs, net, disk, drivers, names, network, pulse, at_hand } = parts;
         if network.header().is_some() {
             names.expect_network();
         }
         let mut agent = Self {
             me,
-            custody,
+            certs,
             keyring: Keyring::new(&net.credentials().authority),
             node,
             net,
@@ -125,7 +124,7 @@ impl Agent {
             names,
             network,
             events: EventLog::new(),
-            watch: Watch::new(clock::wall()),
+            counters: Counters::new(clock::wall()),
             pulse,
             at_hand,
             pending: BTreeMap::new(),
@@ -135,56 +134,56 @@ impl Agent {
             end: None,
         };
         agent.refresh_logins();
-        agent.drain();
+        agent.flush_outputs();
         agent.names.publish(agent.node.has_come_up());
         agent
     }
 
     /// Logs an event about this node that arose in the agent and not in the core.
-    pub(crate) fn tell(&mut self, reason: impl Into<EventReason>) {
+    pub(crate) fn log_event(&mut self, reason: impl Into<EventReason>) {
         self.log(&Event { at: clock::wall(), ..Event::about_node(self.me, reason) });
     }
 
     pub(crate) fn log(&mut self, event: &Event) {
-        self.watch.told(event);
+        self.counters.record_event(event);
         let name = event.node.map(|id| self.events.name(id, read::known_name(&self.node, id)));
         self.events.push(event, name);
     }
 
-    /// Runs until somebody asks it to stop, or it must.
-    pub(crate) async fn run(&mut self, sources: &mut Sources, asked: &mut Asked) -> End {
+    /// Runs the loop until a stop signal or an error ends it.
+    pub(crate) async fn run(&mut self, sources: &mut Sources, signals: &mut StopSignals) -> End {
         loop {
             if let Some(end) = self.end.take() {
                 return end;
             }
             let deadlines = [self.node.next_deadline(), self.names.next(), self.network.next_deadline(&self.node)];
             let deadline = deadlines.into_iter().flatten().min();
-            let wake = sources.next(asked, deadline, self.custody.pause()).await;
+            let wake = sources.next(signals, deadline, self.certs.pause()).await;
             let (what, began) = (wake.what(), clock::now());
             let is_call = matches!(wake, Wake::Api(_));
             if is_call {
-                self.watch.waiting = [sources.net.len(), sources.calls.len()];
+                self.counters.waiting = [sources.net.len(), sources.calls.len()];
             }
             let pulse = Arc::clone(&self.pulse);
-            let _turn = pulse.begins(what, [sources.net.len(), sources.calls.len()]);
+            let _turn = pulse.start_turn(what, [sources.net.len(), sources.calls.len()]);
             self.turn(wake);
             if self.is_poisoned() {
                 continue;
             }
-            // Before the names: a server that knows the zone and no map would give containers the hosts' addresses.
+            // Set the map before publishing names. With a zone and no map, DNS would give containers host addresses.
             if let Some(map) = self.network.publish(&self.node) {
                 self.names.set_network(map);
             }
             self.names.publish(self.node.has_come_up());
-            self.names.measure(began, || self.net.ways().rtt);
-            self.watch.renewals(began, self.node.gossip().renewals());
+            self.names.measure(began, || self.net.quic_stats().rtt);
+            self.counters.record_renewals(began, self.node.gossip().renewals());
             let took = clock::now().since(began);
-            self.watch.turned(took);
+            self.counters.record_turn(took);
             if is_call {
                 sources.calls.note_spent(took);
             }
             if took > SLOW_TURN {
-                tracing::warn!(ms = took.as_millis(), "a turn caused by {what} took long");
+                tracing::warn!(ms = took.as_millis(), "slow turn of the agent's loop, caused by {what}");
             }
         }
     }
@@ -193,7 +192,7 @@ impl Agent {
         match wake {
             Wake::Net(event) => self.on_net(event),
             Wake::Driver(event) => {
-                // Before anything is started: a container keeps what it was told at its start.
+                // This must precede any start: a container keeps the DNS settings that it started with.
                 if let DriverEvent::Adopted(_) | DriverEvent::Drivers(_) = &event {
                     self.names.serve_containers(self.drivers.bridge());
                 }
@@ -203,20 +202,20 @@ impl Agent {
             Wake::Api(call) => self.on_call(call),
             Wake::Disk(progress) => self.on_disk(progress),
             Wake::Deadline => self.handle(Input::Deadline),
-            Wake::Custody => {
-                self.look_after_certificates();
+            Wake::CertificateCheck => {
+                self.maintain_certificates();
                 self.reseal_overdue_logins();
             }
-            Wake::Handed(handed) => self.on_handed(&handed),
+            Wake::HandoverReply(handed) => self.on_handed(&handed),
             Wake::Signal(name) => {
-                tracing::info!("{name}: the agent stops; what it started runs on");
+                tracing::info!("{name}: the agent stops; its workloads keep running");
                 self.end = Some(End::Stopped);
             }
         }
     }
 
     fn on_net(&mut self, event: NetEvent) {
-        self.watch.arrived(clock::now(), &event);
+        self.counters.record_received(clock::now(), &event);
         let input = match event {
             NetEvent::Packet { from, bytes } => GossipInput::Packet { from, bytes },
             NetEvent::Refused { node } => GossipInput::Refused { node },
@@ -225,26 +224,26 @@ impl Agent {
             NetEvent::LinkUp { link, peer, inbound } => GossipInput::LinkUp { link, peer, inbound },
             NetEvent::LinkDown { link, peer, reason } => GossipInput::LinkDown { link, peer, reason },
             NetEvent::Expelled { by } => GossipInput::Expelled { by },
-            NetEvent::Met { peer } => GossipInput::Met { node: peer },
+            NetEvent::Located { peer } => GossipInput::Located { node: peer },
             NetEvent::Vouched(admissions) => GossipInput::Facts(admissions),
-            NetEvent::Outlasted { by } => {
+            NetEvent::DuplicateNode { by } => {
                 self.end = Some(End::Outlasted(by));
                 return;
             }
             NetEvent::Stale { peer } => return self.on_stale(peer),
-            NetEvent::Handover(asked) => return self.hand_over(asked),
+            NetEvent::Handover(request) => return self.hand_over(request),
             NetEvent::Request { peer, header, send, recv } => {
                 let command = relay::serve(peer, &header, (send, recv), Arc::clone(&self.drivers), &self.net);
-                let _gone = command.map(|wanted| self.tell_command(&wanted));
+                let _gone = command.map(|wanted| self.log_exec(&wanted));
                 return;
             }
             NetEvent::Join(attempt) => {
-                let (newcomer, request) = Newcomer::knock(attempt);
-                self.request(Pending::Newcomer(Box::new(newcomer)), Asker::default(), request);
+                let (newcomer, request) = Newcomer::start(attempt);
+                self.request(Pending::Newcomer(Box::new(newcomer)), Requester::default(), request);
                 return;
             }
             NetEvent::Rejected { from, why } => {
-                self.tell(TrustEvent::PeerRejected { from, error: why });
+                self.log_event(TrustEvent::PeerRejected { from, error: why });
                 return;
             }
         };
@@ -261,7 +260,7 @@ impl Agent {
                 }
             }
             Report::AgentAbsent(node) => self.network.note_absent_agent(node),
-            Report::Event(event) => self.tell(event),
+            Report::Event(event) => self.log_event(event),
             Report::Crashed => {
                 let why = "the service network's worker has panicked; start the agent again, and report this";
                 self.end = Some(End::Fatal(why.to_owned()));
@@ -281,7 +280,7 @@ impl Agent {
     }
 
     fn on_call(&mut self, call: Call) {
-        // Whoever asked and has gone needs no answer.
+        // Send errors are ignored: a caller that has gone needs no reply.
         match call {
             Call::Request(asker, request, back) => self.request(Pending::Api(back), asker, request),
             Call::List(listing, clients) => answer_listing(self.list(listing), clients),
@@ -290,21 +289,21 @@ impl Agent {
                 drop(back.send(crate::storage::work_dirs::unneeded(&self.node, idle)))
             }
             Call::Ask(question, back) => drop(back.send(read::question(&self.node, *question))),
-            Call::Names(ids, back) => {
+            Call::NodeNames(ids, back) => {
                 drop(back.send(ids.into_iter().map(|id| read::name(&self.node, id)).collect()));
             }
             Call::Service(text, back) => drop(back.send(read::service(&self.node, &text))),
-            Call::Restarted(names, back) => drop(back.send(read::restarted(&self.node, &names))),
+            Call::ServicesToRestart(names, back) => drop(back.send(read::services_to_restart(&self.node, &names))),
             Call::Revision(service, text, back) => drop(back.send(read::revision(&self.node, &service, &text))),
             Call::Conflict(text, back) => drop(back.send(read::conflict(&self.node, &text))),
-            Call::Volume(volume, back) => drop(back.send(self.node.unused(&volume))),
+            Call::Volume(volume, back) => drop(back.send(self.node.home_of_unused(&volume))),
             Call::Storage(stack, back) => drop(back.send(read::storage(&self.node, stack.as_ref()))),
             Call::Locate(of, back) => drop(back.send(read::locate(&self.node, of))),
-            Call::Command(wanted, back) => drop(back.send(self.tell_command(&wanted))),
-            Call::Node(text, namesakes, back) => drop(back.send(read::meant_node(&self.node, &text, namesakes))),
+            Call::Command(wanted, back) => drop(back.send(self.log_exec(&wanted))),
+            Call::Node(text, shared_name, back) => drop(back.send(read::resolve_node(&self.node, &text, shared_name))),
             Call::Resolve(name, back) => drop(back.send(self.names.explain(&self.node, &name))),
             Call::Zone(back) => drop(back.send(self.names.zone())),
-            Call::Searchers(at, back) => drop(back.send(seeds::searchers(self.node.gossip(), at))),
+            Call::SeedSearch(at, back) => drop(back.send(seeds::seed_search(self.node.gossip(), at))),
             Call::Pinning(stack, back) => drop(back.send(Pinning::new(self.node.view(), &stack, clock::wall()))),
             Call::ImagesInUse(back) => drop(back.send(images::in_use(self.node.view()))),
             Call::StoreFacts(back) => drop(back.send(images::stored::StoreFacts::new(self.node.view()))),
@@ -316,16 +315,16 @@ impl Agent {
         }
     }
 
-    fn request(&mut self, who: Pending, asker: Asker, request: Request) {
+    fn request(&mut self, who: Pending, asker: Requester, request: Request) {
         let id = RequestId(self.next_request);
         self.next_request += 1;
         self.pending.insert(id, who);
         self.handle(Input::Request(id, asker, Box::new(request)));
     }
 
-    /// Makes a request whose reply nobody reads.
+    /// Submits a request and discards its reply.
     pub(crate) fn request_unattended(&mut self, request: Request) {
-        self.request(Pending::Api(oneshot::channel().0), Asker::default(), request);
+        self.request(Pending::Api(oneshot::channel().0), Requester::default(), request);
     }
 
     fn on_reply(&mut self, id: RequestId, reply: Reply) {
@@ -334,14 +333,14 @@ impl Agent {
             Some(Pending::Newcomer(newcomer)) => {
                 let by = Certifier {
                     authority: &self.net.credentials().authority,
-                    lifetime: self.custody.lifetime,
+                    lifetime: self.certs.lifetime,
                     me: self.me,
                 };
                 if let Some((newcomer, request)) = newcomer.step(reply, &by, clock::wall()) {
-                    self.request(Pending::Newcomer(Box::new(newcomer)), Asker::default(), request);
+                    self.request(Pending::Newcomer(Box::new(newcomer)), Requester::default(), request);
                 }
             }
-            None => tracing::error!(?id, "a reply to a request that nobody made"),
+            None => tracing::error!(?id, "the core replied to an unknown request"),
         }
     }
 
@@ -351,17 +350,17 @@ impl Agent {
         }
         let mut out = std::mem::take(&mut self.out);
         let node = &mut self.node;
-        // After a panic nobody looks into the node again, so that it does not matter what state it is in; what it had put out in
-        // this call is lost with it, as in a crash.
+        // The node is never used after a panic, so its state does not matter. The outputs of this call are lost, as in
+        // a crash.
         let done = catch_unwind(AssertUnwindSafe(|| node.handle(clock::now(), clock::wall(), input, &mut out)));
         if let Err(panic) = done {
-            let (record, why) = poison(&self.at_hand, panic);
+            let (record, why) = offending_record(&self.at_hand, panic);
             self.end = Some(End::Poisoned { record, why });
             return;
         }
-        // Before the outputs: one of them may start a pull.
+        // Refresh the logins first, because one of the outputs may start a pull.
         self.refresh_logins();
-        // A reply may lead to the next input, whose outputs then come after all of these.
+        // Handle replies last: a reply may trigger another input, whose outputs must follow all of these.
         let mut later = Vec::new();
         for output in out.list.drain(..) {
             match output {
@@ -380,7 +379,7 @@ impl Agent {
         matches!(self.end, Some(End::Poisoned { .. }))
     }
 
-    fn drain(&mut self) {
+    fn flush_outputs(&mut self) {
         let mut out = std::mem::take(&mut self.out);
         for output in out.list.drain(..) {
             self.carry_out(output);
@@ -403,26 +402,26 @@ impl Agent {
         match output {
             GossipOutput::Packet { to, bytes } => self.net.send_packet(to, bytes),
             GossipOutput::Frame { link, frame, class } => {
-                self.watch.sent(class, frame.bytes().len());
+                self.counters.record_sent(class, frame.bytes().len());
                 self.net.send_frame(link, frame.bytes().clone(), class);
             }
             GossipOutput::Dial { peer } => self.net.dial(peer),
             GossipOutput::Hangup { link, reason } => self.net.hangup(link, reason),
             GossipOutput::Persist { seq, ops } => self.disk.persist(seq, ops),
             GossipOutput::Event(GossipEvent::Peer(change)) => {
-                self.net.peer(&change);
+                self.net.update_peer(&change);
                 let gossip = self.node.gossip();
-                self.watch.keep(|node| gossip.member_state(node).is_some());
+                self.counters.retain_members(|node| gossip.member_state(node).is_some());
             }
             GossipOutput::Event(GossipEvent::Fatal(text)) => self.end = Some(End::Fatal(text)),
-            GossipOutput::Event(GossipEvent::DiskIsOld { newest }) => self.end = Some(End::DiskIsOld(newest)),
-            // All other events are the core's own business and stay inside it.
+            GossipOutput::Event(GossipEvent::DiskIsStale { newest }) => self.end = Some(End::DiskIsOld(newest)),
+            // The core handles all other events itself.
             GossipOutput::Event(
                 GossipEvent::Changed(_)
                 | GossipEvent::Member { .. }
                 | GossipEvent::Durable { .. }
                 | GossipEvent::Stored { .. }
-                | GossipEvent::Word { .. }
+                | GossipEvent::Direct { .. }
                 | GossipEvent::Synced { .. }
                 | GossipEvent::Notice(_),
             ) => {}
@@ -430,11 +429,11 @@ impl Agent {
     }
 }
 
-/// The record that was at hand when the core panicked, and what the panic said. Without one the panic goes on: nobody knows what
-/// to leave out.
-pub(crate) fn poison(at_hand: &AtHand, panic: Box<dyn Any + Send>) -> (u64, String) {
-    let said = panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref::<&str>().copied());
-    let why = said.unwrap_or("it did not say why").to_owned();
+/// Returns the hash of the record that the core was handling when it panicked, and the panic message. If it was
+/// handling no record, there is nothing to skip, and the panic continues.
+pub(crate) fn offending_record(at_hand: &CurrentRecord, panic: Box<dyn Any + Send>) -> (u64, String) {
+    let message = panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref::<&str>().copied());
+    let why = message.unwrap_or("no panic message").to_owned();
     match at_hand.last() {
         Some(record) => (record, why),
         None => resume_unwind(panic),

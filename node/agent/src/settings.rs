@@ -1,4 +1,4 @@
-//! What an agent is told at its start, validated and complete: the command line's part of it is done.
+//! The complete and validated settings of an agent. The CLI builds them from flags and the configuration file.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -7,69 +7,69 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use dunlin_dns::{Network, Upstream};
-use dunlin_gossip::model::{NodeName, Resources, Supply};
+use dunlin_gossip::model::{ExtraCapacity, NodeName, Resources};
 
 use crate::dns::resolvers::WorkloadDns;
 use crate::driver::PublishOn;
 use crate::host::gpus::Gpu;
 use crate::network::NetworkSettings;
 
-/// The agent's port, UDP.
+/// The agent's default port, UDP.
 pub const PORT: u16 = 7400;
 
-/// Where an agent answers DNS that is not told where.
+/// The default listen address of the DNS server.
 pub const DNS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7453);
 
-/// Everything that an agent is told.
+/// All settings of an agent.
 #[derive(Clone)]
 pub struct Settings {
-    /// Its data directory.
+    /// The data directory.
     pub data_dir: PathBuf,
-    /// Hosts to join by, when this data directory belongs to no cluster yet.
+    /// The seeds to join through, if the data directory belongs to no cluster yet.
     pub join: Vec<String>,
     /// The join token's text; a secret.
     pub token: Option<String>,
-    /// The file in which the configuration says that the token is; gone if there is no token.
+    /// The configured token file. If this is set and `token` is not, the file is missing.
     pub token_file: Option<PathBuf>,
-    /// Its name; none: the one that it has, or the host's for a new node.
+    /// The node's name. Defaults to its existing name, or to the host name for a new node.
     pub name: Option<NodeName>,
-    /// Where to listen for other nodes.
+    /// The listen address for other nodes.
     pub bind: SocketAddr,
-    /// Where other nodes reach it, if not where it listens.
+    /// The address at which other nodes reach this one, if it differs from `bind`.
     pub advertise: Option<SocketAddr>,
-    /// Where to answer DNS; empty: at [`DNS`], and where other nodes' workloads look for it if that can be had.
+    /// The DNS listen addresses. If empty: [`DNS`], plus port 53 of the node's address if that is available.
     pub dns: Vec<SocketAddr>,
-    /// Networks that may ask, besides private ones, this host and the flock's nodes.
+    /// Networks that may query DNS, in addition to private networks, this host and the cluster's nodes.
     pub dns_allow: Vec<Network>,
-    /// Datagrams a second that a client may send to one of the server's threads; none: no limit.
+    /// Queries per second that a client may send to one thread of the DNS server; none for no limit.
     pub dns_rate: Option<u32>,
-    /// Whom to ask for names of other zones; nobody: they are refused.
+    /// Upstream resolvers for other zones. If there are none, such queries are refused.
     pub dns_forward: Vec<Upstream>,
     /// Where containers find this node's DNS.
     pub workload_dns: WorkloadDns,
-    /// The zone of names.
+    /// The cluster's DNS zone.
     pub domain: String,
-    /// Labels, `zone` among them.
+    /// The node's labels, including `zone`.
     pub labels: BTreeMap<String, String>,
-    /// What its workloads may reserve in sum.
+    /// The total CPU and memory that workloads may reserve.
     pub allocatable: Resources,
-    /// What to give besides: processes, disk, devices.
-    pub supply: Supply,
-    /// An address of the other family at which its workloads' ports can be reached too.
+    /// The other resources that the node offers: processes, disk, devices.
+    pub supply: ExtraCapacity,
+    /// An address of the other IP family at which the workloads' ports are also reachable.
     pub second_address: Option<IpAddr>,
-    /// The GPUs that were found, by number; none where they are declared instead.
+    /// The detected GPUs, by number; empty if GPUs are declared instead.
     pub gpus: Vec<Gpu>,
-    /// How long this node's certificates are good; they are renewed in their last third.
+    /// The lifetime of this node's certificates. They are renewed in its last third.
     pub certificate_lifetime: Duration,
-    /// Replicas a minute that it takes from fuller nodes after it came, until it has its share; 0: none.
+    /// Replicas per minute that the node takes from fuller nodes after it joins, until it has its share; 0 for none.
     pub rebalance: u32,
-    /// Dynamic ports are taken from here.
+    /// The range for dynamic ports.
     pub ports: RangeInclusive<u16>,
     /// Where containers publish ports that name no address.
     pub publish_on: PublishOn,
     /// The service network.
     pub network: NetworkSettings,
-    /// The program that has the `keep` and `tunnel` commands (this one).
+    /// The path of this program, which provides the `keep` and `tunnel` commands.
     pub keeper: PathBuf,
 }
 
@@ -80,11 +80,12 @@ impl std::fmt::Debug for Settings {
 }
 
 impl Settings {
-    /// Where other nodes reach this one: as told, else where it listens, else its address towards `seed` or the world.
+    /// The address at which other nodes reach this one: `advertise`, else the bound address, else the source address of
+    /// the route to `seed` or to the internet.
     #[must_use]
     pub fn reachable_at(&self, bound: SocketAddr, seed: Option<SocketAddr>) -> SocketAddr {
-        if let Some(told) = self.advertise {
-            return told;
+        if let Some(advertised) = self.advertise {
+            return advertised;
         }
         let ip: IpAddr = if bound.ip().is_unspecified() { crate::host::own_address(seed) } else { bound.ip() };
         SocketAddr::new(ip, bound.port())
@@ -93,7 +94,7 @@ impl Settings {
 
 #[cfg(test)]
 impl Settings {
-    /// Of an agent that is told little, for tests.
+    /// Minimal settings for tests.
     pub(crate) fn of_test(data: &std::path::Path) -> Self {
         Self {
             data_dir: data.to_owned(),
@@ -111,7 +112,7 @@ impl Settings {
             domain: "dunlin.internal".into(),
             labels: BTreeMap::new(),
             allocatable: Resources::default(),
-            supply: Supply::default(),
+            supply: ExtraCapacity::default(),
             second_address: None,
             gpus: Vec::new(),
             certificate_lifetime: dunlin_net::CERTIFICATE_LIFETIME,

@@ -1,7 +1,7 @@
 //! Stops a node's processes in order when its host shuts down.
 //!
-//! Processes outlive their agent on purpose, so the init system would otherwise end them last: without a network, without
-//! remote file systems, and without their grace periods. Containers are left to their engine.
+//! Processes outlive their agent on purpose, so the init system would otherwise kill them last: without a network,
+//! remote file systems or their grace periods. Containers are left to their engine.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -17,7 +17,7 @@ use crate::identity::setup::SetupError;
 #[derive(Debug, thiserror::Error)]
 pub enum ShutdownError {
     /// The agent would start the processes again.
-    #[error("the agent runs (process {0}) and would start the processes again; stop it first, or drain the node")]
+    #[error("the agent is running (process {0}) and would start the processes again; stop it first, or drain the node")]
     AgentRuns(String),
     /// The data directory cannot be locked, or its keys cannot be read.
     #[error(transparent)]
@@ -33,8 +33,8 @@ pub enum ShutdownError {
     StillRunning(Vec<String>),
 }
 
-/// Stops every process of the node, each with its own signal and grace period, and waits until all have ended. The next
-/// agent treats them as ended by a signal.
+/// Stops every process of the node, each with its own signal and grace period, and waits until all have exited. The
+/// next agent treats them as killed by a signal.
 ///
 /// # Errors
 /// [`ShutdownError`], in one line with the remedy.

@@ -1,7 +1,7 @@
-//! From settings to a running agent, and back to nothing.
+//! Starts an agent from its settings, restarts it when needed, and shuts it down.
 //!
-//! Order matters: the directory's lock, then who we are, then the disk with this boot's generation durable, and only then
-//! the first socket. The API opens last, so that whoever reaches it reaches a node.
+//! The order matters: lock the data directory, load the identity, open the disk and persist this boot's generation, and
+//! only then open the first socket. The API opens last, so a client that reaches it reaches a running node.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -12,60 +12,60 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dunlin_core::Node;
-use dunlin_core::contract::{AtHand, DriverEvent, NodeConfig, NodeEvent, Outputs};
+use dunlin_core::contract::{CurrentRecord, DriverEvent, NodeConfig, NodeEvent, Outputs};
 use dunlin_gossip::contract::Boot;
 use dunlin_gossip::engine::Timing;
 use dunlin_gossip::id::{ClusterId, NodeId};
 use dunlin_gossip::model::{NodeHeader, NodeName, RosterEntry};
 use dunlin_gossip::rng::Seed;
 use dunlin_gossip::wire::{Record, RecordId, WireVersion};
-use dunlin_net::{Asking, Net, NetConfig};
+use dunlin_net::{AgentPhase, Net, NetConfig};
 use tokio::sync::mpsc;
 
 use crate::api::Api;
-use crate::api::call::Door;
+use crate::api::call::LoopHandle;
 use crate::api::read;
 use crate::disk::{self, Disk, Loaded};
-use crate::dns::Names;
+use crate::dns::NameServer;
 use crate::dns::resolvers::{self, Resolvers};
 use crate::driver::{Drivers, DriversConfig};
 use crate::error::AgentError;
 use crate::host::addresses;
 use crate::host::clock;
-use crate::identity::certificates::{self, Custody};
-use crate::identity::duplicate_node::{self, Overtaken, Whereabouts};
+use crate::identity::certificates::{self, CertManager};
+use crate::identity::duplicate_node::{self, OvertakeHistory, PeerAddresses};
 use crate::identity::lock::{DataLock, LockError};
 use crate::identity::seeds;
 use crate::identity::setup::{self, Membership};
 use crate::network::{self, Network};
-use crate::run::{Agent, Asked, End, Parts, Sources, poison};
+use crate::run::{Agent, End, Parts, Sources, StopSignals, offending_record};
 use crate::settings::Settings;
 use crate::watchdog::{self, Pulse};
 use crate::{host, images};
 
-/// Events of the network that wait for the loop.
+/// Capacity of the queue of network events.
 const NET_QUEUE: usize = 4_096;
-/// Events of drivers that wait for the loop.
+/// Capacity of the queue of driver events.
 const DRIVER_QUEUE: usize = 1_024;
-/// For blocking work that is still under way at the end.
-const LAST_WORDS: Duration = Duration::from_millis(500);
+/// How long a shutdown waits for blocking tasks.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// How an agent ended well.
+/// How a boot ended without an error.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Ended {
-    /// It was asked to.
+    /// A signal stopped the agent.
     Stopped,
-    /// The flock had forgotten it: once more from the beginning, now.
-    StartAnew,
-    /// Its host has this address instead of the old one: it boots again there.
+    /// The cluster had forgotten this node. It boots again at once.
+    Restart,
+    /// The host's address has changed to this one. The node boots again there.
     Moved(IpAddr),
-    /// Peers know a newer boot of it: the same, unless that goes on.
+    /// Peers know a newer generation of this node. It boots again, unless that keeps happening.
     Overtaken,
-    /// It panicked over a record: the same, without that record's meaning.
+    /// The core panicked over a record. The node boots again and skips that record.
     Poisoned {
-        /// Its hash.
+        /// The record's hash.
         record: u64,
-        /// What the panic said.
+        /// The panic message.
         why: String,
     },
 }
@@ -76,50 +76,50 @@ impl Ended {
     }
 }
 
-/// Records that one process leaves out at most: a fault that is none of a record's would otherwise go on for ever.
+/// Maximum number of records that one process skips. A panic that no record causes would otherwise loop forever.
 const MAX_LEFT_OUT: usize = 64;
 
-/// Runs an agent until SIGTERM or SIGINT. One thread suffices: nothing on it ever waits or computes for long.
+/// Runs an agent until SIGTERM or SIGINT. One thread is enough, because nothing on it blocks or computes for long.
 ///
 /// # Errors
 /// [`AgentError`], in one line with the remedy.
 pub fn run(settings: Settings) -> Result<(), AgentError> {
     let _lock = DataLock::take(&settings.data_dir)?;
     host::open_files::raise();
-    let ended = boots(&settings);
+    let ended = run_boots(&settings);
     if let Err(error) = &ended
-        && let Some(twin) = duplicate_node::met(error)
+        && let Some(other_host) = duplicate_node::duplicate_host(error)
     {
-        // Not only at the end: workloads may take long for theirs.
+        // Log the error now and not only on exit, because workloads may take long to stop.
         tracing::error!("{error}");
-        duplicate_node::end_workloads(&settings, twin);
+        duplicate_node::stop_workloads(&settings, other_host);
     }
     ended
 }
 
-/// One boot after the other, until one ends for good.
-fn boots(settings: &Settings) -> Result<(), AgentError> {
-    let pulse = Pulse::watched(settings.keeper.clone());
+/// Runs one boot after another, until a boot stops or fails.
+fn run_boots(settings: &Settings) -> Result<(), AgentError> {
+    let pulse = Pulse::start(settings.keeper.clone());
     let pulse = pulse.map_err(|source| AgentError::System { what: "a thread", source })?;
     let mut stuck = watchdog::was_stuck();
     let mut left_out = BTreeSet::new();
-    let mut overtaken = Overtaken::new(clock::now());
-    let mut whereabouts = Whereabouts::default();
-    let (since, mut asking, mut moved_to) = (Instant::now(), Asking::Starts, None);
+    let mut overtaken = OvertakeHistory::new(clock::now());
+    let mut peer_addresses = PeerAddresses::default();
+    let (since, mut asking, mut moved_to) = (Instant::now(), AgentPhase::Starting, None);
     loop {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|source| AgentError::System { what: "a runtime", source })?;
-        let past = Past { since, asking, left_out: &left_out, moved_to: moved_to.take() };
-        let ended = runtime.block_on(agent(settings, &pulse, stuck.take(), &past, &mut whereabouts));
-        asking = Asking::Runs;
-        // Whatever still hangs on a file, a name or a child must not hold the agent up, least of all one that failed.
-        runtime.shutdown_timeout(LAST_WORDS);
+        let past = EarlierBoots { since, asking, left_out: &left_out, moved_to: moved_to.take() };
+        let ended = runtime.block_on(agent(settings, &pulse, stuck.take(), &past, &mut peer_addresses));
+        asking = AgentPhase::Running;
+        // Tasks that are blocked on a file, a DNS lookup or a child process must not delay a restart or an exit.
+        runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
         match ended? {
             Ended::Stopped => return Ok(()),
-            Ended::StartAnew => {}
+            Ended::Restart => {}
             Ended::Moved(address) => moved_to = Some(address),
             Ended::Overtaken => {
-                if overtaken.again(clock::now()) {
+                if overtaken.record(clock::now()) {
                     return Err(AgentError::Overtaken { data: settings.data_dir.clone() });
                 }
             }
@@ -128,34 +128,34 @@ fn boots(settings: &Settings) -> Result<(), AgentError> {
                 if !is_new || left_out.len() > MAX_LEFT_OUT {
                     return Err(AgentError::Panicked { why });
                 }
-                tracing::error!("the agent panicked over a record ({why}); it begins anew and leaves its meaning out");
+                tracing::error!("the agent panicked over a record ({why}); it restarts and skips that record");
             }
         }
     }
 }
 
-/// What a boot has to know of those before it in the same process.
-struct Past<'a> {
-    /// When the process began.
+/// What a boot needs to know about earlier boots of the same process.
+struct EarlierBoots<'a> {
+    /// When the process started.
     since: Instant,
-    /// The first boot came later than any other agent that it finds.
-    asking: Asking,
+    /// The role in the duplicate check. In the first boot, this agent is newer than any duplicate that it finds.
+    asking: AgentPhase,
     /// Records at which the core panicked.
     left_out: &'a BTreeSet<u64>,
-    /// The address that the host got while the boot before ran.
+    /// The host's new address, if it changed during the previous boot.
     moved_to: Option<IpAddr>,
 }
 
-/// An agent that is up, and what it listens to.
-struct Up {
+/// A started agent and its inputs.
+struct Started {
     agent: Agent,
     sources: Sources,
     api: Api,
-    door: Door,
+    handle: LoopHandle,
     resolvers: Arc<Resolvers>,
     cluster: ClusterId,
     at: SocketAddr,
-    /// Where this node was in earlier boots.
+    /// The addresses of this node in earlier boots.
     elsewhere: Vec<SocketAddr>,
     /// Entries of the state file that could not be read.
     skipped: Vec<String>,
@@ -165,24 +165,25 @@ async fn agent(
     settings: &Settings,
     pulse: &Arc<Pulse>,
     stuck: Option<String>,
-    past: &Past<'_>,
-    whereabouts: &mut Whereabouts,
+    past: &EarlierBoots<'_>,
+    peer_addresses: &mut PeerAddresses,
 ) -> Result<Ended, AgentError> {
-    let mut asked = Asked::listen().map_err(|source| AgentError::System { what: "a signal handler", source })?;
+    let mut signals =
+        StopSignals::listen().map_err(|source| AgentError::System { what: "a signal handler", source })?;
     let begun = tokio::select! {
         begun = begin(settings, pulse, past) => begun?,
-        name = asked.heard() => {
-            tracing::info!("{name}: the agent stops; it was not up yet");
+        name = signals.wait() => {
+            tracing::info!("{name}: the agent stops during startup");
             return Ok(Ended::Stopped);
         }
     };
-    let Up { mut agent, mut sources, api, door, resolvers, cluster, at, elsewhere, skipped } = match begun {
+    let Started { mut agent, mut sources, api, handle, resolvers, cluster, at, elsewhere, skipped } = match begun {
         Ok(up) => up,
         Err(ended) => return Ok(ended),
     };
-    // Nothing was sent yet but first words to where peers may be no more.
-    whereabouts.missing_in(agent.node.gossip().state()).iter().for_each(|peer| agent.net.peer(peer));
-    first_words(&mut agent, stuck, skipped);
+    // Restore the peers' last known addresses. So far only first dials went out, possibly to stale addresses.
+    peer_addresses.missing_in(agent.node.gossip().state()).iter().for_each(|peer| agent.net.update_peer(peer));
+    log_startup_events(&mut agent, stuck, skipped);
     // The core needs the host's routes before it hears what the drivers have adopted.
     if let Ok(routes) = sources.network.try_recv() {
         agent.on_network(routes);
@@ -190,30 +191,35 @@ async fn agent(
     let api = api.serve(Arc::clone(&agent.drivers));
     tracing::info!(node = %agent.me, name = %read::name(&agent.node, agent.me), %cluster, %at, "the node is up");
 
-    let lookout = tokio::spawn(resolvers::look(door.clone(), resolvers, cluster.to_string()));
-    let sweeper = tokio::spawn(crate::storage::work_dirs::sweep(door.clone(), Arc::clone(&agent.drivers)));
-    let releases = tokio::spawn(images::maintain(door.clone(), Arc::clone(&agent.drivers)));
-    let seeds = tokio::spawn(seeds::tend(settings.join.clone(), agent.me, door, agent.net.clone(), seeds::resolve));
+    let prober = tokio::spawn(resolvers::probe(handle.clone(), resolvers, cluster.to_string()));
+    let sweeper = tokio::spawn(crate::storage::work_dirs::sweep(handle.clone(), Arc::clone(&agent.drivers)));
+    let releases = tokio::spawn(images::maintain(handle.clone(), Arc::clone(&agent.drivers)));
+    let seeds = tokio::spawn(seeds::search(settings.join.clone(), agent.me, handle, agent.net.clone(), seeds::resolve));
     let moves = addresses::watch(settings, Arc::clone(&agent.drivers), agent.net.local_addr(), at.ip());
     let (end, moved) = tokio::select! {
-        end = agent.run(&mut sources, &mut asked) => (end, None),
+        end = agent.run(&mut sources, &mut signals) => (end, None),
         address = moves => (End::Stopped, Some(Ended::Moved(address))),
     };
     if let End::DiskIsOld(_) = end {
-        whereabouts.keep(agent.node.gossip().state());
+        peer_addresses.update(agent.node.gossip().state());
     }
-    [seeds, lookout, sweeper, releases].iter().for_each(|task| task.abort());
+    [seeds, prober, sweeper, releases].iter().for_each(|task| task.abort());
     api.stop();
     let ended = close(agent, end, settings, cluster, &elsewhere).await?;
-    // Whoever asked meanwhile does not ask again, and the agent may be about to begin anew.
-    let Some(name) = asked.heard_meanwhile() else { return Ok(moved.unwrap_or(ended)) };
-    tracing::info!("{name}: the agent stops; what it started runs on");
+    // A signal that arrived during the shutdown is not sent again, so it must prevent a restart.
+    let Some(name) = signals.pending() else { return Ok(moved.unwrap_or(ended)) };
+    tracing::info!("{name}: the agent stops; its workloads keep running");
     Ok(Ended::Stopped)
 }
 
-/// Everything up to the loop, or how it ended before. May be dropped at any time, as a crash may come at any time.
-async fn begin(settings: &Settings, pulse: &Arc<Pulse>, past: &Past<'_>) -> Result<Result<Up, Ended>, AgentError> {
-    let membership = certificates::freshen(setup::member(settings).await?, settings)?;
+/// Builds everything that the loop needs, or returns how the boot ended early. May be cancelled at any point, just as a
+/// crash may happen at any point.
+async fn begin(
+    settings: &Settings,
+    pulse: &Arc<Pulse>,
+    past: &EarlierBoots<'_>,
+) -> Result<Result<Started, Ended>, AgentError> {
+    let membership = certificates::renew_if_due(setup::load_or_join(settings).await?, settings)?;
     let cluster = membership.credentials.cluster;
     let seed = seed().map_err(|source| AgentError::System { what: "randomness", source })?;
     let chance = seed.split("generation").rng().next_u64();
@@ -230,21 +236,23 @@ async fn begin(settings: &Settings, pulse: &Arc<Pulse>, past: &Past<'_>) -> Resu
     let net = Net::start(config, net_events).await?;
     let me = membership.keys.id();
     let at = addresses::reached_at(settings, &net, past.moved_to.or_else(|| own_address(&loaded.records, me))).await?;
-    // Before anything is sent: peers who hear of a newer boot would make the other agent believe that its disk is old. And before
-    // anybody looks at workloads: the keepers of those that run belong to the other directory, so that here they seem to be gone.
+    // Check for a duplicate before sending anything: peers that learn of a newer generation would make the other agent
+    // consider its disk stale. Check before adopting workloads too: the running keepers belong to the other data
+    // directory, so here they would appear to be gone.
     let (entry, header) = (own_entry(&loaded.records, me), own_header(&loaded.records, me));
     let elsewhere = duplicate_node::own_addresses(settings, &net, entry, header, at);
-    duplicate_node::refuse(settings, &net, &elsewhere, past.asking).await?;
+    duplicate_node::check(settings, &net, &elsewhere, past.asking).await?;
 
     let (driver_events, driver_queue) = mpsc::channel(DRIVER_QUEUE);
     let resolvers = Arc::new(Resolvers::new(&settings.domain));
-    let (names, drivers) = workloads(settings, &membership, seed, &resolvers, at.ip(), driver_events).await?;
+    let (names, drivers) =
+        start_dns_and_drivers(settings, &membership, seed, &resolvers, at.ip(), driver_events).await?;
 
-    let (door, calls) = Door::new();
-    drivers.set_image_store(images::ImageStore::open(&settings.data_dir, me, net.clone(), door.clone()));
-    let api = Api::open(settings, me, net.clone(), door.clone(), at)?;
+    let (handle, calls) = LoopHandle::new();
+    drivers.set_image_store(images::ImageStore::open(&settings.data_dir, me, net.clone(), handle.clone()));
+    let api = Api::open(settings, me, net.clone(), handle.clone(), at)?;
     let (network, network_reports) = Network::start(settings, me, at.ip(), &drivers).await?;
-    let (custody, handed) = Custody::new(membership.keys.clone(), settings, net.clone());
+    let (certs, handed) = CertManager::new(membership.keys.clone(), settings, net.clone());
     let sources = Sources {
         net: net_queue,
         drivers: driver_queue,
@@ -252,42 +260,42 @@ async fn begin(settings: &Settings, pulse: &Arc<Pulse>, past: &Past<'_>) -> Resu
         calls,
         disk: disk.progress(),
         handed,
-        custody_at: tokio::time::Instant::now(),
+        certs_at: tokio::time::Instant::now(),
     };
     let skipped = loaded.skipped.clone();
-    let guard = Guard { skip: past.left_out.clone(), at_hand: AtHand::default() };
+    let guard = PanicGuard { skip: past.left_out.clone(), at_hand: CurrentRecord::default() };
     let shell = (&drivers, &network);
     let made = catch_unwind(AssertUnwindSafe(|| core(settings, &membership, shell, loaded, at, seed, &guard)));
     let (node, first) = match made {
         Ok(made) => made,
-        // Already what the disk holds: nothing was sent and nothing claimed yet.
+        // A record on the disk caused the panic. Nothing has been sent or claimed yet.
         Err(panic) => {
             net.close().await;
             names.stop().await;
             network.stop().await;
-            return Ok(Err(Ended::poisoned(poison(&guard.at_hand, panic))));
+            return Ok(Err(Ended::poisoned(offending_record(&guard.at_hand, panic))));
         }
     };
     let (pulse, at_hand) = (Arc::clone(pulse), guard.at_hand);
-    let agent = Agent::new(Parts { me, custody, net, disk, drivers, names, network, pulse, at_hand }, node, first);
-    Ok(Ok(Up { agent, sources, api, door, resolvers, cluster, at, elsewhere, skipped }))
+    let agent = Agent::new(Parts { me, certs, net, disk, drivers, names, network, pulse, at_hand }, node, first);
+    Ok(Ok(Started { agent, sources, api, handle, resolvers, cluster, at, elsewhere, skipped }))
 }
 
-/// What runs workloads, and what names them: they are told of names before the first of them starts.
-async fn workloads(
+/// Starts the DNS server and the drivers. The drivers know the DNS settings before the first workload starts.
+async fn start_dns_and_drivers(
     settings: &Settings,
     membership: &Membership,
     seed: Seed,
     resolvers: &Arc<Resolvers>,
     own: IpAddr,
     events: mpsc::Sender<DriverEvent>,
-) -> Result<(Names, Drivers), AgentError> {
-    let (cluster, me, told) = (membership.credentials.cluster, membership.keys.id(), Arc::clone(resolvers));
-    let mut names = Names::start(settings, cluster, me, seed.split("names"), told)?;
+) -> Result<(NameServer, Drivers), AgentError> {
+    let (cluster, me, shared) = (membership.credentials.cluster, membership.keys.id(), Arc::clone(resolvers));
+    let mut names = NameServer::start(settings, cluster, me, seed.split("names"), shared)?;
     names.serve_processes(me, &settings.keeper).await;
     let drivers = Drivers::start(drivers_config(settings, membership, Arc::clone(resolvers)), events).await;
     let drivers = drivers.map_err(|source| {
-        // An agent that ran as another user, once as root say, left directories to which this one has no access.
+        // An agent that ran as another user, such as root, may have left directories that this one cannot access.
         let mut kept = ["allocs", "guards"].into_iter().map(|name| settings.data_dir.join(name));
         let closed = kept.find(|dir| std::fs::read_dir(dir).is_err());
         LockError::Io { data: closed.unwrap_or_else(|| settings.data_dir.clone()), source }
@@ -299,7 +307,7 @@ async fn workloads(
     Ok((names, drivers))
 }
 
-/// Gives back what an agent held, and says how it ended.
+/// Releases the agent's resources, and returns how the boot ended.
 async fn close(
     agent: Agent,
     end: End,
@@ -307,38 +315,38 @@ async fn close(
     cluster: ClusterId,
     elsewhere: &[SocketAddr],
 ) -> Result<Ended, AgentError> {
-    let clone = match &end {
-        End::DiskIsOld(_) => duplicate_node::refuse(settings, &agent.net, elsewhere, Asking::Runs).await,
+    let duplicate_check = match &end {
+        End::DiskIsOld(_) => duplicate_node::check(settings, &agent.net, elsewhere, AgentPhase::Running).await,
         End::Stopped | End::Fatal(_) | End::Outlasted(_) | End::Poisoned { .. } => Ok(false),
     };
     agent.net.close().await;
-    agent.drivers.hang_up().await;
+    agent.drivers.wait_for_sessions().await;
     agent.names.stop().await;
     agent.network.stop().await;
     if matches!(end, End::Fatal(_)) && agent.node.is_removed() {
         network::remove_for_good(&settings.data_dir).await;
     }
     drop(agent.disk);
-    let has_outlasted = clone?;
+    let has_outlasted = duplicate_check?;
     match end {
         End::Stopped => Ok(Ended::Stopped),
-        End::Outlasted(at) => Err(duplicate_node::found(settings, at)),
+        End::Outlasted(at) => Err(duplicate_node::record_duplicate(settings, at)),
         End::Fatal(text) => Err(AgentError::Fatal(text)),
         End::DiskIsOld(newest) => {
-            tracing::warn!("this node's disk is older than what its peers know of it; starting anew");
+            tracing::warn!("this node's disk is stale: peers know a newer state of it; restarting");
             disk::raise(&settings.data_dir, cluster, newest)?;
-            // Whoever has ended overtakes nobody any more.
+            // A duplicate that has exited cannot overtake this node again.
             let is_overtaken = newest > agent.node.gossip().generation() && !has_outlasted;
-            Ok(if is_overtaken { Ended::Overtaken } else { Ended::StartAnew })
+            Ok(if is_overtaken { Ended::Overtaken } else { Ended::Restart })
         }
         End::Poisoned { record, why } => Ok(Ended::Poisoned { record, why }),
     }
 }
 
-/// What protects the core from records over which it panics.
-struct Guard {
+/// Tracks the records over which the core panics, and which of them to skip.
+struct PanicGuard {
     skip: BTreeSet<u64>,
-    at_hand: AtHand,
+    at_hand: CurrentRecord,
 }
 
 fn drivers_config(settings: &Settings, membership: &Membership, resolvers: Arc<Resolvers>) -> DriversConfig {
@@ -354,13 +362,13 @@ fn drivers_config(settings: &Settings, membership: &Membership, resolvers: Arc<R
     }
 }
 
-/// What an operator should know of how this agent came to be.
-fn first_words(agent: &mut Agent, stuck: Option<String>, skipped: Vec<String>) {
+/// Logs the events of this start: a watchdog restart, and unreadable entries of the state file.
+fn log_startup_events(agent: &mut Agent, stuck: Option<String>, skipped: Vec<String>) {
     if let Some(why) = stuck {
-        agent.tell(NodeEvent::WasStuck { report: why });
+        agent.log_event(NodeEvent::WasStuck { report: why });
     }
     for entry in skipped {
-        agent.tell(NodeEvent::EntrySkipped { entry });
+        agent.log_event(NodeEvent::EntrySkipped { entry });
     }
 }
 
@@ -371,7 +379,7 @@ fn core(
     loaded: Loaded,
     at: SocketAddr,
     seed: Seed,
-    guard: &Guard,
+    guard: &PanicGuard,
 ) -> (Node, Outputs) {
     let me = membership.keys.id();
     let name = settings.name.clone().or_else(|| own_name(&loaded.records, me)).unwrap_or_else(host::name);
@@ -415,12 +423,12 @@ fn core(
     (node, out)
 }
 
-/// The name under which this node ran last, or else was admitted.
+/// The name under which this node last ran, or else was admitted.
 fn own_name(records: &[Record], me: NodeId) -> Option<NodeName> {
     own_header(records, me).map(|h| h.name).or_else(|| own_entry(records, me).map(|e| e.name))
 }
 
-/// Where this node was reached when it ran last, or else was admitted.
+/// The address at which this node last ran, or else was admitted.
 fn own_address(records: &[Record], me: NodeId) -> Option<IpAddr> {
     let addresses = own_header(records, me).map(|h| h.addresses);
     let addresses = addresses.or_else(|| own_entry(records, me).map(|e| e.addresses));
@@ -439,7 +447,7 @@ fn newest<'a>(records: &'a [Record], id: &RecordId) -> Option<&'a Record> {
     records.iter().filter(|record| record.id() == id).max_by_key(|record| record.hlc())
 }
 
-/// The one draw from the system's generator.
+/// Reads the random seed of this boot from the operating system.
 fn seed() -> std::io::Result<Seed> {
     let mut bytes = [0; 8];
     File::open("/dev/urandom")?.read_exact(&mut bytes)?;

@@ -1,13 +1,12 @@
-//! Notices a loop that is stuck, writes down what it is at, and has the agent begin again.
+//! Detects a stuck loop, logs its state, and restarts the agent.
 //!
-//! A thread of its own, outside the runtime, looks at the loop's pulse. Nothing in a turn waits for a disk, a peer or a process, so
-//! a turn that lasts for five seconds will not end by itself. What woke it, how much was waiting and what each thread of the
-//! process is at goes to the log; then the process replaces itself by a fresh one with the same arguments. It keeps its number, so
-//! that a service manager sees nothing, and workloads are under their keepers and are adopted.
+//! A thread outside the runtime polls the loop's pulse. A turn never waits for a disk, a peer or a process, so a turn
+//! that lasts five seconds will not end by itself. The watchdog logs what woke the loop, the queue lengths and the
+//! state of each thread. Then it re-executes the program with the same arguments. The process id stays the same, so a
+//! service manager notices nothing. Workloads keep running under their keepers and are adopted.
 //!
-//! Time is counted in looks, so that a machine that stood still is no stuck loop.
-//!
-//! Never: a decision about what the loop does, or a restart because the loop sleeps.
+//! The watchdog counts polls instead of time, so a suspended machine does not look like a stuck loop. An idle loop
+//! never causes a restart.
 
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
@@ -16,28 +15,28 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-/// Between two looks.
-const LOOK: Duration = Duration::from_millis(500);
-/// A turn that is still the same after so many looks is stuck.
-const LOOKS: u32 = 9;
-/// Tells the next process why it was begun.
-const WHY: &str = "DUNLIN_WAS_STUCK";
-/// For tests alone, in builds made for them: after so many milliseconds the loop hangs in a turn, once.
+/// Interval between two polls.
+const POLL: Duration = Duration::from_millis(500);
+/// A turn that is still running after this many polls is stuck.
+const STUCK_POLLS: u32 = 9;
+/// The environment variable that tells the next process why it was started.
+const REASON_VARIABLE: &str = "DUNLIN_WAS_STUCK";
+/// In test builds only: this variable makes the loop hang once, after the given number of milliseconds.
 #[cfg(feature = "test-faults")]
 const STICK: &str = "DUNLIN_TEST_STICK_AFTER_MS";
-/// How the process ends if it cannot be replaced: the service manager starts it again.
-const CANNOT: i32 = 70;
+/// The exit code if `exec` fails. The service manager then restarts the agent.
+const EXEC_FAILED: i32 = 70;
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Turn {
     number: u64,
-    /// What woke the loop, while a turn is under way.
+    /// What woke the loop; none between turns.
     at_work: Option<&'static str>,
-    /// Events of the network and calls of the API that waited when it began.
+    /// The number of network events and of API calls that were waiting when the turn started.
     waiting: [usize; 2],
 }
 
-/// The loop's pulse.
+/// The loop's current turn, shared with the watchdog thread.
 #[derive(Debug, Default)]
 pub(crate) struct Pulse {
     turn: Mutex<Turn>,
@@ -52,12 +51,12 @@ fn stick_at() -> Option<std::time::Instant> {
 }
 
 impl Pulse {
-    /// A pulse, and the thread that watches it for as long as the process lives. It begins again as this program: the
-    /// system does not say any more where that is once an upgrade has replaced it.
+    /// Creates a pulse and starts the watchdog thread, which runs until the process exits. `program` is the path to
+    /// re-execute: after an upgrade replaces the binary, the kernel no longer reports that path.
     ///
     /// # Errors
-    /// The system gives no thread.
-    pub(crate) fn watched(program: PathBuf) -> std::io::Result<Arc<Self>> {
+    /// The thread cannot be created.
+    pub(crate) fn start(program: PathBuf) -> std::io::Result<Arc<Self>> {
         let pulse = Arc::new(Self {
             turn: Mutex::default(),
             #[cfg(feature = "test-faults")]
@@ -68,8 +67,8 @@ impl Pulse {
         Ok(pulse)
     }
 
-    /// A turn begins. It lasts until this is dropped.
-    pub(crate) fn begins(&self, what: &'static str, waiting: [usize; 2]) -> UnderWay<'_> {
+    /// Starts a turn. The turn lasts until the returned guard is dropped.
+    pub(crate) fn start_turn(&self, what: &'static str, waiting: [usize; 2]) -> TurnGuard<'_> {
         {
             let mut turn = self.turn.lock().unwrap_or_else(PoisonError::into_inner);
             *turn = Turn { number: turn.number.wrapping_add(1), at_work: Some(what), waiting };
@@ -78,60 +77,60 @@ impl Pulse {
         while self.stick_at.is_some_and(|at| at <= std::time::Instant::now()) {
             thread::park();
         }
-        UnderWay(self)
+        TurnGuard(self)
     }
 
     fn watch(&self, program: &Path) {
-        let (mut seen, mut looks) = (Turn::default(), 0);
+        let (mut seen, mut polls) = (Turn::default(), 0);
         loop {
-            thread::park_timeout(LOOK);
+            thread::park_timeout(POLL);
             let turn = *self.turn.lock().unwrap_or_else(PoisonError::into_inner);
-            looks = if turn.at_work.is_some() && turn.number == seen.number { looks + 1 } else { 0 };
+            polls = if turn.at_work.is_some() && turn.number == seen.number { polls + 1 } else { 0 };
             seen = turn;
-            if let Some(what) = turn.at_work.filter(|_| looks >= LOOKS) {
-                begin_again(program, what, turn.waiting);
+            if let Some(what) = turn.at_work.filter(|_| polls >= STUCK_POLLS) {
+                restart(program, what, turn.waiting);
             }
         }
     }
 }
 
-/// A turn that is under way.
+/// The guard of a running turn.
 #[must_use]
 #[derive(Debug)]
-pub(crate) struct UnderWay<'a>(&'a Pulse);
+pub(crate) struct TurnGuard<'a>(&'a Pulse);
 
-impl Drop for UnderWay<'_> {
-    /// However it ended, a panic over a record included: what comes next may take as long as it likes.
+impl Drop for TurnGuard<'_> {
+    /// Ends the turn, even after a panic over a record. The watchdog does not time the code that follows.
     fn drop(&mut self) {
         self.0.turn.lock().unwrap_or_else(PoisonError::into_inner).at_work = None;
     }
 }
 
-/// Why the process before this one was replaced, if it was.
+/// Why the watchdog restarted the previous process, if it did.
 pub(crate) fn was_stuck() -> Option<String> {
-    std::env::var(WHY).ok()
+    std::env::var(REASON_VARIABLE).ok()
 }
 
-fn begin_again(program: &Path, what: &str, [events, calls]: [usize; 2]) -> ! {
-    let seconds = (LOOK * LOOKS).as_secs_f32();
+fn restart(program: &Path, what: &str, [events, calls]: [usize; 2]) -> ! {
+    let seconds = (POLL * STUCK_POLLS).as_secs_f32();
     let why = format!(
-        "the agent's loop was stuck for {seconds} s in a turn caused by {what}, with {events} events of the network and {calls} \
-         calls waiting; the agent began again"
+        "the agent's loop was stuck for {seconds} s in a turn caused by {what}, with {events} network events and {calls} \
+         API calls waiting; the agent restarted itself"
     );
     tracing::error!("{why}");
     threads(Path::new("/proc/self/task")).iter().for_each(|thread| tracing::error!("{thread}"));
-    let mut again = Command::new(program);
-    again.args(std::env::args_os().skip(1)).env(WHY, &why);
+    let mut command = Command::new(program);
+    command.args(std::env::args_os().skip(1)).env(REASON_VARIABLE, &why);
     #[cfg(feature = "test-faults")]
-    again.env_remove(STICK);
+    command.env_remove(STICK);
     // The next agent hands the limit that it starts with to its workloads.
     let _best_effort = crate::host::open_files::restore(crate::host::open_files::original());
-    let error = again.exec();
-    tracing::error!(%error, "the agent cannot replace itself and ends");
-    std::process::exit(CANNOT)
+    let error = command.exec();
+    tracing::error!(%error, "the agent cannot restart itself and exits");
+    std::process::exit(EXEC_FAILED)
 }
 
-/// What each thread is at, as far as the kernel tells: its name, its state, and where in the kernel it waits.
+/// Describes each thread as the kernel reports it: its name, its state, and where in the kernel it waits.
 fn threads(tasks: &Path) -> Vec<String> {
     let entries = std::fs::read_dir(tasks).into_iter().flatten().flatten();
     let describe = |entry: std::fs::DirEntry| {
@@ -150,11 +149,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_turn_that_is_left_early_is_over() {
+    fn turn_ends_when_its_guard_is_dropped() {
         let pulse = Pulse::default();
         let at_work = || pulse.turn.lock().unwrap().at_work;
         let leave = || {
-            let _turn = pulse.begins("a driver", [0, 0]);
+            let _turn = pulse.start_turn("a driver", [0, 0]);
             at_work()
         };
         assert_eq!((leave(), at_work()), (Some("a driver"), None));

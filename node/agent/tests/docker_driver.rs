@@ -1,14 +1,14 @@
-//! The docker driver with a real engine and images made here from Debian's `busybox-static`; without either each test
-//! names what it left out.
+//! Tests the docker driver with a real engine and images built from Debian's `busybox-static`. If either is missing,
+//! each test reports a skip.
 
+#[path = "docker_driver/configs.rs"]
+mod configs;
 #[path = "docker_driver/digests.rs"]
 mod digests;
 #[path = "docker_driver/engine.rs"]
 mod engine;
 #[path = "docker_driver/failures.rs"]
 mod failures;
-#[path = "docker_driver/given.rs"]
-mod given;
 #[path = "docker_driver/host.rs"]
 mod host;
 #[path = "docker_driver/images.rs"]
@@ -19,6 +19,8 @@ mod keys;
 mod names;
 #[path = "docker_driver/options.rs"]
 mod options;
+#[path = "docker_driver/proxy.rs"]
+mod proxy;
 #[path = "docker_driver/publishing.rs"]
 mod publishing;
 #[path = "docker_driver/registry.rs"]
@@ -29,5 +31,3 @@ mod runs;
 mod shipments;
 #[path = "docker_driver/volumes.rs"]
 mod volumes;
-#[path = "docker_driver/way.rs"]
-mod way;

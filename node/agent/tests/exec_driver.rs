@@ -1,5 +1,5 @@
-//! The exec driver with real processes. The test program is its own keeper (`exec_driver keep --dir D`), so that this
-//! needs no other binary; that is why it has its own `main`.
+//! Tests the exec driver with real processes. The test program also acts as the keeper (`exec_driver keep --dir D`), so
+//! it needs no other binary but has its own `main`.
 
 #[path = "exec_driver/descendants.rs"]
 mod descendants;
@@ -19,7 +19,9 @@ use std::time::{Duration, Instant};
 
 use dunlin_agent::dns::resolvers::Resolvers;
 use dunlin_agent::driver::{Drivers, DriversConfig};
-use dunlin_core::contract::{Adopted, DriverCommand, DriverEvent, Exit, ProbeOutcome, StartFailure, StartSpec, Trial};
+use dunlin_core::contract::{
+    Adopted, DriverCommand, DriverEvent, Exit, ProbeOutcome, ProbeRequest, StartFailure, StartSpec,
+};
 use dunlin_gossip::id::{ClusterId, NodeId};
 use dunlin_gossip::model::{
     AllocId, Exec, Probe, Protocol, PublishedPort, Reach, ReplicaKey, Resources, ServiceKey, ServiceName, Slot,
@@ -28,15 +30,15 @@ use dunlin_gossip::model::{
 use dunlin_test_host::wait::{until_async, until_true};
 use tokio::sync::mpsc;
 
-/// Far beyond anything that works: what takes longer is broken.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// A timeout far above what any working step needs.
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The allocation of every test here: this process's own, since its mark and control group are the host's.
+/// The allocation of all tests here. It is unique per process, as its variable and control group are host-wide.
 fn alloc() -> AllocId {
     AllocId(0xa110c << 32 | u64::from(std::process::id()))
 }
 
-/// What a keeper may keep in memory; there is one beside every process.
+/// The most resident memory that a keeper may use. Every process workload has a keeper.
 const KEEPER_KIB: u64 = 2048;
 
 fn main() -> ExitCode {
@@ -61,8 +63,8 @@ fn main() -> ExitCode {
 }
 
 const TESTS: &[(&str, fn())] = &[
-    ("exit_codes_and_signals_are_told", || block_on(exit_codes_and_signals_are_told())),
-    ("a_stop_is_a_signal_then_a_kill", || block_on(a_stop_is_a_signal_then_a_kill())),
+    ("exit_codes_and_signals_are_reported", || block_on(exit_codes_and_signals_are_reported())),
+    ("stop_sends_signal_then_kills", || block_on(stop_sends_signal_then_kills())),
     ("children_get_the_signal_and_the_grace_period", || {
         block_on(descendants::children_get_the_signal_and_the_grace_period())
     }),
@@ -72,48 +74,48 @@ const TESTS: &[(&str, fn())] = &[
     ("directory_of_an_older_release_passes_to_the_replica", || {
         block_on(directory_of_an_older_release_passes_to_the_replica())
     }),
-    ("nothing_of_it_is_left", || block_on(nothing_of_it_is_left())),
-    ("the_next_agent_adopts", || block_on(the_next_agent_adopts())),
-    ("an_end_that_nobody_watched_is_told", || block_on(an_end_that_nobody_watched_is_told())),
-    ("what_ended_with_its_host_was_not_done", || block_on(what_ended_with_its_host_was_not_done())),
-    ("a_killed_keeper_takes_its_workload_along", || block_on(a_killed_keeper_takes_its_workload_along())),
-    ("what_cannot_start_says_why", || block_on(what_cannot_start_says_why())),
-    ("a_taken_port_is_found_first", || block_on(a_taken_port_is_found_first())),
-    ("the_environment_is_what_was_given", || block_on(the_environment_is_what_was_given())),
-    ("behind_a_translation_a_process_is_told_where_to_listen", || {
-        block_on(behind_a_translation_a_process_is_told_where_to_listen());
+    ("exit_leaves_no_process_or_cgroup", || block_on(exit_leaves_no_process_or_cgroup())),
+    ("next_agent_adopts_running_process", || block_on(next_agent_adopts_running_process())),
+    ("exit_without_agent_is_reported_at_adoption", || block_on(exit_without_agent_is_reported_at_adoption())),
+    ("exit_at_host_shutdown_is_not_success", || block_on(exit_at_host_shutdown_is_not_success())),
+    ("workload_is_killed_when_keeper_dies", || block_on(workload_is_killed_when_keeper_dies())),
+    ("failed_start_reports_reason", || block_on(failed_start_reports_reason())),
+    ("taken_port_fails_before_start", || block_on(taken_port_fails_before_start())),
+    ("process_gets_only_its_own_environment", || block_on(process_gets_only_its_own_environment())),
+    ("process_behind_nat_gets_local_listen_address", || {
+        block_on(process_behind_nat_gets_local_listen_address());
     }),
-    ("probes_run_inside", || block_on(probes_run_inside())),
-    ("a_process_has_a_resolv_conf_of_its_own", mounts::a_process_has_a_resolv_conf_of_its_own),
-    ("a_process_runs_as_its_user", || block_on(user::a_process_runs_as_its_user())),
-    ("probes_of_a_silent_port_hold_up_no_other", || block_on(probes_of_a_silent_port_hold_up_no_other())),
-    ("other_nodes_are_left_alone", || block_on(other_nodes_are_left_alone())),
-    ("a_long_path_is_no_obstacle", || block_on(a_long_path_is_no_obstacle())),
-    ("an_order_before_the_list_waits_for_it", || block_on(an_order_before_the_list_waits_for_it())),
-    ("repeated_and_late_commands", || block_on(repeated_and_late_commands())),
-    ("a_stopped_keeper_is_replaced_by_the_agent", || block_on(a_stopped_keeper_is_replaced_by_the_agent())),
+    ("command_probe_runs_in_process_environment", || block_on(command_probe_runs_in_process_environment())),
+    ("process_has_own_resolv_conf", mounts::process_has_own_resolv_conf),
+    ("process_runs_as_its_user", || block_on(user::process_runs_as_its_user())),
+    ("hanging_probes_do_not_block_others", || block_on(hanging_probes_do_not_block_others())),
+    ("other_node_does_not_adopt_process", || block_on(other_node_does_not_adopt_process())),
+    ("adoption_works_with_long_data_path", || block_on(adoption_works_with_long_data_path())),
+    ("command_before_adoption_is_queued", || block_on(command_before_adoption_is_queued())),
+    ("repeated_and_late_commands_are_safe", || block_on(repeated_and_late_commands_are_safe())),
+    ("agent_kills_workload_of_frozen_keeper", || block_on(agent_kills_workload_of_frozen_keeper())),
     ("limits_are_enforced", || block_on(limits_are_enforced())),
-    ("a_keeper_is_small", || block_on(a_keeper_is_small())),
-    ("a_lease_ends_what_runs_under_it", || block_on(a_lease_ends_what_runs_under_it())),
-    ("a_lease_ends_it_without_an_agent", || block_on(a_lease_ends_it_without_an_agent())),
+    ("keeper_stays_within_memory_budget", || block_on(keeper_stays_within_memory_budget())),
+    ("expired_lease_kills_workload", || block_on(expired_lease_kills_workload())),
+    ("expired_lease_kills_without_agent", || block_on(expired_lease_kills_without_agent())),
 ];
 
 fn block_on(test: impl Future<Output = ()>) {
     tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap().block_on(test);
 }
 
-/// One node's drivers on a directory of their own.
+/// One node's drivers, in their own directory.
 struct Host {
     drivers: Drivers,
     events: mpsc::Receiver<DriverEvent>,
     dir: PathBuf,
-    kept: Arc<Kept>,
+    keeper_dir: Arc<KeeperDir>,
 }
 
-/// A directory in which no keeper survives the test, failed tests' neither.
-struct Kept(tempfile::TempDir);
+/// A temporary directory that stops all of its keepers when dropped, even after a failed test.
+struct KeeperDir(tempfile::TempDir);
 
-impl Drop for Kept {
+impl Drop for KeeperDir {
     fn drop(&mut self) {
         let mut open = vec![self.0.path().to_owned()];
         while let Some(dir) = open.pop() {
@@ -138,17 +140,17 @@ impl Drop for Kept {
 
 impl Host {
     async fn new() -> Self {
-        let kept = Arc::new(Kept(tempfile::tempdir().unwrap()));
-        let mut host = Self::at(kept.0.path().to_owned(), 2, kept).await;
+        let keeper_dir = Arc::new(KeeperDir(tempfile::tempdir().unwrap()));
+        let mut host = Self::at(keeper_dir.0.path().to_owned(), 2, keeper_dir).await;
         assert_eq!(host.adopted().await, []);
         host
     }
 
-    async fn at(dir: PathBuf, node: u8, kept: Arc<Kept>) -> Self {
-        Self::asking(Arc::new(Resolvers::new("dunlin.internal")), dir, node, kept).await
+    async fn at(dir: PathBuf, node: u8, keeper_dir: Arc<KeeperDir>) -> Self {
+        Self::with_resolvers(Arc::new(Resolvers::new("dunlin.internal")), dir, node, keeper_dir).await
     }
 
-    async fn asking(resolvers: Arc<Resolvers>, dir: PathBuf, node: u8, kept: Arc<Kept>) -> Self {
+    async fn with_resolvers(resolvers: Arc<Resolvers>, dir: PathBuf, node: u8, keeper_dir: Arc<KeeperDir>) -> Self {
         let (sender, events) = mpsc::channel(64);
         let config = DriversConfig {
             data_dir: dir.clone(),
@@ -160,20 +162,20 @@ impl Host {
             bind: Ipv4Addr::new(127, 0, 0, 3).into(),
             publish_on: Default::default(),
         };
-        Self { drivers: Drivers::start(config, sender).await.unwrap(), events, dir, kept }
+        Self { drivers: Drivers::start(config, sender).await.unwrap(), events, dir, keeper_dir }
     }
 
-    /// The agent goes, another comes.
-    async fn again(self, meanwhile: impl AsyncFnOnce()) -> Self {
-        let Self { drivers, events, dir, kept } = self;
+    /// Simulates an agent restart, and runs `meanwhile` while no agent is there.
+    async fn restart(self, meanwhile: impl AsyncFnOnce()) -> Self {
+        let Self { drivers, events, dir, keeper_dir } = self;
         drop((drivers, events));
         meanwhile().await;
-        Self::at(dir, 2, kept).await
+        Self::at(dir, 2, keeper_dir).await
     }
 
     async fn event(&mut self) -> DriverEvent {
         loop {
-            let event = tokio::time::timeout(PATIENCE, self.events.recv()).await;
+            let event = tokio::time::timeout(TIMEOUT, self.events.recv()).await;
             match event.expect("no event in time").expect("drivers ended") {
                 DriverEvent::Used { .. } => {}
                 event => return event,
@@ -184,7 +186,7 @@ impl Host {
     async fn adopted(&mut self) -> Vec<Adopted> {
         match self.event().await {
             DriverEvent::Adopted(list) => list,
-            other => panic!("first of all comes the list, not {other:?}"),
+            other => panic!("expected Adopted as the first event, got {other:?}"),
         }
     }
 
@@ -196,7 +198,7 @@ impl Host {
     async fn exit(&mut self, attempt: u32) -> Exit {
         match self.event().await {
             DriverEvent::Exited { alloc: by, attempt: of, exit } if (by, of) == (alloc(), attempt) => exit,
-            other => panic!("not an end: {other:?}"),
+            other => panic!("expected Exited, got {other:?}"),
         }
     }
 
@@ -208,7 +210,7 @@ impl Host {
     async fn probe(&mut self, token: u64, script: &str, timeout: Duration) -> ProbeOutcome {
         let probe = Probe::Command(["/bin/sh", "-c", script].map(String::from).to_vec());
         let address = IpAddr::V4(Ipv4Addr::LOCALHOST);
-        let trial = Box::new(Trial { probe, ports: Vec::new(), address, timeout });
+        let trial = Box::new(ProbeRequest { probe, ports: Vec::new(), address, timeout });
         self.drivers.command(DriverCommand::Probe { alloc: alloc(), token, trial });
         match self.event().await {
             DriverEvent::Probed { alloc: by, token: of, outcome } if (by, of) == (alloc(), token) => outcome,
@@ -219,14 +221,14 @@ impl Host {
     async fn log(&self, tail: Option<usize>) -> String {
         let mut from = self.drivers.logs(alloc(), false, tail);
         let mut text = Vec::new();
-        while let Some(piece) = tokio::time::timeout(PATIENCE, from.recv()).await.unwrap() {
+        while let Some(piece) = tokio::time::timeout(TIMEOUT, from.recv()).await.unwrap() {
             text.extend_from_slice(&piece);
         }
         String::from_utf8(text).unwrap()
     }
 
-    async fn log_has(&self, text: &str) {
-        until_true(&format!("{text:?} in the log"), PATIENCE, async || self.log(None).await.contains(text)).await;
+    async fn wait_for_log(&self, text: &str) {
+        until_true(&format!("{text:?} in the log"), TIMEOUT, async || self.log(None).await.contains(text)).await;
     }
 
     fn record(&self, attempt: u32, name: &str) -> serde_json::Value {
@@ -281,13 +283,13 @@ fn runs(pid: &str) -> bool {
     !stat.is_empty() && !stat.contains(") Z ")
 }
 
-/// The numbers that a script wrote on lines "<name> <pid>".
+/// Parses the process id from a log line of the form `<name> <pid>`.
 fn pid_in(log: &str, name: &str) -> String {
     let line = log.lines().find(|line| line.starts_with(name)).unwrap();
     line.rsplit(' ').next().unwrap().to_owned()
 }
 
-async fn exit_codes_and_signals_are_told() {
+async fn exit_codes_and_signals_are_reported() {
     let mut host = Host::new().await;
     host.run(1, "echo out; echo err >&2; exit 3").await;
     assert_eq!(host.exit(1).await, Exit::Code(3));
@@ -300,59 +302,59 @@ async fn exit_codes_and_signals_are_told() {
     assert_eq!(host.log(Some(1)).await, "third\n");
 }
 
-async fn a_stop_is_a_signal_then_a_kill() {
+async fn stop_sends_signal_then_kills() {
     let mut host = Host::new().await;
     host.run(1, "trap 'echo bye; exit 0' TERM; echo ready; while :; do sleep 0.01; done").await;
-    host.log_has("ready").await;
-    host.stop("SIGTERM", PATIENCE);
-    assert_eq!(host.exit(1).await, Exit::Signal(15), "in good order, and yet not done");
+    host.wait_for_log("ready").await;
+    host.stop("SIGTERM", TIMEOUT);
+    assert_eq!(host.exit(1).await, Exit::Signal(15), "a stopped process has not completed");
     assert!(host.log(None).await.contains("bye"));
     host.run(2, "trap '' TERM; echo deaf; while :; do sleep 0.01; done").await;
-    host.log_has("deaf").await;
+    host.wait_for_log("deaf").await;
     host.stop("SIGTERM", Duration::from_millis(50));
     assert_eq!(host.exit(2).await, Exit::Signal(9));
     host.run(3, "trap 'exit 7' USR1; echo third; while :; do sleep 0.01; done").await;
-    host.log_has("third").await;
-    host.stop("USR1", PATIENCE);
+    host.wait_for_log("third").await;
+    host.stop("USR1", TIMEOUT);
     assert_eq!(host.exit(3).await, Exit::Code(7));
 }
 
-async fn nothing_of_it_is_left() {
+async fn exit_leaves_no_process_or_cgroup() {
     let mut host = Host::new().await;
-    // A grandchild in a session of its own, deaf to everything, that outlives its parents.
+    // A grandchild in its own session that ignores signals and outlives its parents.
     let script = "setsid sh -c 'trap \"\" TERM HUP; echo stray $$; touch deaf; while :; do sleep 0.01; done' & \
                   while [ ! -e deaf ]; do sleep 0.01; done; exit 4";
     host.run(1, script).await;
     assert_eq!(host.exit(1).await, Exit::Code(4));
     let stray = pid_in(&host.log(None).await, "stray");
-    assert!(!runs(&stray), "{stray} is still there after the end was told");
+    assert!(!runs(&stray), "{stray} is still running after the exit was reported");
     let cgroups = host.record(1, "spec")["cgroups"].clone();
     for group in cgroups.as_array().unwrap() {
         assert!(!Path::new(group.as_str().unwrap()).exists(), "{group} is still there");
     }
 }
 
-async fn the_next_agent_adopts() {
+async fn next_agent_adopts_running_process() {
     let mut host = Host::new().await;
-    // Writes a line for each file that the test makes, so that what was written when is certain.
+    // The script writes one line per file that the test creates, so the test controls when output appears.
     let script = "echo me $$; n=0; while :; do n=$((n+1)); while [ ! -e go$n ]; do sleep 0.01; done; echo line $n; \
                   [ $n = 3 ] && exit 5; done";
     host.run(1, script).await;
-    host.log_has("me ").await;
+    host.wait_for_log("me ").await;
     let work = host.dir.join(format!("allocs/{}/work", alloc()));
     let go = |n: u32| std::fs::write(work.join(format!("go{n}")), "").unwrap();
     go(1);
-    host.log_has("line 1").await;
+    host.wait_for_log("line 1").await;
     let pid = pid_in(&host.log(None).await, "me");
     let log = host.dir.join(format!("allocs/{}/log", alloc()));
     let meanwhile = async || {
         go(2);
-        until_true("output while no agent is there", PATIENCE, async || {
+        until_true("output while no agent is there", TIMEOUT, async || {
             std::fs::read_to_string(&log).unwrap().contains("line 2")
         })
         .await;
     };
-    host = host.again(meanwhile).await;
+    host = host.restart(meanwhile).await;
     assert_eq!(
         host.adopted().await,
         [Adopted { alloc: alloc(), attempt: 1, instance: None, network_address: None, exit: None }]
@@ -363,7 +365,7 @@ async fn the_next_agent_adopts() {
     assert_eq!(host.exit(1).await, Exit::Code(5));
     host.drivers.command(DriverCommand::Forget { alloc: alloc() });
     let mut text = String::new();
-    while let Some(piece) = tokio::time::timeout(PATIENCE, follower.recv()).await.expect("following ends with it") {
+    while let Some(piece) = tokio::time::timeout(TIMEOUT, follower.recv()).await.expect("following ends with it") {
         text.push_str(std::str::from_utf8(&piece).unwrap());
     }
     assert_eq!(text, format!("me {pid}\nline 1\nline 2\nline 3\n"));
@@ -376,35 +378,35 @@ async fn directory_of_an_older_release_passes_to_the_replica() {
     let work = host.dir.join(format!("allocs/{}/work", alloc()));
     std::fs::create_dir_all(&work).unwrap();
     host.run(1, "echo up; until [ -e go ]; do sleep 0.01; done; echo kept > $HOME/file").await;
-    host.log_has("up").await;
+    host.wait_for_log("up").await;
     assert!(!work.is_symlink());
-    host = host.again(async || {}).await;
+    host = host.restart(async || {}).await;
     assert_eq!(host.adopted().await.len(), 1);
     std::fs::write(work.join("go"), "").unwrap();
     assert_eq!(host.exit(1).await, Exit::Code(0));
     host.drivers.command(DriverCommand::Forget { alloc: alloc() });
-    until_true("the allocation to be forgotten", PATIENCE, async || !work.exists()).await;
+    until_true("the allocation to be forgotten", TIMEOUT, async || !work.exists()).await;
     host.run(2, "cat file").await;
     assert_eq!(host.exit(2).await, Exit::Code(0));
-    host.log_has("kept").await;
+    host.wait_for_log("kept").await;
 }
 
-async fn an_end_that_nobody_watched_is_told() {
+async fn exit_without_agent_is_reported_at_adoption() {
     let mut host = Host::new().await;
     host.run(1, "echo me $$; while [ ! -e go ]; do sleep 0.01; done; exit 6").await;
-    host.log_has("me ").await;
+    host.wait_for_log("me ").await;
     let dir = host.dir.join(format!("allocs/{}", alloc()));
     let meanwhile = async || {
         std::fs::write(dir.join("work/go"), "").unwrap();
-        until_true("the exit record", PATIENCE, async || dir.join("1/exit").exists()).await;
+        until_true("the exit record", TIMEOUT, async || dir.join("1/exit").exists()).await;
     };
-    host = host.again(meanwhile).await;
+    host = host.restart(meanwhile).await;
     let exit = Some(Exit::Code(6));
     assert_eq!(
         host.adopted().await,
         [Adopted { alloc: alloc(), attempt: 1, instance: None, network_address: None, exit }]
     );
-    host = host.again(async || {}).await;
+    host = host.restart(async || {}).await;
     assert_eq!(
         host.adopted().await,
         [Adopted { alloc: alloc(), attempt: 1, instance: None, network_address: None, exit }],
@@ -412,17 +414,17 @@ async fn an_end_that_nobody_watched_is_told() {
     );
 }
 
-/// As the host goes down its init system tells everybody to end.
-async fn what_ended_with_its_host_was_not_done() {
+/// At host shutdown, the init system sends SIGTERM to all processes.
+async fn exit_at_host_shutdown_is_not_success() {
     let mut host = Host::new().await;
     host.run(1, "trap 'exit 0' TERM; echo ready; while :; do sleep 0.01; done").await;
-    host.log_has("ready").await;
+    host.wait_for_log("ready").await;
     let (keeper, record) = (host.keeper(1), host.dir.join(format!("allocs/{}/1/exit", alloc())));
     let meanwhile = async || {
         kill(keeper.into(), "TERM");
-        until_true("the exit record", PATIENCE, async || record.exists()).await;
+        until_true("the exit record", TIMEOUT, async || record.exists()).await;
     };
-    host = host.again(meanwhile).await;
+    host = host.restart(meanwhile).await;
     let exit = Some(Exit::Signal(15));
     assert_eq!(
         host.adopted().await,
@@ -430,26 +432,26 @@ async fn what_ended_with_its_host_was_not_done() {
     );
 }
 
-async fn a_killed_keeper_takes_its_workload_along() {
+async fn workload_is_killed_when_keeper_dies() {
     let mut host = Host::new().await;
     let script =
         "setsid sh -c 'echo stray $$; while :; do sleep 0.01; done' & echo me $$; while :; do sleep 0.01; done";
     host.run(1, script).await;
-    host.log_has("me ").await;
-    host.log_has("stray ").await;
+    host.wait_for_log("me ").await;
+    host.wait_for_log("stray ").await;
     let log = host.log(None).await;
     kill(host.keeper(1).into(), "KILL");
     assert_eq!(host.exit(1).await, Exit::Lost);
     assert!(!runs(&pid_in(&log, "me")) && !runs(&pid_in(&log, "stray")));
-    // The same while no agent watches.
+    // Kill the keeper again, this time while no agent is running.
     host.run(2, "echo second $$; while :; do sleep 0.01; done").await;
-    host.log_has("second ").await;
+    host.wait_for_log("second ").await;
     let second = pid_in(&host.log(None).await, "second");
     let keeper = host.keeper(2);
-    host = host.again(async || kill(keeper.into(), "KILL")).await;
+    host = host.restart(async || kill(keeper.into(), "KILL")).await;
     let adopted = host.adopted().await;
     match adopted.as_slice() {
-        // Adopted in the very moment in which the keeper dies: its end follows.
+        // Adopted just as the keeper was dying, so the exit is reported later.
         [Adopted { attempt: 2, exit: None, .. }] => assert_eq!(host.exit(2).await, Exit::Lost),
         [Adopted { attempt: 2, exit: Some(Exit::Lost), .. }] => {}
         other => panic!("{other:?}"),
@@ -457,7 +459,7 @@ async fn a_killed_keeper_takes_its_workload_along() {
     assert!(!runs(&second));
 }
 
-async fn what_cannot_start_says_why() {
+async fn failed_start_reports_reason() {
     let mut host = Host::new().await;
     let mut missing = spec(1, "");
     missing.workload = Workload::Exec(Exec { argv: vec!["no-such-program".into()], working_dir: None, user: None });
@@ -471,8 +473,8 @@ async fn what_cannot_start_says_why() {
     for (spec, text) in cases {
         host.drivers.command(DriverCommand::Start(Box::new(spec)));
         match host.event().await {
-            DriverEvent::StartFailed { failure: StartFailure::Other(said), .. } => {
-                assert!(said.contains(text), "{said}")
+            DriverEvent::StartFailed { failure: StartFailure::Other(output), .. } => {
+                assert!(output.contains(text), "{output}")
             }
             other => panic!("{other:?}"),
         }
@@ -485,7 +487,7 @@ fn port(outer: u16) -> PublishedPort {
     PublishedPort { name: "http".into(), protocol: Protocol::Tcp, inner: outer, outer, reach: Reach::Flock }
 }
 
-async fn a_taken_port_is_found_first() {
+async fn taken_port_fails_before_start() {
     let mut host = Host::new().await;
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let number = taken.local_addr().unwrap().port();
@@ -499,7 +501,7 @@ async fn a_taken_port_is_found_first() {
     assert_eq!(host.log(None).await, "");
 }
 
-async fn the_environment_is_what_was_given() {
+async fn process_gets_only_its_own_environment() {
     let mut host = Host::new().await;
     host.run(1, "env; pwd; ls -l /proc/self/fd").await;
     assert_eq!(host.exit(1).await, Exit::Code(0));
@@ -508,91 +510,91 @@ async fn the_environment_is_what_was_given() {
     for expected in ["GREETING=hello", &format!("HOME={work}"), &format!("DUNLIN_ALLOC={}", alloc()), &work] {
         assert!(log.lines().any(|line| line == expected), "{expected} in {log}");
     }
-    assert!(!log.contains("CARGO"), "nothing of the agent's own: {log}");
+    assert!(!log.contains("CARGO"), "the agent's environment is not inherited: {log}");
     let open: Vec<&str> = log.lines().filter(|line| line.contains(" -> ")).collect();
     assert_eq!(open.len(), 4, "input, output, errors and ls' own directory: {open:?}");
 }
 
-async fn behind_a_translation_a_process_is_told_where_to_listen() {
+async fn process_behind_nat_gets_local_listen_address() {
     let mut host = Host::new().await;
-    // The first is for documentation (RFC 5737), so no interface has it.
-    for (attempt, (reached, told)) in (1..).zip([("192.0.2.1", "127.0.0.3"), ("127.0.0.1", "127.0.0.1")]) {
+    // The first is a documentation address (RFC 5737), so no interface has it.
+    for (attempt, (reached, expected)) in (1..).zip([("192.0.2.1", "127.0.0.3"), ("127.0.0.1", "127.0.0.1")]) {
         let mut spec = spec(attempt, "echo to $DUNLIN_ADDRESS.");
         spec.address = reached.parse().unwrap();
         spec.environment.insert("DUNLIN_ADDRESS".into(), reached.into());
         host.drivers.command(DriverCommand::Start(Box::new(spec)));
         assert_eq!(host.event().await, DriverEvent::Started { alloc: alloc(), attempt, instance: None });
         assert_eq!(host.exit(attempt).await, Exit::Code(0));
-        host.log_has(&format!("to {told}.")).await;
+        host.wait_for_log(&format!("to {expected}.")).await;
     }
 }
 
-async fn probes_of_a_silent_port_hold_up_no_other() {
+async fn hanging_probes_do_not_block_others() {
     let mut host = Host::new().await;
-    // Connections are taken, and nobody answers.
+    // This listener accepts connections and never answers.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let outer = silent.local_addr().unwrap().port();
     let port = PublishedPort { name: "http".into(), protocol: Protocol::Tcp, inner: outer, outer, reach: Reach::Flock };
     let ask = |token, probe, timeout| {
         let (ports, address) = (vec![port.clone()], IpAddr::V4(Ipv4Addr::LOCALHOST));
-        let trial = Box::new(Trial { probe, ports, address, timeout });
+        let trial = Box::new(ProbeRequest { probe, ports, address, timeout });
         host.drivers.command(DriverCommand::Probe { alloc: alloc(), token, trial });
     };
     for token in 1..=64 {
-        ask(token, Probe::Http { port: "http".into(), path: "/".into() }, PATIENCE);
+        ask(token, Probe::Http { port: "http".into(), path: "/".into() }, TIMEOUT);
     }
     let _open: Vec<_> = (1..=64).map(|_| silent.accept().unwrap()).collect();
-    ask(99, Probe::Tcp { port: "http".into() }, PATIENCE / 2);
+    ask(99, Probe::Tcp { port: "http".into() }, TIMEOUT / 2);
     let passed = DriverEvent::Probed { alloc: alloc(), token: 99, outcome: ProbeOutcome::Passed };
     assert_eq!(host.event().await, passed);
 }
 
-async fn probes_run_inside() {
+async fn command_probe_runs_in_process_environment() {
     let mut host = Host::new().await;
     host.run(1, "touch here; echo ready; while :; do sleep 0.01; done").await;
-    host.log_has("ready").await;
-    assert_eq!(host.probe(1, "test -e here && test $GREETING = hello", PATIENCE).await, ProbeOutcome::Passed);
+    host.wait_for_log("ready").await;
+    assert_eq!(host.probe(1, "test -e here && test $GREETING = hello", TIMEOUT).await, ProbeOutcome::Passed);
     let sad = ProbeOutcome::Failed("the command exited with code 2: not well".into());
-    assert_eq!(host.probe(2, "echo fine; echo not well >&2; exit 2", PATIENCE).await, sad);
+    assert_eq!(host.probe(2, "echo fine; echo not well >&2; exit 2", TIMEOUT).await, sad);
     let slow = host.probe(3, "echo $$ > pid; sleep 60", Duration::from_millis(200)).await;
     assert!(matches!(&slow, ProbeOutcome::Failed(text) if text.contains("no answer within")), "{slow:?}");
     let pid = std::fs::read_to_string(host.dir.join(format!("allocs/{}/work/pid", alloc()))).unwrap();
-    until_true("the end of the probe", PATIENCE, async || !runs(pid.trim())).await;
+    until_true("the end of the probe", TIMEOUT, async || !runs(pid.trim())).await;
 }
 
-async fn other_nodes_are_left_alone() {
+async fn other_node_does_not_adopt_process() {
     let mut host = Host::new().await;
     host.run(1, "echo me $$; while :; do sleep 0.01; done").await;
-    host.log_has("me ").await;
+    host.wait_for_log("me ").await;
     let pid = pid_in(&host.log(None).await, "me");
-    let mut stranger = Host::at(host.dir.clone(), 3, Arc::clone(&host.kept)).await;
+    let mut stranger = Host::at(host.dir.clone(), 3, Arc::clone(&host.keeper_dir)).await;
     assert_eq!(stranger.adopted().await, []);
     assert!(runs(&pid));
-    host.stop("KILL", PATIENCE);
+    host.stop("KILL", TIMEOUT);
     assert_eq!(host.exit(1).await, Exit::Signal(9));
 }
 
-async fn a_long_path_is_no_obstacle() {
-    let kept = Arc::new(Kept(tempfile::tempdir().unwrap()));
-    let dir = kept.0.path().join("d".repeat(100)).join("e".repeat(100));
-    let mut host = Host::at(dir, 2, kept).await;
+async fn adoption_works_with_long_data_path() {
+    let keeper_dir = Arc::new(KeeperDir(tempfile::tempdir().unwrap()));
+    let dir = keeper_dir.0.path().join("d".repeat(100)).join("e".repeat(100));
+    let mut host = Host::at(dir, 2, keeper_dir).await;
     assert_eq!(host.adopted().await, []);
     host.run(1, "while :; do sleep 0.01; done").await;
-    host = host.again(async || {}).await;
+    host = host.restart(async || {}).await;
     assert_eq!(
         host.adopted().await,
         [Adopted { alloc: alloc(), attempt: 1, instance: None, network_address: None, exit: None }]
     );
-    host.stop("KILL", PATIENCE);
+    host.stop("KILL", TIMEOUT);
     assert_eq!(host.exit(1).await, Exit::Signal(9));
 }
 
-async fn an_order_before_the_list_waits_for_it() {
+async fn command_before_adoption_is_queued() {
     let mut host = Host::new().await;
     host.run(1, "while :; do sleep 0.01; done").await;
-    host = host.again(async || {}).await;
-    // The drivers have just begun to look: this stop would find nobody who knows what runs.
-    host.stop("KILL", PATIENCE);
+    host = host.restart(async || {}).await;
+    // Adoption has only just started, so this stop has to be queued.
+    host.stop("KILL", TIMEOUT);
     assert_eq!(
         host.adopted().await,
         [Adopted { alloc: alloc(), attempt: 1, instance: None, network_address: None, exit: None }]
@@ -600,30 +602,30 @@ async fn an_order_before_the_list_waits_for_it() {
     assert_eq!(host.exit(1).await, Exit::Signal(9));
 }
 
-async fn repeated_and_late_commands() {
+async fn repeated_and_late_commands_are_safe() {
     let mut host = Host::new().await;
-    host.stop("TERM", PATIENCE);
+    host.stop("TERM", TIMEOUT);
     let exit = Exit::Lost;
-    assert_eq!(host.event().await, DriverEvent::Exited { alloc: alloc(), attempt: 0, exit }, "nothing runs: at once");
+    assert_eq!(host.event().await, DriverEvent::Exited { alloc: alloc(), attempt: 0, exit }, "nothing is running");
     host.run(1, "while :; do sleep 0.01; done").await;
     host.run(1, "is not started again").await;
     host.drivers.command(DriverCommand::Start(Box::new(spec(2, "true"))));
     assert!(matches!(host.event().await, DriverEvent::StartFailed { attempt: 2, .. }));
-    host.stop("KILL", PATIENCE);
+    host.stop("KILL", TIMEOUT);
     assert_eq!(host.exit(1).await, Exit::Signal(9));
-    host.stop("KILL", PATIENCE);
-    assert_eq!(host.exit(1).await, Exit::Signal(9), "told again");
+    host.stop("KILL", TIMEOUT);
+    assert_eq!(host.exit(1).await, Exit::Signal(9), "the exit is reported again");
     host.run(2, "while :; do sleep 0.01; done").await;
     host.drivers.command(DriverCommand::Forget { alloc: alloc() });
-    assert_eq!(host.exit(2).await, Exit::Signal(9), "what is forgotten does not run");
+    assert_eq!(host.exit(2).await, Exit::Signal(9), "forgetting kills the process");
     let dir = host.dir.join(format!("allocs/{}/2", alloc()));
-    until_true("its files gone", PATIENCE, async || !dir.exists()).await;
+    until_true("its files gone", TIMEOUT, async || !dir.exists()).await;
 }
 
-async fn a_stopped_keeper_is_replaced_by_the_agent() {
+async fn agent_kills_workload_of_frozen_keeper() {
     let mut host = Host::new().await;
     host.run(1, "echo me $$; while :; do sleep 0.01; done").await;
-    host.log_has("me ").await;
+    host.wait_for_log("me ").await;
     let pid = pid_in(&host.log(None).await, "me");
     kill(host.keeper(1).into(), "STOP");
     host.stop("TERM", Duration::from_millis(10));
@@ -633,21 +635,21 @@ async fn a_stopped_keeper_is_replaced_by_the_agent() {
 
 async fn limits_are_enforced() {
     let mut host = Host::new().await;
-    // A shell that doubles a string until something stops it.
+    // A shell that doubles a string until it is killed.
     let mut greedy = spec(1, "x=0123456789abcdef; while [ ${#x} -lt 300000000 ]; do x=$x$x; done; echo had it all");
     greedy.limits = Resources { cpu_milli: 500, memory_bytes: 32 << 20 };
     host.drivers.command(DriverCommand::Start(Box::new(greedy)));
     assert!(matches!(host.event().await, DriverEvent::Started { .. }));
     if host.record(1, "spec")["cgroups"] == serde_json::json!([]) {
-        dunlin_test_host::left_out("limits_are_enforced", "no control group can be made here (not root?)");
-        host.stop("KILL", PATIENCE);
+        dunlin_test_host::skip_test("limits_are_enforced", "no control group can be made here (not root?)");
+        host.stop("KILL", TIMEOUT);
         host.exit(1).await;
         return;
     }
     assert_eq!(host.exit(1).await, Exit::OutOfMemory, "{}", host.log(None).await);
 }
 
-async fn a_keeper_is_small() {
+async fn keeper_stays_within_memory_budget() {
     let mut host = Host::new().await;
     host.run(1, "while :; do sleep 0.1; done").await;
     let path = format!("/proc/{}/status", host.keeper(1));
@@ -656,37 +658,37 @@ async fn a_keeper_is_small() {
         let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
         line.trim().trim_end_matches(" kB").parse::<u64>().unwrap()
     };
-    // It says "started" first and makes itself small then.
-    until_true("a small keeper", PATIENCE, async || resident() <= KEEPER_KIB).await;
+    // The keeper reports the start first and releases memory afterwards.
+    until_true("a small keeper", TIMEOUT, async || resident() <= KEEPER_KIB).await;
     println!("a keeper has {} KiB resident", resident());
-    host.stop("KILL", PATIENCE);
+    host.stop("KILL", TIMEOUT);
     assert_eq!(host.exit(1).await, Exit::Signal(9));
 }
 
-/// What a workload does that notices nothing: neither it nor what it started ends by itself.
-const STUBBORN: &str = "trap '' TERM; setsid sh -c 'trap \"\" TERM; echo stray $$; while :; do sleep 0.01; done' & \
+/// A workload that ignores SIGTERM, with a child that does too. Neither exits by itself.
+const IGNORES_SIGTERM: &str = "trap '' TERM; setsid sh -c 'trap \"\" TERM; echo stray $$; while :; do sleep 0.01; done' & \
                         echo me $$; while :; do sleep 0.01; done";
 
 fn leased(attempt: u32, lease: Duration) -> (StartSpec, dunlin_gossip::time::Instant) {
     let until = dunlin_agent::host::clock::now() + lease;
-    (StartSpec { lease: Some(until), ..spec(attempt, STUBBORN) }, until)
+    (StartSpec { lease: Some(until), ..spec(attempt, IGNORES_SIGTERM) }, until)
 }
 
-async fn a_lease_ends_what_runs_under_it() {
+async fn expired_lease_kills_workload() {
     let mut host = Host::new().await;
     let (start, _) = leased(1, Duration::from_secs(2));
     let until = dunlin_agent::host::clock::now() + Duration::from_secs(4);
     host.drivers.command(DriverCommand::Start(Box::new(start)));
     assert!(matches!(host.event().await, DriverEvent::Started { .. }));
-    host.log_has("stray ").await;
+    host.wait_for_log("stray ").await;
     let log = host.log(None).await;
     host.drivers.command(DriverCommand::Extend { alloc: alloc(), until });
     host.drivers.command(DriverCommand::Extend { alloc: alloc(), until: until - Duration::from_secs(3) });
     assert_eq!(host.exit(1).await, Exit::Signal(9));
-    assert!(dunlin_agent::host::clock::now() >= until, "the later word counts");
+    assert!(dunlin_agent::host::clock::now() >= until, "the later expiry wins");
     assert!(!runs(&pid_in(&log, "me")) && !runs(&pid_in(&log, "stray")));
     assert!(host.log(None).await.contains("its lease is over"));
-    // What comes too late is not started.
+    // A workload whose lease has already expired is not started.
     let (late, _) = leased(2, Duration::ZERO);
     host.drivers.command(DriverCommand::Start(Box::new(late)));
     match host.event().await {
@@ -697,15 +699,15 @@ async fn a_lease_ends_what_runs_under_it() {
     }
 }
 
-async fn a_lease_ends_it_without_an_agent() {
+async fn expired_lease_kills_without_agent() {
     let mut host = Host::new().await;
     let (start, until) = leased(1, Duration::from_secs(2));
     host.drivers.command(DriverCommand::Start(Box::new(start)));
     assert!(matches!(host.event().await, DriverEvent::Started { .. }));
-    host.log_has("me ").await;
+    host.wait_for_log("me ").await;
     let pid = pid_in(&host.log(None).await, "me");
     let record = host.dir.join(format!("allocs/{}/1/exit", alloc()));
-    host = host.again(async || until_true("the exit record", PATIENCE, async || record.exists()).await).await;
+    host = host.restart(async || until_true("the exit record", TIMEOUT, async || record.exists()).await).await;
     assert!(dunlin_agent::host::clock::now() >= until && !runs(&pid));
     let exit = Some(Exit::Signal(9));
     assert_eq!(

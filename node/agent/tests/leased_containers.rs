@@ -1,11 +1,11 @@
-//! Containers under a lease, with a real engine: their guards end them, whatever becomes of the agent. As with the exec driver the
-//! test program is its own keeper, hence its own `main`. Without an engine or `busybox-static` each test names what it left out.
+//! Tests with a real engine that guards kill leased containers, whatever happens to the agent. The test program also
+//! acts as the guard, so it has its own `main`. Without an engine or `busybox-static`, each test reports a skip.
 
 #[allow(dead_code, reason = "the other tests of containers need the rest")]
 #[path = "docker_driver/host.rs"]
 mod host;
-#[path = "docker_driver/way.rs"]
-mod way;
+#[path = "docker_driver/proxy.rs"]
+mod proxy;
 
 use std::fs::File;
 use std::future::Future;
@@ -22,25 +22,25 @@ use dunlin_core::contract::{DriverCommand, DriverEvent, Exit, StartFailure, Star
 use dunlin_test_host::engine::docker;
 use dunlin_test_host::wait::until_true;
 
-use host::{ENGINE, Host, PATIENCE, image};
-use way::Way;
+use host::{ENGINE, Host, TIMEOUT, image};
+use proxy::EngineProxy;
 
 const HOUR: Duration = Duration::from_secs(3_600);
-/// What runs on, whatever it is told, and so does what it started.
-const STUBBORN: &str = "trap '' TERM; (while :; do sleep 0.05; done) & while :; do sleep 0.05; done";
+/// A workload that ignores SIGTERM, with a child that does too.
+const IGNORES_SIGTERM: &str = "trap '' TERM; (while :; do sleep 0.05; done) & while :; do sleep 0.05; done";
 
 const TESTS: &[(&str, fn())] = &[
-    ("a_lease_ends_a_container_without_an_agent", || block_on(a_lease_ends_a_container_without_an_agent())),
-    ("a_container_without_its_guard_is_ended", || block_on(a_container_without_its_guard_is_ended())),
-    ("a_guard_ends_with_its_container", || block_on(a_guard_ends_with_its_container())),
-    ("what_no_guard_could_end_does_not_run", || block_on(what_no_guard_could_end_does_not_run())),
-    ("what_an_absent_engine_runs_has_ended_before_the_list", || {
-        block_on(what_an_absent_engine_runs_has_ended_before_the_list());
+    ("expired_lease_kills_container_without_agent", || block_on(expired_lease_kills_container_without_agent())),
+    ("container_is_killed_when_guard_dies", || block_on(container_is_killed_when_guard_dies())),
+    ("guard_exits_with_its_container", || block_on(guard_exits_with_its_container())),
+    ("unguardable_container_does_not_run", || block_on(unguardable_container_does_not_run())),
+    ("leased_container_is_killed_if_adoption_finds_no_engine", || {
+        block_on(leased_container_is_killed_if_adoption_finds_no_engine());
     }),
-    ("a_longer_lease_is_heard_while_the_engine_is_slow", || {
-        block_on(a_longer_lease_is_heard_while_the_engine_is_slow());
+    ("lease_is_extended_while_engine_hangs", || {
+        block_on(lease_is_extended_while_engine_hangs());
     }),
-    ("a_label_of_the_image_is_no_lease", || block_on(a_label_of_the_image_is_no_lease())),
+    ("lease_label_of_image_is_ignored", || block_on(lease_label_of_image_is_ignored())),
 ];
 
 fn main() -> ExitCode {
@@ -50,7 +50,7 @@ fn main() -> ExitCode {
         let code = dunlin_agent::keeper::main(args);
         return ExitCode::from(u8::try_from(code).unwrap_or(1));
     }
-    // The first that fails ends them all, and says where.
+    // The first failure panics and aborts the run. The last printed name is the failed test.
     for (name, test) in TESTS.iter().filter(|(name, _)| first.starts_with('-') || name.contains(&first)) {
         println!("test {name}");
         test();
@@ -74,7 +74,7 @@ fn leased(host: &Host, attempt: u32, image: &str, script: &str, lease: Duration)
     StartSpec { lease: Some(clock::now() + lease), ..host.spec(attempt, image, script) }
 }
 
-/// The guards below a data directory.
+/// The process ids of the guards of a data directory.
 fn guards(dir: &Path) -> Vec<String> {
     let is_guard = |pid: &String| {
         let line = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
@@ -87,7 +87,7 @@ fn guards(dir: &Path) -> Vec<String> {
 }
 
 async fn no_guards(dir: &Path) {
-    until_true("no guard to be left", PATIENCE, async || guards(dir).is_empty()).await;
+    until_true("no guard to be left", TIMEOUT, async || guards(dir).is_empty()).await;
 }
 
 async fn kill_guards(dir: &Path) {
@@ -97,65 +97,65 @@ async fn kill_guards(dir: &Path) {
     no_guards(dir).await;
 }
 
-async fn a_lease_ends_a_container_without_an_agent() {
-    let Some(image) = image("a_lease_ends_a_container_without_an_agent", &[]) else { return };
+async fn expired_lease_kills_container_without_agent() {
+    let Some(image) = image("expired_lease_kills_container_without_agent", &[]) else { return };
     let mut host = host(ENGINE).await;
-    let start = leased(&host, 1, &image.name, STUBBORN, Duration::from_secs(10));
+    let start = leased(&host, 1, &image.name, IGNORES_SIGTERM, Duration::from_secs(10));
     let until = start.lease.unwrap() + Duration::from_secs(2);
     host.run(start).await;
     let id = host.containers().remove(0);
     let restarts = docker(&["inspect", "--format", "{{.HostConfig.RestartPolicy.Name}}", &id]).unwrap();
-    assert!(["", "no"].contains(&restarts.as_str()), "the engine begins nothing again by itself: {restarts}");
+    assert!(["", "no"].contains(&restarts.as_str()), "the engine must not restart it: {restarts}");
     let alloc = host.alloc();
     host.drivers.command(DriverCommand::Extend { alloc, until });
     host.drivers.command(DriverCommand::Extend { alloc, until: until - Duration::from_secs(5) });
-    host = host.again(async || assert_eq!(docker(&["wait", &id]).unwrap(), "137")).await;
-    assert!(clock::now() >= until, "the later word counts");
+    host = host.restart(async || assert_eq!(docker(&["wait", &id]).unwrap(), "137")).await;
+    assert!(clock::now() >= until, "the later expiry wins");
     assert_eq!(host.adopted().await[0].exit, Some(Exit::Code(137)));
     no_guards(host.dir.path()).await;
 }
 
-async fn a_container_without_its_guard_is_ended() {
-    let Some(image) = image("a_container_without_its_guard_is_ended", &[]) else { return };
+async fn container_is_killed_when_guard_dies() {
+    let Some(image) = image("container_is_killed_when_guard_dies", &[]) else { return };
     let mut host = host(ENGINE).await;
-    host.run(leased(&host, 1, &image.name, STUBBORN, HOUR)).await;
+    host.run(leased(&host, 1, &image.name, IGNORES_SIGTERM, HOUR)).await;
     kill_guards(host.dir.path()).await;
-    assert_eq!(host.exit(1).await, Exit::Code(137), "by the agent that is there");
+    assert_eq!(host.exit(1).await, Exit::Code(137), "killed by the running agent");
 
-    host.run(leased(&host, 2, &image.name, STUBBORN, HOUR)).await;
+    host.run(leased(&host, 2, &image.name, IGNORES_SIGTERM, HOUR)).await;
     let (dir, before) = (host.dir.path().to_owned(), host.containers());
-    host = host.again(async || {}).await;
+    host = host.restart(async || {}).await;
     assert_eq!(host.adopted().await[0].exit, None);
-    assert_eq!((host.containers(), guards(&dir).len()), (before, 1), "with its guard it goes on");
-    host = host.again(async || kill_guards(&dir).await).await;
-    // The agent before may have seen it, too.
+    assert_eq!((host.containers(), guards(&dir).len()), (before, 1), "a guarded container keeps running");
+    host = host.restart(async || kill_guards(&dir).await).await;
+    // The previous agent may already have killed the container.
     let exit = match host.adopted().await[0].exit {
         Some(exit) => exit,
         None => host.exit(2).await,
     };
-    assert_eq!(exit, Exit::Code(137), "by the agent that comes");
+    assert_eq!(exit, Exit::Code(137), "killed by the next agent");
 }
 
-async fn a_guard_ends_with_its_container() {
-    let Some(image) = image("a_guard_ends_with_its_container", &[]) else { return };
+async fn guard_exits_with_its_container() {
+    let Some(image) = image("guard_exits_with_its_container", &[]) else { return };
     let mut host = host(ENGINE).await;
     host.run(leased(&host, 1, &image.name, "exit 3", HOUR)).await;
     assert_eq!(host.exit(1).await, Exit::Code(3));
     no_guards(host.dir.path()).await;
-    host.run(leased(&host, 2, &image.name, STUBBORN, HOUR)).await;
-    host.stop("SIGKILL", PATIENCE);
+    host.run(leased(&host, 2, &image.name, IGNORES_SIGTERM, HOUR)).await;
+    host.stop("SIGKILL", TIMEOUT);
     assert_eq!(host.exit(2).await, Exit::Code(137));
     no_guards(host.dir.path()).await;
-    assert_eq!(std::fs::read_dir(host.dir.path().join("guards")).unwrap().count(), 0, "nor anything of theirs");
+    assert_eq!(std::fs::read_dir(host.dir.path().join("guards")).unwrap().count(), 0, "no guard directory is left");
 }
 
-async fn what_no_guard_could_end_does_not_run() {
-    let Some(image) = image("what_no_guard_could_end_does_not_run", &[]) else { return };
+async fn unguardable_container_does_not_run() {
+    let Some(image) = image("unguardable_container_does_not_run", &[]) else { return };
     let mut host = host(ENGINE).await;
-    host.start(leased(&host, 1, &image.name, STUBBORN, Duration::ZERO));
+    host.start(leased(&host, 1, &image.name, IGNORES_SIGTERM, Duration::ZERO));
     refused(&mut host, "its lease was over before it could start").await;
 
-    // A guard that says that it watches, and never sees the container: as if the engine were on another machine.
+    // A mock guard that reports a status but never sees the container, as if the engine were on another machine.
     let keeper = host.dir.path().join("keeper");
     std::fs::remove_file(&keeper).unwrap();
     let nothing = "\\000".repeat(21);
@@ -163,7 +163,7 @@ async fn what_no_guard_could_end_does_not_run() {
         format!("#!/bin/sh\nprintf '\\001\\000\\000\\000\\026\\001{nothing}'\nexec head -c 1 <&1 >/dev/null\n");
     std::fs::write(&keeper, script).unwrap();
     std::fs::set_permissions(&keeper, PermissionsExt::from_mode(0o700)).unwrap();
-    host.start(leased(&host, 2, &image.name, STUBBORN, HOUR));
+    host.start(leased(&host, 2, &image.name, IGNORES_SIGTERM, HOUR));
     refused(&mut host, "partition: majority needs an agent that can kill").await;
 }
 
@@ -175,53 +175,53 @@ async fn refused(host: &mut Host, why: &str) {
     assert_eq!(host.containers(), [""; 0]);
 }
 
-async fn what_an_absent_engine_runs_has_ended_before_the_list() {
-    let Some(image) = image("what_an_absent_engine_runs_has_ended_before_the_list", &[]) else { return };
+async fn leased_container_is_killed_if_adoption_finds_no_engine() {
+    let Some(image) = image("leased_container_is_killed_if_adoption_finds_no_engine", &[]) else { return };
     let dir = tempfile::tempdir().unwrap();
-    let mut way = Way::new(dir.path());
-    way.open();
-    let mut host = host(&way.address()).await;
-    host.run(leased(&host, 1, &image.name, STUBBORN, HOUR)).await;
+    let mut proxy = EngineProxy::new(dir.path());
+    proxy.open();
+    let mut host = host(&proxy.address()).await;
+    host.run(leased(&host, 1, &image.name, IGNORES_SIGTERM, HOUR)).await;
     let main = docker(&["inspect", "--format", "{{.State.Pid}}", &host.containers()[0]]).unwrap();
     let runs = || {
         let stat = std::fs::read_to_string(format!("/proc/{main}/stat"));
         stat.is_ok_and(|stat| !stat.contains(") Z ") && !stat.contains(") X "))
     };
     assert!(runs());
-    host = host.again(async || way.close()).await;
-    assert_eq!(host.adopted().await, [], "nobody can say");
+    host = host.restart(async || proxy.close()).await;
+    assert_eq!(host.adopted().await, [], "the engine is down");
     assert!(!runs(), "another node may start it now");
     no_guards(host.dir.path()).await;
 }
 
-async fn a_longer_lease_is_heard_while_the_engine_is_slow() {
-    let Some(image) = image("a_longer_lease_is_heard_while_the_engine_is_slow", &[]) else { return };
+async fn lease_is_extended_while_engine_hangs() {
+    let Some(image) = image("lease_is_extended_while_engine_hangs", &[]) else { return };
     let dir = tempfile::tempdir().unwrap();
-    let mut way = Way::new(dir.path());
-    way.open();
-    let mut host = host(&way.address()).await;
+    let mut proxy = EngineProxy::new(dir.path());
+    proxy.open();
+    let mut host = host(&proxy.address()).await;
     let (alloc, until) = (host.alloc(), clock::now() + HOUR);
-    way.hang(true);
-    host.start(leased(&host, 1, &image.name, STUBBORN, Duration::ZERO));
+    proxy.hang(true);
+    host.start(leased(&host, 1, &image.name, IGNORES_SIGTERM, Duration::ZERO));
     host.drivers.command(DriverCommand::Extend { alloc, until });
-    way.hang(false);
+    proxy.hang(false);
     assert_eq!(host.event().await, DriverEvent::Started { alloc, attempt: 1, instance: None }, "its lease is not over");
 
     let (guard, later) = (host.dir.path().join("guards").join(&host.containers()[0]), until + HOUR);
-    way.hang(true);
-    host.stop("SIGTERM", PATIENCE);
+    proxy.hang(true);
+    host.stop("SIGTERM", TIMEOUT);
     host.drivers.command(DriverCommand::Extend { alloc, until: later });
-    // Less than the 30 s after which a call to the engine is given up.
+    // Shorter than the 30 s timeout of an engine call.
     let patience = Duration::from_secs(20);
     until_true("its guard to hear of it", patience, async || lease(&guard) == later.as_nanos()).await;
-    way.hang(false);
+    proxy.hang(false);
     host.stop("SIGKILL", Duration::ZERO);
     assert_eq!(host.exit(1).await, Exit::Code(137));
 }
 
-/// When a guard ends its container: the last field of the word by which it greets.
+/// Reads a guard's lease expiry, which is the last field of its first status frame.
 fn lease(guard: &Path) -> u64 {
-    // The path may be longer than a socket's address can hold.
+    // The full path may not fit into a socket address.
     let dir = File::open(guard).unwrap();
     let mut guard = UnixStream::connect(format!("/proc/self/fd/{}/ctl", dir.as_raw_fd())).unwrap();
     let mut word = [0; 27];
@@ -229,14 +229,14 @@ fn lease(guard: &Path) -> u64 {
     u64::from_be_bytes(*word.last_chunk().unwrap())
 }
 
-async fn a_label_of_the_image_is_no_lease() {
-    let Some(image) = image("a_label_of_the_image_is_no_lease", &["LABEL dunlin.lease=majority"]) else { return };
+async fn lease_label_of_image_is_ignored() {
+    let Some(image) = image("lease_label_of_image_is_ignored", &["LABEL dunlin.lease=majority"]) else { return };
     let mut host = host(ENGINE).await;
     let script = "trap 'exit 7' TERM; echo ready; while :; do sleep 0.05; done";
     host.run(host.spec(1, &image.name, script)).await;
-    host.log_has("ready").await;
-    host = host.again(async || {}).await;
+    host.wait_for_log("ready").await;
+    host = host.restart(async || {}).await;
     assert_eq!(host.adopted().await[0].exit, None);
-    host.stop("SIGTERM", PATIENCE);
-    assert_eq!(host.exit(1).await, Exit::Code(7), "nobody missed its guard");
+    host.stop("SIGTERM", TIMEOUT);
+    assert_eq!(host.exit(1).await, Exit::Code(7), "it was not killed for lack of a guard");
 }

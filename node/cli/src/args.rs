@@ -1,14 +1,18 @@
-//! What can be typed. Every option here is used; every command has an example in its help.
+//! The command line, as clap definitions. The doc comments on commands and options are the `--help` text.
+//!
+//! The first paragraph is an imperative summary that `-h` shows. `--help` shows the other paragraphs too.
 
-mod ask;
+mod agent;
+mod compose_hints;
+mod conflicts;
 mod deploy;
 mod dns;
 mod exec;
-mod foreign;
 mod image;
 mod logs;
 mod network;
 mod node;
+mod placement;
 mod project;
 mod registry;
 mod replicas;
@@ -16,201 +20,342 @@ mod rollout;
 mod run;
 mod secret;
 mod sim;
+mod trust;
 mod volume;
 
-use std::net::{IpAddr, SocketAddr};
-use std::num::NonZeroU16;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
 
-pub(crate) use ask::{Explain, Plan, Whatif};
+pub(crate) use agent::Agent;
+pub(crate) use compose_hints::add_hint;
+pub(crate) use conflicts::{ConflictCommand, Conflicts, Resolve};
 pub(crate) use deploy::{BuildFlags, Deploy, StackSource};
 pub(crate) use dns::{BenchServer, Dns, DnsQuery};
 pub(crate) use exec::Exec;
-pub(crate) use foreign::hinted;
 pub(crate) use image::Image;
 pub(crate) use logs::Logs;
 pub(crate) use network::Network;
-pub(crate) use node::{Labels, Node, OrderOptions};
+pub(crate) use node::{Node, NodeEditOptions, NodeEntries};
+pub(crate) use placement::{Explain, Plan, Whatif};
 pub(crate) use project::ProjectOptions;
 pub(crate) use registry::{Registry, RegistryLogin};
 pub(crate) use replicas::{Restart, Scale};
 pub(crate) use rollout::{History, Rollback, Rollout, RolloutStatus};
 pub(crate) use run::Run;
 pub(crate) use secret::Secret;
-pub(crate) use sim::{Sim, SimFlock, SimInit, SimPlace, SimSweep};
+pub(crate) use sim::{Sim, SimFromCluster, SimInit, SimPlace, SimSweep};
+pub(crate) use trust::{Ca, Token};
 pub(crate) use volume::Volume;
 
-/// Run workloads on a flock of hosts that has no master.
+/// Run containers and processes on a cluster of hosts without a master
+///
+/// Commands talk to the local agent through the socket `dunlin.sock` in its data directory. Any node can answer for the
+/// whole cluster.
+///
+/// Durations and sizes are written as in Compose files: 90s, 1m30s, 1.5h, 90d; 512m, 1.5G, 64MiB. Size units are powers
+/// of 1024.
 #[derive(Debug, Parser)]
 #[command(
     name = "dunlin",
     version,
     max_term_width = 100,
-    after_help = "Begin with:\n  dunlin demo                                  see it work on this machine\n  \
-                  dunlin init && dunlin agent                  the first node of a new cluster\n  \
-                  dunlin deploy -f compose.yaml --wait         run something\n\n\
-                  Exit codes: 0 done, 1 failed, 2 bad usage or bad input, 3 timed out waiting."
+    after_help = "Get started:\n  dunlin demo                                  try a cluster on this machine\n  \
+                  dunlin init && dunlin agent                  create a cluster and start its first node\n  \
+                  dunlin deploy -f compose.yaml --wait         deploy a Compose file\n\n\
+                  Exit codes:\n  0  success\n  1  failure\n  2  invalid usage or input\n  \
+                  3  timeout, or a write reached fewer nodes than requested"
 )]
-pub(crate) struct Typed {
-    /// The agent's data directory, where its socket is [default: the variable DUNLIN_DATA_DIR, else
-    /// /var/lib/dunlin as root, else ~/.local/share/dunlin]
-    #[arg(long, global = true, value_name = "D")]
+pub(crate) struct Cli {
+    /// Set the agent's data directory [default: $DUNLIN_DATA_DIR if not empty, else /var/lib/dunlin for root, else
+    /// ~/.local/share/dunlin]
+    #[arg(long, global = true, value_name = "DIR")]
     pub(crate) data_dir: Option<PathBuf>,
 
     #[command(subcommand)]
     pub(crate) command: Command,
 }
 
-/// The commands, in the order in which people meet them.
+/// The subcommands, in the order in which a new user needs them.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// A real cluster on this machine: a workload, a killed node, names that follow
+    /// Run a demo cluster on this machine
+    ///
+    /// Starts real agents, deploys a service, kills a node, and shows how replicas and DNS recover. Everything is
+    /// removed when the demo exits.
     #[command(after_help = "Examples:\n  dunlin demo\n  dunlin demo --nodes 3 --json\n  dunlin demo --hold")]
     Demo(Demo),
-    /// Make a new cluster: its CA, its id, its first node; prints the join command
+    /// Create a new cluster and print the join command
+    ///
+    /// Creates the cluster's certificate authority (CA), its id and its first node in an empty data directory. The
+    /// printed join command contains a join token. Start the node with `dunlin agent`.
     #[command(after_help = "Examples:\n  dunlin init\n  dunlin init --name oslo --data-dir /srv/dunlin")]
     Init(Init),
-    /// Run this host's node
+    /// Run the agent for this host
+    ///
+    /// The agent runs in the foreground until it receives SIGTERM or SIGINT. Workloads keep running after it exits.
+    ///
+    /// It logs to standard error. Set `DUNLIN_LOG` to change the log level, for example to `debug` or
+    /// `dunlin_net=trace`. The default is `info`.
     #[command(
         after_help = "Examples:\n  dunlin agent\n  dunlin agent --join 192.0.2.7:7400 --token-file token.txt\n  \
                       dunlin agent --zone cellar --label disk=ssd --cpus 2 --memory 2G"
     )]
     Agent(Box<Agent>),
-    /// Run what a Compose file says
+    /// Deploy a stack from Compose files
+    ///
+    /// Finds the files, the variables and the stack name as Docker Compose does. Missing images of services with a
+    /// `build` section are built first; --timeout does not include the builds.
+    ///
+    /// Services of the stack that are no longer in the files, or have no active profile, are removed with a warning.
     #[command(
         after_help = "Examples:\n  dunlin deploy -f compose.yaml\n  dunlin deploy -f compose.yaml --stack shop --wait\n  \
                       dunlin deploy -f compose.yaml --ack all\n  dunlin deploy -f compose.yaml --activate"
     )]
     Deploy(Deploy),
-    /// Run one program to its end, somewhere: its output here, its exit code as this command's
+    /// Run a one-off command on any node
+    ///
+    /// Runs the command as a job with one slot, prints its output (both streams on standard output), and exits with its
+    /// exit code. The code is 128 plus the signal number if a signal killed the command, 1 if it could not run to
+    /// completion, and 2 for invalid input.
+    ///
+    /// If no node can start the job, for example because the program does not exist or no node has room, the reason is
+    /// printed and the job waits until a node can start it or --max-time expires.
+    ///
+    /// Ctrl-C stops waiting but leaves the job running; stop it with `dunlin rm default/NAME`. A restart of the local
+    /// agent interrupts neither: this command waits up to 60 s for the agent and resumes the output. It warns if output
+    /// may have been lost meanwhile.
+    ///
+    /// Deploying a Compose file to the same stack removes its one-off jobs. Unsupported options of `docker run`, such
+    /// as -it, -v and -p, are rejected with a hint.
     #[command(
         after_help = "Examples:\n  dunlin run -- echo hello\n  dunlin run --rm --image alpine -- cat /etc/os-release\n  \
                       dunlin run -d --name migrate -e DB=db.shop -m 512M -w /srv/app -- ./migrate --all\n  \
-                      dunlin run --node oslo -- df -h\n\n\
-                      Without --detach it waits, prints what the program prints, and exits with its exit code; 128\nand the \
-                      signal's number where a signal ended it. Ctrl-C ends the waiting, not the program:\n`dunlin rm \
-                      default/NAME` does. Codes of this command itself are those of all others:\n1 failed, 2 bad input."
+                      dunlin run --node oslo -- df -h"
     )]
     Run(Box<Run>),
-    /// What deploying a Compose file would do: where its replicas would go, what would move, what does not fit
+    /// Show what a deploy would change, without deploying
+    ///
+    /// Lists the replicas that would start, move, stop or be replaced, and on which nodes. For a replica that would
+    /// wait, it shows how many nodes lack what, closest match first. Files that `dunlin deploy` would reject are
+    /// rejected.
+    ///
+    /// A replica stays as it is if there is no room to start it next to its old version or to move it off a drained
+    /// node, or if the rollout would stall before its turn. Waiting replicas of other stacks compete for the same room,
+    /// in order of priority, and are listed if they would start.
+    ///
+    /// The result comes from replicated state and the scheduler's own code, so all nodes agree once the cluster has
+    /// converged. It ignores temporary state: the backoff for a recently lost node, and when a node's refusal of a
+    /// replica expires.
     #[command(
         after_help = "Examples:\n  dunlin plan -f compose.yaml\n  dunlin plan -f compose.yaml --stack shop --json"
     )]
     Plan(Plan),
-    /// What would move, and what would find no place, if nodes went, came, or were labelled otherwise
+    /// Show what would happen if nodes were lost, drained, added or relabelled
+    ///
+    /// Lists the replicas that would move or find no node, the DNS names that would be empty meanwhile or change in the
+    /// end, and the remaining capacity. Replicas on a drained node stay there if they fit nowhere else.
+    ///
+    /// Several changes are evaluated together. Nothing in the cluster changes.
     #[command(
         after_help = "Examples:\n  dunlin whatif --lose zone=b\n  dunlin whatif --lose node=oslo,bergen\n  dunlin whatif \
                       --drain node=oslo --add like=bergen,2\n  dunlin whatif --label oslo:disk=ssd --json"
     )]
     Whatif(Whatif),
-    /// Why a replica is where it is, and why not elsewhere: each node's place, score, or the rule that keeps it off
+    /// Explain the placement of a replica
+    ///
+    /// Lists all nodes as if the replica were placed now. PLACE is the node's position on the replica's ladder and RANK
+    /// its position in the replica's hash order, both from 0. WHY shows the node's score or the rule that excludes it.
+    /// A lower score is better, the first differing part decides, and zeros are omitted.
+    ///
+    /// Also shows which dependency (`depends_on`) the replica waits for, and whether rebalancing has moved it. If the
+    /// replica is failing, its last five lines of output go to standard error, except with --json.
     #[command(after_help = "Example:\n  dunlin explain shop/web.3")]
     Explain(Explain),
-    /// Replicas: where they are and how they are
+    /// List replicas with their nodes and states
+    ///
+    /// The last five lines of output of a failing replica go to standard error, for up to three services, except with
+    /// --json.
+    ///
+    /// On a narrow terminal, all tables drop empty columns first, then the least important ones, and wrap the rest
+    /// below each row. In a pipe or file, each row is one line with all columns.
     #[command(after_help = "Examples:\n  dunlin ps\n  dunlin ps shop/web\n  dunlin ps --json")]
     Ps(Ps),
-    /// Stacks
+    /// List stacks
     #[command(after_help = "Example:\n  dunlin stacks --json")]
     Stacks(Listing),
-    /// Services
+    /// List services
     #[command(after_help = "Example:\n  dunlin services")]
     Services(Listing),
-    /// Nodes, their state and their room
+    /// List nodes with their state and capacity
     #[command(after_help = "Example:\n  dunlin nodes")]
     Nodes(Listing),
-    /// What happened, as this node saw it
+    /// Show the events that this node has seen
     #[command(after_help = "Examples:\n  dunlin events\n  dunlin events --follow")]
     Events(Events),
-    /// Output of services' replicas, from whichever node they run on
+    /// Show the output of replicas on any node
+    ///
+    /// The output of a single replica is printed byte for byte. With several replicas, each line starts with the
+    /// replica's name, lines longer than 64 KiB are split, and a missing final newline is added.
+    ///
+    /// Without --follow, exits with 1 if none of the replicas is on a node. If a replica's output cannot be read, the
+    /// reason goes to standard error, the other replicas continue, and the exit code is not 0.
+    ///
+    /// Nodes keep the last 10 to 20 MB of a process's output, and as much for each of a container's last two runs.
     #[command(after_help = "Examples:\n  dunlin logs shop/web\n  dunlin logs -f web.2 db --tail 100")]
     Logs(Logs),
-    /// Run a command inside a running replica, on whichever node that is
+    /// Run a command inside a running replica on any node
+    ///
+    /// In a container, the command runs as with `docker exec`. For a process workload, it runs on that host with the
+    /// process's environment, directory, user and limits. A process with `partition: majority` supports this only on
+    /// nodes with cgroups.
+    ///
+    /// On a terminal, the command gets a terminal of the same size and receives every key, including Ctrl-C. There are
+    /// no detach keys; Docker holds back Ctrl-^ until the next key. Without a terminal, standard output and standard
+    /// error stay separate, and input is passed on only with -i or -T.
+    ///
+    /// The command stops when `dunlin exec` exits, when the replica stops, or when the agent on either node restarts.
+    /// For a process workload, its background processes stop with it. In a container, it keeps running until the
+    /// replica stops if that node's agent crashes or cannot see the engine's processes.
+    ///
+    /// Exits with the command's exit code: 128 plus the signal number if a signal killed it, 126 if it cannot be run,
+    /// 127 if it does not exist (some engines report 126). Errors of `dunlin exec` itself give 1, or 2 for invalid
+    /// input.
     #[command(after_help = exec::HELP)]
     Exec(Exec),
-    /// Change how many replicas a service has
+    /// Set the number of replicas of a service
+    ///
+    /// For a job, sets the number of slots. Scaling creates no revision and restarts nothing. Later deploys keep the
+    /// number unless the file sets `replicas`.
+    ///
+    /// Scaling down keeps the lowest slots. While one of them is crashing, unhealthy or failed, a ready replica in a
+    /// higher slot keeps serving in its place. That replica stops when the slot is ready, when it is no longer ready
+    /// itself, when its node is drained, or when a new revision arrives. Services with data or `partition: majority`
+    /// keep no such replica.
+    ///
+    /// If a newer dunlin wrote the service with fields that this node does not know, the request is rejected and the
+    /// error names a node that can handle it.
     #[command(after_help = "Example:\n  dunlin scale shop/web=5")]
     Scale(Scale),
-    /// Start all replicas of a service anew, by the rules of its rollouts; run a job once more
+    /// Restart the replicas of a service, or run a job again
+    ///
+    /// Follows the service's `update_config`: by default one replica at a time, stopping after too many failures. A job
+    /// runs all of its slots again. Services whose `depends_on` entry has `restart: true` restart too.
+    ///
+    /// If one of several services is rejected, none restarts. While a service's rollouts are paused, nothing restarts
+    /// until they are resumed.
+    ///
+    /// After a rollback, the running revision is restarted and becomes the desired one. Deploying the same file after a
+    /// restart changes nothing.
     #[command(after_help = "Examples:\n  dunlin restart shop/web --wait\n  dunlin restart shop")]
     Restart(Restart),
-    /// How services get from one revision to the next: status, history, pause, resume, promote
+    /// Manage rollouts: status, history, pause, resume, promote
     #[command(subcommand)]
     Rollout(Rollout),
-    /// Go back to an earlier revision of a service
+    /// Roll a service back to an earlier revision
+    ///
+    /// The number of replicas stays the same. Revisions that differ only by a restart count as one.
     #[command(after_help = "Examples:\n  dunlin rollback shop/web\n  dunlin rollback shop/web --to 5f2a91c0")]
     Rollback(Rollback),
-    /// Stop a stack, or one service of it, and forget it
+    /// Stop and remove a stack or a service
+    ///
+    /// Volumes are kept unless --volumes is given.
     #[command(after_help = "Examples:\n  dunlin rm shop\n  dunlin rm shop --volumes\n  dunlin rm default/migrate")]
     Rm(Rm),
-    /// Named volumes: where their data is, and its end
+    /// Manage volumes and the nodes that hold their data
     #[command(subcommand)]
     Volume(Volume),
-    /// Images that nodes store and pass to each other, without a registry
+    /// Manage the images that nodes store and share without a registry
     #[command(subcommand)]
     Image(Image),
-    /// Log the cluster in to private image registries
+    /// Manage the cluster's logins to private image registries
     #[command(subcommand)]
     Registry(Registry),
-    /// Show the service network: Compose networks, their members, and the hosts' subnets
+    /// Manage the service network: Compose networks, members, subnets
     #[command(subcommand)]
     Network(Network),
-    /// Values of external secrets and configs, for deploys from this machine
+    /// Manage external secrets and configs on this machine
+    ///
+    /// These commands need no agent and never print a value. Each value is a plain file that only you can read:
+    /// `~/.config/dunlin/secrets/NAME` or `~/.config/dunlin/configs/NAME`, or below `$XDG_CONFIG_HOME` if that is set.
     #[command(subcommand)]
     Secret(Secret),
-    /// Concurrent writes that differ, and which of them is in force; `resolve` settles one
+    /// List or resolve conflicts between concurrent writes
+    ///
+    /// Shows each version with its author, node and time, which version is in force, and the fields that differ.
     #[command(
         args_conflicts_with_subcommands = true,
         after_help = "Examples:\n  dunlin conflicts\n  dunlin conflicts resolve shop/web --keep 2"
     )]
     Conflicts(Conflicts),
-    /// What is done to a node from elsewhere
+    /// Manage nodes: drain, cordon, label, taint, remove
+    ///
+    /// Drains, cordons, labels and taints can be set from any node. They last until they are undone, also while the
+    /// node restarts or is down.
+    ///
+    /// Changes made on both sides of a network partition are merged afterwards. An undo on one side is lost if the
+    /// other side changed the same node; repeat it then.
+    ///
+    /// If a live node shares its name with dead ones, for example after a host was reinstalled, the name means the live
+    /// node. Only `dunlin node rm` requires the id in that case.
     #[command(subcommand)]
     Node(Node),
-    /// The cluster's authority, by which nodes know each other
+    /// Manage the cluster's certificate authority (CA)
     #[command(subcommand)]
     Ca(Ca),
-    /// Tokens that let new nodes join
+    /// Manage join tokens
     #[command(subcommand)]
     Token(Token),
-    /// How this node sees itself and the flock; with `--json` also all that it counts
+    /// Show the status of this node and its peers
+    ///
+    /// Counters, such as those for packets, appear only with --json.
     #[command(after_help = "Example:\n  dunlin status --json")]
     Status(Listing),
-    /// What goes wrong on this node, with what to do about it; exits 1 if something fails
+    /// Check this node for problems and suggest fixes
+    ///
+    /// Exits with 1 if a check fails.
     #[command(after_help = "Example:\n  dunlin doctor")]
     Doctor(Listing),
-    /// What names answer and why; all of them as a zone file; a server to measure
+    /// Query, export or benchmark the cluster's DNS
     #[command(subcommand)]
     Dns(Dns),
-    /// Run the same code on thousands of virtual nodes
+    /// Simulate a cluster of up to thousands of virtual nodes
+    ///
+    /// The simulator runs the same code as real nodes, in virtual time. It checks dunlin's promises: invariants such as
+    /// convergence, durability and no overcommit.
+    ///
+    /// On a terminal, `run`, `replay`, `sweep` and `figures` show their progress, their speed and the remaining time.
     #[command(subcommand)]
     Sim(Sim),
-    /// A completion script for a shell
+    /// Print a shell completion script
     #[command(after_help = "Example:\n  dunlin completions bash > /etc/bash_completion.d/dunlin")]
     Completions {
-        /// Which shell
+        /// The shell to generate the script for
         shell: clap_complete::Shell,
     },
-    /// A small HTTP server to try things with: answers with who it is; `/health` says ok
+    /// Run a small HTTP server for trying out dunlin
+    ///
+    /// Listens on `$DUNLIN_ADDRESS` (default: 0.0.0.0) and `$PORT` (default: 8080). `/` returns the names of the
+    /// replica and its node, and `/health` returns "ok".
     #[command(after_help = "Example:\n  PORT=8080 dunlin hello")]
     Hello,
-    /// Internal: ends a demo's processes when the demo ends, however it ends
+    /// Internal: clean up after a demo, however it exits
     #[command(hide = true)]
     DemoGuard {
         /// The demo's directory
         dir: PathBuf,
     },
-    /// Internal: the service network's WireGuard on a host whose kernel has none
+    /// Internal: run user-space WireGuard on a host whose kernel lacks it
     #[command(hide = true)]
     Tunnel {
-        /// The folder of its socket, lock and log
+        /// The directory for the tunnel's socket, lock and log
         directory: PathBuf,
     },
-    /// Internal: parent of one workload
+    /// Internal: supervise one process workload
     #[command(hide = true)]
     Keep {
-        /// As the agent gives them
+        /// Arguments from the agent
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
@@ -219,13 +364,13 @@ pub(crate) enum Command {
 /// `dunlin demo`
 #[derive(Debug, Args)]
 pub(crate) struct Demo {
-    /// How many nodes
+    /// Start this many nodes, from 3 to 20
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u8).range(3..=20))]
     pub(crate) nodes: u8,
-    /// Keep it running until Ctrl-C, to look around
+    /// Keep the cluster running until Ctrl-C
     #[arg(long)]
     pub(crate) hold: bool,
-    /// Print one JSON document instead of the story
+    /// Print the result as JSON instead of a step-by-step report
     #[arg(long)]
     pub(crate) json: bool,
 }
@@ -233,150 +378,64 @@ pub(crate) struct Demo {
 /// `dunlin init`
 #[derive(Debug, Args)]
 pub(crate) struct Init {
-    /// This node's name [default: the host's name]
-    #[arg(long, value_name = "N")]
+    /// Set this node's name [default: the host name]
+    #[arg(long, value_name = "NAME")]
     pub(crate) name: Option<String>,
-    /// Address and port at which other nodes will reach this one, for the join command
+    /// Set the address of this node in the printed join command
     #[arg(long, value_name = "ADDR:PORT")]
     pub(crate) advertise: Option<SocketAddr>,
-    /// The addresses of containers and services, as 10.200.0.0/16 [default: a private range that this host has no route to]
+    /// Set the address range for containers and services [default: a private range that this host has no route to]
+    ///
+    /// The service network takes its addresses from this range. It must be a private IPv4 range from /8 to /23, such as
+    /// 10.200.0.0/16.
     #[arg(long, value_name = "CIDR")]
     pub(crate) network_pool: Option<String>,
-    /// How long the printed join token is good, in hours
-    #[arg(long, default_value_t = 24, value_name = "H", value_parser = clap::value_parser!(u32).range(1..))]
+    /// Make the printed join token expire after this many hours, at least 1
+    #[arg(long, default_value_t = 24, value_name = "HOURS", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) token_hours: u32,
-    /// One JSON document
+    /// Print the result as JSON
     #[arg(long)]
     pub(crate) json: bool,
 }
 
-/// `dunlin agent`. Everything can also stand in a TOML file (`--config`) under the same names; what is typed wins.
-#[derive(Debug, Args)]
-pub(crate) struct Agent {
-    /// A node to join by; repeat for more. Host names are resolved again at each try
-    #[arg(long, value_name = "HOST:PORT")]
-    pub(crate) join: Vec<String>,
-    /// The join token; better --token-file or the variable DUNLIN_TOKEN, which other users of the host cannot see
-    #[arg(long, value_name = "T")]
-    pub(crate) token: Option<String>,
-    /// A file with the join token
-    #[arg(long, value_name = "F", conflicts_with = "token")]
-    pub(crate) token_file: Option<PathBuf>,
-    /// This node's name [default: the one it has, of a new node the host's]
-    #[arg(long, value_name = "N")]
-    pub(crate) name: Option<String>,
-    /// Where to listen for other nodes, UDP [default: 0.0.0.0:7400; `::` on a host without IPv4]
-    #[arg(long, value_name = "ADDR:PORT")]
-    pub(crate) bind: Option<SocketAddr>,
-    /// Where other nodes reach this one [default: the bound address, or this host's address towards the first seed]
-    #[arg(long, value_name = "ADDR:PORT")]
-    pub(crate) advertise: Option<SocketAddr>,
-    /// This host's address of the other family, IPv6 beside IPv4: names answer with it too, and containers publish their ports there
-    #[arg(long, value_name = "ADDR")]
-    pub(crate) second_address: Option<IpAddr>,
-    /// Where containers publish ports without host_ip: auto, private (no public address but this node's), all, advertised [default: auto]
-    #[arg(long, value_name = "WHERE")]
-    pub(crate) publish_on: Option<String>,
-    /// The service network: auto (if this host can), on (or fail), user-space (on, without the kernel's WireGuard), off
-    /// [default: the variable DUNLIN_NETWORK, else auto]
-    #[arg(long, value_name = "MODE")]
-    pub(crate) network: Option<String>,
-    /// The UDP port of the service network's tunnel [default: 7401]
-    #[arg(long, value_name = "PORT")]
-    pub(crate) tunnel_port: Option<NonZeroU16>,
-    /// Where to answer DNS, UDP and TCP; repeat for more [default: 127.0.0.1:7453, and unless --workload-dns says otherwise port 53
-    /// of the addresses where other nodes reach this one, if it is free]
-    #[arg(long, value_name = "ADDR:PORT")]
-    pub(crate) dns: Vec<SocketAddr>,
-    /// A network that may ask for names, besides private ones, this host and the flock's nodes; repeat for more. Others are refused
-    #[arg(long, value_name = "NET")]
-    pub(crate) dns_allow: Vec<String>,
-    /// Datagrams a second from one client (this host excepted), to one thread of the server, beyond which it must ask by TCP; 0: no limit [default: 5000]
-    #[arg(long, value_name = "N")]
-    pub(crate) dns_rate: Option<u32>,
-    /// A resolver for names of other zones, or of one; repeat for more. Names for which there is none are refused
-    #[arg(long, value_name = "[ZONE=]ADDR[:PORT]")]
-    pub(crate) dns_forward: Vec<String>,
-    /// Where containers find this node's DNS, port 53: an address, `off`, or `auto`, the engine's own network if the port is free
-    /// there. They then ask it for all names, which it forwards to --dns-forward or else this host's resolvers. So do processes, at a
-    /// loopback address, if the agent is root and this is not `off` [default: auto]
-    #[arg(long, value_name = "ADDR|auto|off")]
-    pub(crate) workload_dns: Option<String>,
-    /// The zone of names [default: dunlin.internal]
-    #[arg(long, value_name = "ZONE")]
-    pub(crate) domain: Option<String>,
-    /// A label of this node; repeat for more
-    #[arg(long, value_name = "K=V")]
-    pub(crate) label: Vec<String>,
-    /// The zone that this node is in; the label `zone`
-    #[arg(long, value_name = "Z")]
-    pub(crate) zone: Option<String>,
-    /// CPUs to give to workloads [default: all that this agent may use]
-    #[arg(long, value_name = "N")]
-    pub(crate) cpus: Option<String>,
-    /// Memory to give to workloads, as 512M or 4G [default: all that this agent may use]
-    #[arg(long, value_name = "N")]
-    pub(crate) memory: Option<String>,
-    /// CPUs of what this agent may use to keep for the host, as 0.5; not with --cpus [default: none]
-    #[arg(long, value_name = "N", conflicts_with = "cpus")]
-    pub(crate) reserve_cpus: Option<String>,
-    /// Memory of what this agent may use to keep for the host, as 512M; not with --memory [default: none]
-    #[arg(long, value_name = "N", conflicts_with = "memory")]
-    pub(crate) reserve_memory: Option<String>,
-    /// Processes to give to workloads [default: what the kernel allows]
-    #[arg(long, value_name = "N")]
-    pub(crate) pids: Option<u64>,
-    /// Disk to give to workloads, as in 100G [default: the data directory's file system]
-    #[arg(long, value_name = "N")]
-    pub(crate) disk: Option<String>,
-    /// Devices to give to workloads; repeat for more. NVIDIA's and AMD's GPUs are found; gpu=0 gives none [default: the GPUs found]
-    #[arg(long, value_name = "KIND=COUNT[:MODEL]")]
-    pub(crate) device: Vec<String>,
-    /// How long this node's certificates are good, as 90d, 12h or 30m; renewed in the last third [default: 90d]
-    #[arg(long, value_name = "T")]
-    pub(crate) certificate_lifetime: Option<String>,
-    /// Range of ports for workloads that leave the choice to the node [default: 20000-32000]
-    #[arg(long, value_name = "A-B")]
-    pub(crate) ports: Option<String>,
-    /// Replicas a minute that this node takes from fuller ones once it has joined, has come back, or is drained no more, until it has
-    /// its share; 0: none [default: 6]
-    #[arg(long, value_name = "N")]
-    pub(crate) rebalance: Option<u32>,
-    /// A TOML file with the same options
-    #[arg(long, value_name = "F")]
-    pub(crate) config: Option<PathBuf>,
-}
-
-/// How durable a write must be before it is answered.
+/// Options that set how durable a write must be before the agent replies.
 #[derive(Debug, Args)]
 pub(crate) struct Durability {
-    /// How many nodes must have it on disk, this one included, or `all` [default: one more, where there is one]
-    #[arg(long, value_name = "K")]
+    /// Wait until N nodes, including this one, have the write on disk, or `all` [default: this node and one more, if
+    /// there is one]
+    ///
+    /// A number is waited for until --timeout. `all` does not wait for nodes that are down or go down meanwhile, and
+    /// the default does not wait once no other node is up. A warning names those nodes; they receive the write when
+    /// they return.
+    ///
+    /// A warning also names nodes that did not confirm in time, or that returned while `all` was waiting for others.
+    /// Exits with 3 if fewer nodes have the write than requested.
+    #[arg(long, value_name = "N|all")]
     pub(crate) ack: Option<String>,
-    /// How long to wait, in seconds
-    #[arg(long, default_value_t = 60, value_name = "S", value_parser = clap::value_parser!(u32).range(1..=3_600))]
+    /// Give up waiting after this many seconds, at most 3600
+    #[arg(long, default_value_t = 60, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..=3_600))]
     pub(crate) timeout: u32,
 }
 
 /// `dunlin ps`
 #[derive(Debug, Args)]
 pub(crate) struct Ps {
-    /// Only this stack, service or replica: shop, shop/web, web.2
+    /// Show only this stack, service or replica, such as shop, shop/web or web.2
     pub(crate) what: Option<String>,
-    /// Also what was lost with its node and runs elsewhere by now
+    /// Include replicas that were lost with their node and are ready elsewhere
     #[arg(short, long)]
     pub(crate) all: bool,
     #[command(flatten)]
     pub(crate) listing: Listing,
 }
 
-/// Options of every listing and question.
+/// Options shared by the commands that read cluster state.
 #[derive(Debug, Args)]
 pub(crate) struct Listing {
-    /// One JSON document
+    /// Print the result as JSON
     #[arg(long)]
     pub(crate) json: bool,
-    /// Wait until this node holds the write whose reply carried this stamp
+    /// Wait until this node has the write that returned this timestamp (`hlc` in its JSON output)
     #[arg(long, value_name = "HLC")]
     pub(crate) at_least: Option<u64>,
 }
@@ -384,13 +443,13 @@ pub(crate) struct Listing {
 /// `dunlin events`
 #[derive(Debug, Args)]
 pub(crate) struct Events {
-    /// Go on until Ctrl-C
+    /// Keep printing new events until Ctrl-C
     #[arg(short, long)]
     pub(crate) follow: bool,
-    /// One JSON document; with --follow one a line
+    /// Print the result as JSON; with --follow, one object per line
     #[arg(long)]
     pub(crate) json: bool,
-    /// Wait until this node holds the write whose reply carried this stamp
+    /// Wait until this node has the write that returned this timestamp (`hlc` in its JSON output)
     #[arg(long, value_name = "HLC")]
     pub(crate) at_least: Option<u64>,
 }
@@ -398,98 +457,22 @@ pub(crate) struct Events {
 /// `dunlin rm`
 #[derive(Debug, Args)]
 pub(crate) struct Rm {
-    /// Which stack; or which service, with its stack
+    /// The stack to remove, or one of its services
     #[arg(value_name = "STACK[/SERVICE]")]
     pub(crate) stack: String,
-    /// Also the volumes that the stack made, with their data
+    /// Also delete the volumes that the stack created, with their data
+    ///
+    /// Works only for a whole stack, and includes volumes of services that were removed earlier. External volumes and
+    /// volumes without a home node are kept.
+    ///
+    /// If a volume cannot be removed, the others still are, and the first failure sets the exit code.
     #[arg(long)]
     pub(crate) volumes: bool,
     #[command(flatten)]
     pub(crate) durability: Durability,
-    /// One JSON document
+    /// Print the result as JSON
     #[arg(long)]
     pub(crate) json: bool,
-}
-
-/// `dunlin conflicts`
-#[derive(Debug, Args)]
-pub(crate) struct Conflicts {
-    #[command(flatten)]
-    pub(crate) listing: Listing,
-    #[command(subcommand)]
-    pub(crate) command: Option<ConflictCommand>,
-}
-
-/// What can be done about conflicts.
-#[derive(Debug, Subcommand)]
-pub(crate) enum ConflictCommand {
-    /// Keep one version of a service or stack, for good and everywhere
-    Resolve(Resolve),
-}
-
-/// `dunlin conflicts resolve`
-#[derive(Debug, Args)]
-pub(crate) struct Resolve {
-    /// What is in conflict, as listed: shop/web, web, or the whole stack shop
-    pub(crate) what: String,
-    /// Which version stays: its number or name in the list, or `in-force`
-    #[arg(long, value_name = "VERSION")]
-    pub(crate) keep: String,
-    #[command(flatten)]
-    pub(crate) durability: Durability,
-    /// One JSON document
-    #[arg(long)]
-    pub(crate) json: bool,
-}
-
-/// `dunlin ca`
-#[derive(Debug, Subcommand)]
-pub(crate) enum Ca {
-    /// Replace the authority: all nodes move to a new one, then the old one is trusted no more
-    #[command(
-        after_help = "No connection is dropped. Tokens name the old authority and become worthless; make new ones.\n\
-                      `dunlin status` tells how far it has come.\n\nExample:\n  dunlin ca rotate"
-    )]
-    Rotate {
-        /// One JSON document
-        #[arg(long)]
-        json: bool,
-    },
-}
-
-/// `dunlin token`
-#[derive(Debug, Subcommand)]
-pub(crate) enum Token {
-    /// Make a token and print the join command
-    #[command(
-        after_help = "Uses are counted from admissions, by every node for itself: nodes that cannot hear each other may each \
-                      admit up to the limit.\n\nExamples:\n  dunlin token create --label attic --hours 1\n  dunlin token \
-                      create --uses 3"
-    )]
-    Create {
-        /// What it is for
-        #[arg(long, default_value = "")]
-        label: String,
-        /// How long it is good
-        #[arg(long, default_value_t = 24, value_name = "H", value_parser = clap::value_parser!(u32).range(1..))]
-        hours: u32,
-        /// How many nodes it may admit; without it, as many as show it
-        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
-        uses: Option<u32>,
-        /// One JSON document
-        #[arg(long)]
-        json: bool,
-    },
-    /// Tokens, without their secrets
-    Ls(Listing),
-    /// Make a token worthless
-    Rm {
-        /// Its id, from `dunlin token ls`
-        id: String,
-        /// One JSON document
-        #[arg(long)]
-        json: bool,
-    },
 }
 
 #[cfg(test)]
@@ -497,10 +480,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_that_would_have_ended_already_is_refused() {
+    fn token_lifetime_of_zero_hours_is_rejected() {
         for words in ["dunlin init --token-hours", "dunlin token create --hours"] {
-            let is_taken = |hours| Typed::try_parse_from(words.split(' ').chain([hours])).is_ok();
-            assert_eq!(["0", "1"].map(is_taken), [false, true], "{words}");
+            let is_accepted = |hours| Cli::try_parse_from(words.split(' ').chain([hours])).is_ok();
+            assert_eq!(["0", "1"].map(is_accepted), [false, true], "{words}");
         }
     }
 }

@@ -1,4 +1,5 @@
-//! The way to the local agent: HTTP/1.1 over its unix socket, written by hand because one request a connection is all there is.
+//! The client for the local agent's API: HTTP/1.1 over a unix socket. It is written by hand because each connection
+//! carries only one request.
 
 use std::io::{BufRead as _, BufReader, Read, Write as _};
 use std::os::unix::net::UnixStream;
@@ -9,16 +10,16 @@ use dunlin_agent::api::types::ErrorBody;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::command::{OF_ROOT, default_data_dir};
+use crate::command::{ROOT_DATA_DIR, default_data_dir};
 use crate::failure::{Failure, Kind};
 
-/// Longest wait for an answer's first byte beyond the time that the request itself allows.
-const SLACK: Duration = Duration::from_secs(15);
-/// Largest answer that is read whole.
+/// Extra time to wait for the first byte of a response, on top of the request's own timeout.
+const RESPONSE_MARGIN: Duration = Duration::from_secs(15);
+/// The largest response body that is read into memory.
 const MAX_BODY: u64 = 64 << 20;
 
 /// The size of an upload's chunks.
-const UPLOAD_PIECE: u64 = 256 << 10;
+const UPLOAD_CHUNK_SIZE: u64 = 256 << 10;
 
 /// A client of one agent.
 #[derive(Clone, Debug)]
@@ -26,21 +27,22 @@ pub(crate) struct Client {
     socket: PathBuf,
 }
 
-/// What matters of a request while its answer is awaited.
+/// The facts about a request that its timeout and its error messages need.
 #[derive(Clone, Copy, Debug)]
-struct Asked {
-    /// How long the agent has for it.
-    within: Option<Duration>,
-    /// Of a write, what shows whether it is in force: it is as soon as the agent has taken it, also if no answer comes.
-    shown_by: Option<&'static str>,
+struct RequestInfo {
+    /// How long the agent may take to respond.
+    timeout: Option<Duration>,
+    /// For a write, the command that shows whether it took effect. A write applies as soon as the agent accepts it,
+    /// even if the response is lost.
+    check_command: Option<&'static str>,
 }
 
-impl Asked {
-    fn new(method: &str, path: &str, within: Option<Duration>) -> Self {
+impl RequestInfo {
+    fn new(method: &str, path: &str, timeout: Option<Duration>) -> Self {
         let what = path.split(['/', '?']).next().unwrap_or_default();
-        // The first two only ask; they take a file along. What the last one begins ends with it.
-        let is_question = method == "GET" || matches!(what, "plan" | "whatif" | "exec");
-        let shown_by = match what {
+        // `plan` and `whatif` use POST only to send a body. A command started by `exec` stops with its connection.
+        let is_read = method == "GET" || matches!(what, "plan" | "whatif" | "exec");
+        let check_command = match what {
             "ca" => "dunlin status --json",
             "conflicts" => "dunlin conflicts",
             "images" => "dunlin image ls",
@@ -50,76 +52,77 @@ impl Asked {
             "volumes" => "dunlin volume ls",
             _ => "dunlin services",
         };
-        Self { within, shown_by: (!is_question).then_some(shown_by) }
+        Self { timeout, check_command: (!is_read).then_some(check_command) }
     }
 }
 
-/// An answer whose body is still to be read.
-pub(crate) struct Streaming {
+/// A response whose body has not been read yet.
+pub(crate) struct ResponseBody {
     reader: BufReader<UnixStream>,
     chunked: bool,
     left: Option<u64>,
 }
 
-/// A request whose body goes on while its answer is read.
-pub(crate) struct Speaking(UnixStream);
+/// Writes the chunked body of a request, possibly while the response is being read.
+pub(crate) struct RequestBody(UnixStream);
 
-impl Speaking {
-    /// Goes on with this, which is not empty.
-    pub(crate) fn say(&mut self, text: &[u8]) -> std::io::Result<()> {
-        // A chunk (RFC 9112 section 7.1); an empty one would be the last.
+impl RequestBody {
+    /// Sends one chunk of the body.
+    pub(crate) fn send_chunk(&mut self, text: &[u8]) -> std::io::Result<()> {
+        // An empty chunk ends the body (RFC 9112 section 7.1).
         self.0.write_all(&[format!("{:x}\r\n", text.len()).as_bytes(), text, b"\r\n"].concat())
     }
 }
 
-/// A text as part of a query (RFC 3986 section 2.1).
-pub(crate) fn percent(text: &str) -> String {
+/// Percent-encodes text for a query string (RFC 3986 section 2.1).
+pub(crate) fn percent_encode(text: &str) -> String {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_' | b'~' | b'/');
     text.bytes().map(|byte| if plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") }).collect()
 }
 
-/// What to do where no agent answers, by this user's own data directory and root's.
-fn whom_else(socket: &Path, own: &Path, of_root: &Path) -> &'static str {
-    if own != of_root && socket.starts_with(own) && of_root.exists() {
-        return "sudo dunlin ..., as the agent of this host runs as root";
+/// The hint for a missing agent. It suggests `sudo` if the socket is in this user's default data directory and root's
+/// data directory exists.
+fn missing_agent_hint(socket: &Path, own: &Path, root_dir: &Path) -> &'static str {
+    if own != root_dir && socket.starts_with(own) && root_dir.exists() {
+        return "sudo dunlin ..., because the agent on this host runs as root";
     }
-    "start one with `dunlin agent`, or name its directory with --data-dir"
+    "start one with `dunlin agent`, or set its directory with --data-dir"
 }
 
 impl Client {
-    /// Of the agent whose data directory this is.
+    /// Creates a client for the agent with this data directory.
     pub(crate) fn new(data_dir: &Path) -> Self {
         Self { socket: data_dir.join("dunlin.sock") }
     }
 
-    /// Reads a document.
+    /// Sends a GET request and parses the JSON response.
     ///
     /// # Errors
-    /// If the agent is not there, or says no.
+    /// The agent is unreachable or returns an error.
     pub(crate) fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {
-        self.call("GET", path, None, SLACK)
+        self.call("GET", path, None, RESPONSE_MARGIN)
     }
 
-    /// Writes a document, within the time that the request itself allows.
+    /// Sends a POST request with a JSON body. `timeout` is the request's own timeout.
     ///
     /// # Errors
-    /// If the agent is not there, or says no.
+    /// The agent is unreachable or returns an error.
     pub(crate) fn post<B: Serialize, T: DeserializeOwned>(
         &self,
         path: &str,
         body: &B,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<T, Failure> {
         let body = serde_json::to_vec(body).map_err(|e| Failure::failed(e.to_string()))?;
-        self.call("POST", path, Some(body), within + SLACK)
+        self.call("POST", path, Some(body), timeout + RESPONSE_MARGIN)
     }
 
-    /// Deletes something, within this time.
+    /// Sends a DELETE request. `timeout` is the request's own timeout.
     ///
     /// # Errors
-    /// If the agent is not there, or says no.
-    pub(crate) fn delete<T: DeserializeOwned>(&self, path: &str, within: Duration) -> Result<T, Failure> {
-        self.call("DELETE", path, None, within + SLACK)
+    /// The agent is unreachable or returns an error.
+    pub(crate) fn delete<T: DeserializeOwned>(&self, path: &str, timeout: Duration) -> Result<T, Failure> {
+        self.call("DELETE", path, None, timeout + RESPONSE_MARGIN)
     }
 
     fn call<T: DeserializeOwned>(
@@ -127,105 +130,118 @@ impl Client {
         method: &str,
         path: &str,
         body: Option<Vec<u8>>,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<T, Failure> {
-        let asked = Asked::new(method, path, Some(within));
-        self.read_document(self.open(method, path, body, asked)?, method, path, asked)
+        let request = RequestInfo::new(method, path, Some(timeout));
+        self.read_document(self.open(method, path, body, request)?, method, path, request)
     }
 
-    /// Uploads a stream of any length. The agent has `within` to answer after its end.
+    /// Uploads a stream of any length. The agent must respond within `timeout` after the upload ends.
     ///
     /// # Errors
-    /// If the stream fails, or the agent is not there, or says no.
+    /// Reading the stream fails, or the agent is unreachable or returns an error.
     pub(crate) fn put<T: DeserializeOwned>(
         &self,
         path: &str,
         mut body: impl Read,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<T, Failure> {
-        let asked = Asked::new("PUT", path, Some(within + SLACK));
-        let mut upload = Speaking(self.connect("PUT", path, "transfer-encoding: chunked", asked)?);
+        let request = RequestInfo::new("PUT", path, Some(timeout + RESPONSE_MARGIN));
+        let mut upload = RequestBody(self.connect("PUT", path, "transfer-encoding: chunked", request)?);
         loop {
             let mut piece = Vec::new();
-            body.by_ref().take(UPLOAD_PIECE).read_to_end(&mut piece).map_err(|e| Failure::failed(e.to_string()))?;
-            // An empty chunk ends the body. An agent that refuses stops reading, and its answer says why.
-            if upload.say(&piece).is_err() || piece.is_empty() {
-                return self.read_document(self.answer(upload.0, asked)?, "PUT", path, asked);
+            body.by_ref()
+                .take(UPLOAD_CHUNK_SIZE)
+                .read_to_end(&mut piece)
+                .map_err(|e| Failure::failed(e.to_string()))?;
+            // An empty chunk ends the body. An agent that rejects the upload stops reading, and its response says why.
+            if upload.send_chunk(&piece).is_err() || piece.is_empty() {
+                return self.read_document(self.read_response(upload.0, request)?, "PUT", path, request);
             }
         }
     }
 
     fn read_document<T: DeserializeOwned>(
         &self,
-        mut answer: Streaming,
+        mut response: ResponseBody,
         method: &str,
         path: &str,
-        asked: Asked,
+        request: RequestInfo,
     ) -> Result<T, Failure> {
         let mut text = Vec::new();
-        answer.by_ref().take(MAX_BODY).read_to_end(&mut text).map_err(|e| self.broken(&e, asked))?;
+        response.by_ref().take(MAX_BODY).read_to_end(&mut text).map_err(|e| self.io_failure(&e, request))?;
         serde_json::from_slice(&text).map_err(|e| {
             Failure::failed(format!(
-                "the agent's answer to {method} {path} cannot be read: {e}; is it another version?"
+                "cannot parse the agent's response to {method} {path}: {e}; is the agent another version?"
             ))
         })
     }
 
-    /// Opens a stream that lasts until either side ends it.
+    /// Sends a GET request whose response streams until either side closes it.
     ///
     /// # Errors
-    /// If the agent is not there, or says no.
-    pub(crate) fn stream(&self, path: &str) -> Result<Streaming, Failure> {
-        self.open("GET", path, None, Asked::new("GET", path, None))
+    /// The agent is unreachable or returns an error.
+    pub(crate) fn stream(&self, path: &str) -> Result<ResponseBody, Failure> {
+        self.open("GET", path, None, RequestInfo::new("GET", path, None))
     }
 
-    /// Begins a talk that lasts until either side ends it: a document on a line, then whatever is said.
+    /// Opens a two-way stream that lasts until either side closes it. The body starts with `first` as one line of JSON.
     ///
     /// # Errors
-    /// If the agent is not there, or says no.
-    pub(crate) fn converse<B: Serialize>(&self, path: &str, first: &B) -> Result<(Streaming, Speaking), Failure> {
-        let asked = Asked::new("POST", path, None);
-        let broken = |e: std::io::Error| self.broken(&e, asked);
+    /// The agent is unreachable or returns an error.
+    pub(crate) fn open_session<B: Serialize>(
+        &self,
+        path: &str,
+        first: &B,
+    ) -> Result<(ResponseBody, RequestBody), Failure> {
+        let request = RequestInfo::new("POST", path, None);
+        let broken = |e: std::io::Error| self.io_failure(&e, request);
         let mut line = serde_json::to_vec(first).map_err(|e| Failure::failed(e.to_string()))?;
         line.push(b'\n');
-        let socket = self.connect("POST", path, "transfer-encoding: chunked", asked)?;
-        let mut speaking = Speaking(socket.try_clone().map_err(broken)?);
-        // Who has said no by now does not listen any more: the answer tells.
-        let _refused = speaking.say(&line);
-        Ok((self.answer(socket, asked)?, speaking))
+        let socket = self.connect("POST", path, "transfer-encoding: chunked", request)?;
+        let mut writer = RequestBody(socket.try_clone().map_err(broken)?);
+        // The write fails if the agent has already rejected the request. The response then says why.
+        let _refused = writer.send_chunk(&line);
+        Ok((self.read_response(socket, request)?, writer))
     }
 
-    fn open(&self, method: &str, path: &str, body: Option<Vec<u8>>, asked: Asked) -> Result<Streaming, Failure> {
+    fn open(
+        &self,
+        method: &str,
+        path: &str,
+        body: Option<Vec<u8>>,
+        request: RequestInfo,
+    ) -> Result<ResponseBody, Failure> {
         let body = body.unwrap_or_default();
-        let mut socket = self.connect(method, path, &format!("content-length: {}", body.len()), asked)?;
-        // Who has said no by now, or wants no body, does not listen any more: the answer tells.
-        let _unheard = socket.write_all(&body);
-        self.answer(socket, asked)
+        let mut socket = self.connect(method, path, &format!("content-length: {}", body.len()), request)?;
+        // The write fails if the agent has already rejected the request or expects no body. Read the response anyway.
+        let _ignored = socket.write_all(&body);
+        self.read_response(socket, request)
     }
 
-    /// Begins a request; `length` says where its body ends.
-    fn connect(&self, method: &str, path: &str, length: &str, asked: Asked) -> Result<UnixStream, Failure> {
-        let mut socket = UnixStream::connect(&self.socket).map_err(|e| self.absent(&e))?;
+    /// Connects and sends the request head. `length` is the header that says how the body ends.
+    fn connect(&self, method: &str, path: &str, length: &str, request: RequestInfo) -> Result<UnixStream, Failure> {
+        let mut socket = UnixStream::connect(&self.socket).map_err(|e| self.connect_failure(&e))?;
         let head = format!(
             "{method} /v1/{path} HTTP/1.1\r\nhost: dunlin\r\nconnection: close\r\ncontent-type: application/json\r\n\
              {length}\r\n\r\n"
         );
-        let begun = socket.set_read_timeout(asked.within).and_then(|()| socket.write_all(head.as_bytes()));
-        begun.map_err(|e| self.broken(&e, asked))?;
+        let begun = socket.set_read_timeout(request.timeout).and_then(|()| socket.write_all(head.as_bytes()));
+        begun.map_err(|e| self.io_failure(&e, request))?;
         Ok(socket)
     }
 
-    fn answer(&self, socket: UnixStream, asked: Asked) -> Result<Streaming, Failure> {
-        let broken = |e: std::io::Error| self.broken(&e, asked);
-        let mut answer = Streaming { reader: BufReader::new(socket), chunked: false, left: None };
-        let status = answer.read_head().map_err(broken)?;
+    fn read_response(&self, socket: UnixStream, request: RequestInfo) -> Result<ResponseBody, Failure> {
+        let broken = |e: std::io::Error| self.io_failure(&e, request);
+        let mut response = ResponseBody { reader: BufReader::new(socket), chunked: false, left: None };
+        let status = response.read_head().map_err(broken)?;
         if (200..300).contains(&status) {
-            return Ok(answer);
+            return Ok(response);
         }
         let mut text = Vec::new();
-        answer.by_ref().take(MAX_BODY).read_to_end(&mut text).map_err(broken)?;
+        response.by_ref().take(MAX_BODY).read_to_end(&mut text).map_err(broken)?;
         let unreadable = || ErrorBody {
-            error: format!("the agent answered {status}: {}", String::from_utf8_lossy(&text)),
+            error: format!("the agent returned status {status}: {}", String::from_utf8_lossy(&text)),
             kind: String::new(),
             reason: None,
             remedy: String::new(),
@@ -233,50 +249,50 @@ impl Client {
         Err(Failure::from_api(serde_json::from_slice(&text).unwrap_or_else(|_| unreadable())))
     }
 
-    fn absent(&self, error: &std::io::Error) -> Failure {
+    fn connect_failure(&self, error: &std::io::Error) -> Failure {
         let at = self.socket.display();
         match error.kind() {
             std::io::ErrorKind::PermissionDenied => Failure::new(
                 Kind::Failed,
-                format!("no permission for {at}"),
+                format!("permission denied for {at}"),
                 "run this as root, or as a member of the group that owns the socket",
             ),
             _ => Failure::new(
                 Kind::Failed,
                 format!("no agent answers at {at}: {error}"),
-                whom_else(&self.socket, &default_data_dir(), Path::new(OF_ROOT)),
+                missing_agent_hint(&self.socket, &default_data_dir(), Path::new(ROOT_DATA_DIR)),
             ),
         }
     }
 
-    /// The answer did not come, or not all of it.
-    fn broken(&self, error: &std::io::Error, Asked { within, shown_by }: Asked) -> Failure {
+    /// Describes an I/O error that left the response missing or incomplete.
+    fn io_failure(&self, error: &std::io::Error, RequestInfo { timeout, check_command }: RequestInfo) -> Failure {
         use std::io::ErrorKind::{BrokenPipe, ConnectionReset, TimedOut, UnexpectedEof, WouldBlock};
         let at = self.socket.display();
-        let (kind, what, remedy) = match (error.kind(), within) {
-            (WouldBlock | TimedOut, Some(within)) => (
+        let (kind, what, remedy) = match (error.kind(), timeout) {
+            (WouldBlock | TimedOut, Some(timeout)) => (
                 Kind::TimedOut,
-                format!("the agent at {at} did not answer within {} s", within.as_secs()),
-                "look at its process and its log (`journalctl -u dunlin` where systemd runs it)",
+                format!("the agent at {at} did not answer within {} s", timeout.as_secs()),
+                "check its process and its log (`journalctl -u dunlin` under systemd)",
             ),
             (UnexpectedEof | ConnectionReset | BrokenPipe, _) => {
-                (Kind::Failed, format!("the agent at {at} ended before it had answered"), "dunlin status")
+                (Kind::Failed, format!("the agent at {at} disconnected before it answered"), "dunlin status")
             }
-            _ => (Kind::Failed, format!("talking to the agent at {at}: {error}"), "dunlin status"),
+            _ => (Kind::Failed, format!("cannot talk to the agent at {at}: {error}"), "dunlin status"),
         };
-        if let Some(shown_by) = shown_by {
-            let remedy = format!("`{shown_by}`, here or at another node, before you say it again");
-            return Failure::new(kind, format!("{what}; what you asked for may be in force all the same"), remedy);
+        if let Some(check_command) = check_command {
+            let remedy = format!("check `{check_command}` on this or another node before you retry");
+            return Failure::new(kind, format!("{what}; the change may have been applied anyway"), remedy);
         }
         Failure::new(kind, what, remedy)
     }
 }
 
-impl Streaming {
+impl ResponseBody {
     fn line(&mut self) -> std::io::Result<String> {
         let mut line = String::new();
         self.reader.by_ref().take(16 * 1024).read_line(&mut line)?;
-        // An agent ends each of its lines, unless it ends itself.
+        // A line without a newline means that the agent closed the connection.
         if !line.ends_with('\n') {
             return Err(std::io::ErrorKind::UnexpectedEof.into());
         }
@@ -286,7 +302,7 @@ impl Streaming {
     fn read_head(&mut self) -> std::io::Result<u16> {
         let status = self.line()?;
         let code = status.split_whitespace().nth(1).and_then(|c| c.parse().ok());
-        let bad = || std::io::Error::new(std::io::ErrorKind::InvalidData, format!("no HTTP answer: {status:?}"));
+        let bad = || std::io::Error::new(std::io::ErrorKind::InvalidData, format!("not an HTTP response: {status:?}"));
         let code = code.ok_or_else(bad)?;
         loop {
             let line = self.line()?.to_ascii_lowercase();
@@ -305,7 +321,7 @@ impl Streaming {
         }
     }
 
-    /// Begins the next chunk (RFC 9112 section 7.1); false at the last one.
+    /// Reads the size of the next chunk (RFC 9112 section 7.1). Returns false for the last chunk.
     fn next_chunk(&mut self) -> std::io::Result<bool> {
         let mut line = self.line()?;
         if line.is_empty() {
@@ -319,12 +335,12 @@ impl Streaming {
     }
 }
 
-impl Read for Streaming {
+impl Read for ResponseBody {
     fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
         if self.chunked && self.left == Some(0) && !self.next_chunk()? {
             self.chunked = false;
         }
-        // Asked for nothing, the socket would still be waited for.
+        // Return early: a read of zero bytes would still block on the socket.
         if self.left == Some(0) {
             return Ok(0);
         }
@@ -346,82 +362,89 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_that_breaks_off_does_not_look_complete() {
+    fn truncated_response_is_an_error() {
         let (ours, mut theirs) = UnixStream::pair().expect("sockets");
         theirs.write_all(b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n8\r\nhalf").expect("room");
         drop(theirs);
-        let mut answer = Streaming { reader: BufReader::new(ours), chunked: false, left: None };
-        assert_eq!(answer.read_head().expect("a head"), 200);
-        let ended = answer.read_to_end(&mut Vec::new());
+        let mut response = ResponseBody { reader: BufReader::new(ours), chunked: false, left: None };
+        assert_eq!(response.read_head().expect("a head"), 200);
+        let ended = response.read_to_end(&mut Vec::new());
         assert_eq!(ended.expect_err("it is cut").kind(), std::io::ErrorKind::UnexpectedEof);
     }
 
     #[test]
-    fn an_answer_is_read_though_nobody_listened_to_the_end() {
+    fn response_is_read_if_agent_does_not_read_whole_request() {
         let data = std::env::temp_dir().join(format!("dunlin-client-{}", std::process::id()));
         std::fs::create_dir_all(&data).expect("a folder");
         let client = Client::new(&data);
         let listener = std::os::unix::net::UnixListener::bind(&client.socket).expect("a socket");
         let agent = std::thread::spawn(move || {
-            let (mut socket, _) = listener.accept().expect("somebody asks");
+            let (mut socket, _) = listener.accept().expect("a connection");
             socket.read_exact(&mut [0; 4]).expect("the head is written at once");
             socket.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\nnull").expect("room");
         });
-        // More than a socket holds.
+        // The body is larger than the socket buffer.
         let body = "x".repeat(4 << 20);
-        let answer: Result<Option<u8>, Failure> = client.post("scale", &body, Duration::ZERO);
-        assert_eq!(answer.map_err(|failure| failure.what().to_owned()), Ok(None));
+        let response: Result<Option<u8>, Failure> = client.post("scale", &body, Duration::ZERO);
+        assert_eq!(response.map_err(|failure| failure.message().to_owned()), Ok(None));
         agent.join().expect("it has answered");
         std::fs::remove_dir_all(&data).expect("the folder");
     }
 
     #[test]
-    fn an_agent_that_hangs_is_told_as_one() {
+    fn hung_agent_is_reported_as_timeout() {
         let client = Client::new(Path::new("/srv/dunlin"));
-        let asked = Asked::new("GET", "services", Some(SLACK));
-        let hangs = client.broken(&std::io::ErrorKind::WouldBlock.into(), asked);
+        let request = RequestInfo::new("GET", "services", Some(RESPONSE_MARGIN));
+        let hangs = client.io_failure(&std::io::ErrorKind::WouldBlock.into(), request);
         assert_eq!(hangs.kind, Kind::TimedOut);
-        assert_eq!(hangs.what(), "the agent at /srv/dunlin/dunlin.sock did not answer within 15 s");
-        assert_eq!(client.broken(&std::io::ErrorKind::ConnectionReset.into(), asked).kind, Kind::Failed);
+        assert_eq!(hangs.message(), "the agent at /srv/dunlin/dunlin.sock did not answer within 15 s");
+        assert_eq!(client.io_failure(&std::io::ErrorKind::ConnectionReset.into(), request).kind, Kind::Failed);
     }
 
     #[test]
-    fn a_write_whose_agent_ends_before_it_answers_may_be_in_force() {
+    fn lost_response_to_write_warns_that_it_may_have_been_applied() {
         let (ours, theirs) = UnixStream::pair().expect("sockets");
         drop(theirs);
-        let mut answer = Streaming { reader: BufReader::new(ours), chunked: false, left: None };
-        let ended = answer.read_head().expect_err("nobody answers");
+        let mut response = ResponseBody { reader: BufReader::new(ours), chunked: false, left: None };
+        let ended = response.read_head().expect_err("nobody answers");
         let client = Client::new(Path::new("/srv/dunlin"));
-        let told = |method, path| client.broken(&ended, Asked::new(method, path, Some(SLACK))).what().to_owned();
+        let message = |method, path| {
+            client.io_failure(&ended, RequestInfo::new(method, path, Some(RESPONSE_MARGIN))).message().to_owned()
+        };
         for (method, path) in [("POST", "scale"), ("DELETE", "tokens/1f")] {
-            let what = told(method, path);
-            assert!(what.contains("ended before it had answered") && what.contains("may be in force"), "{what}");
+            let what = message(method, path);
+            assert!(
+                what.contains("disconnected before it answered") && what.contains("may have been applied"),
+                "{what}"
+            );
         }
         for (method, path) in [("GET", "services"), ("POST", "plan?at-least=7")] {
-            assert!(!told(method, path).contains("in force"), "{method} {path}");
+            assert!(!message(method, path).contains("applied"), "{method} {path}");
         }
     }
 
     #[test]
-    fn whether_a_write_is_in_force_is_looked_up_where_it_shows() {
-        for (method, path, shown_by) in [
+    fn each_write_names_the_command_that_shows_its_effect() {
+        for (method, path, check_command) in [
             ("POST", "scale", "dunlin services"),
             ("POST", "tokens", "dunlin token ls"),
             ("DELETE", "volumes/shop_data?forget=true", "dunlin volume ls"),
             ("POST", "nodes/remove", "dunlin nodes"),
             ("POST", "ca/rotate", "dunlin status --json"),
         ] {
-            assert_eq!(Asked::new(method, path, None).shown_by, Some(shown_by), "{method} {path}");
+            assert_eq!(RequestInfo::new(method, path, None).check_command, Some(check_command), "{method} {path}");
         }
     }
 
     #[test]
-    fn who_is_not_root_is_led_to_the_agent_that_is() {
-        // Any folder that is there will do.
+    fn non_root_user_gets_sudo_hint_if_root_has_an_agent() {
+        // Any existing directory can stand for root's data directory.
         let (own, there, gone) = (Path::new("/home/ann/dunlin"), Path::new("/"), Path::new("/none"));
-        let remedy = |data: &str, of_root| whom_else(&Client::new(Path::new(data)).socket, own, of_root);
+        let remedy = |data: &str, root_dir| missing_agent_hint(&Client::new(Path::new(data)).socket, own, root_dir);
         assert!(remedy("/home/ann/dunlin", there).starts_with("sudo dunlin"));
-        for other in [remedy("/home/ann/dunlin", gone), remedy("/srv/dunlin", there), whom_else(there, there, there)] {
+        for other in
+            [remedy("/home/ann/dunlin", gone), remedy("/srv/dunlin", there), missing_agent_hint(there, there, there)]
+        {
             assert!(other.contains("dunlin agent"), "{other}");
         }
     }

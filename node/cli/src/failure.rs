@@ -1,51 +1,51 @@
-//! How a command fails: what was wrong, what to do, and the exit code that its kind decides.
+//! The error type of all commands: a message, a suggested fix, and a kind that sets the exit code.
 
 use std::io::{ErrorKind, IsTerminal as _, Write as _};
 use std::process::ExitCode;
 
 use dunlin_agent::api::types::ErrorBody;
 
-/// Kinds of failures, one an exit code.
+/// The kind of a failure, which sets the exit code.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Kind {
-    /// Something did not work.
+    /// The operation failed.
     Failed,
-    /// What was typed, or a file that was named, is wrong.
+    /// An argument or an input file is invalid.
     Usage,
-    /// Waited in vain.
+    /// The command timed out.
     TimedOut,
-    /// Whoever read the output has seen enough, as `head` does: nobody is told.
-    Unread,
+    /// The reader closed standard output, as `head` does. No message is printed.
+    OutputClosed,
 }
 
-/// A failure for people.
+/// An error to show to the user.
 #[derive(Clone, Debug)]
 pub(crate) struct Failure {
     pub(crate) kind: Kind,
-    what: String,
+    message: String,
     remedy: String,
 }
 
 impl Failure {
-    pub(crate) fn new(kind: Kind, what: impl Into<String>, remedy: impl Into<String>) -> Self {
-        Self { kind, what: what.into(), remedy: remedy.into() }
+    pub(crate) fn new(kind: Kind, message: impl Into<String>, remedy: impl Into<String>) -> Self {
+        Self { kind, message: message.into(), remedy: remedy.into() }
     }
 
-    pub(crate) fn failed(what: impl Into<String>) -> Self {
-        Self::new(Kind::Failed, what, "")
+    pub(crate) fn failed(message: impl Into<String>) -> Self {
+        Self::new(Kind::Failed, message, "")
     }
 
-    pub(crate) fn usage(what: impl Into<String>, remedy: impl Into<String>) -> Self {
-        Self::new(Kind::Usage, what, remedy)
+    pub(crate) fn usage(message: impl Into<String>, remedy: impl Into<String>) -> Self {
+        Self::new(Kind::Usage, message, remedy)
     }
 
-    /// From a write to standard output.
+    /// Converts an error from writing to standard output.
     pub(crate) fn output(error: &std::io::Error) -> Self {
-        let kind = if error.kind() == ErrorKind::BrokenPipe { Kind::Unread } else { Kind::Failed };
+        let kind = if error.kind() == ErrorKind::BrokenPipe { Kind::OutputClosed } else { Kind::Failed };
         Self::new(kind, format!("cannot write to standard output: {error}"), "")
     }
 
-    /// From an error document of the API.
+    /// Converts an error response of the API.
     pub(crate) fn from_api(body: ErrorBody) -> Self {
         let kind = match body.kind.as_str() {
             "bad-request" | "not-found" | "method-not-allowed" => Kind::Usage,
@@ -55,25 +55,25 @@ impl Failure {
         Self::new(kind, body.error, body.remedy)
     }
 
-    /// What was wrong, for whoever goes on without it.
-    pub(crate) fn what(&self) -> &str {
-        &self.what
+    /// The message without the suggested fix, for callers that report the failure and continue.
+    pub(crate) fn message(&self) -> &str {
+        &self.message
     }
 
-    /// Tells it on standard error; where that is closed, nobody.
+    /// Prints the failure on standard error, ignoring write errors.
     pub(crate) fn print(&self) {
-        if self.kind == Kind::Unread {
+        if self.kind == Kind::OutputClosed {
             return;
         }
         let mut out = std::io::stderr();
         let (on, off) = if out.is_terminal() { ("\x1b[31m", "\x1b[0m") } else { ("", "") };
         let remedy = if self.remedy.is_empty() { String::new() } else { format!("  try: {}\n", self.remedy) };
-        let _unheard = write!(out, "{on}error:{off} {}\n{remedy}", self.what);
+        let _ignored = write!(out, "{on}error:{off} {}\n{remedy}", self.message);
     }
 
     pub(crate) fn code(&self) -> ExitCode {
         ExitCode::from(match self.kind {
-            Kind::Failed | Kind::Unread => 1,
+            Kind::Failed | Kind::OutputClosed => 1,
             Kind::Usage => 2,
             Kind::TimedOut => 3,
         })

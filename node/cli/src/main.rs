@@ -1,7 +1,7 @@
-//! The `dunlin` binary: arguments to command to exit code.
+//! The `dunlin` binary: parses the arguments, runs the command and returns its exit code.
 //!
-//! What was typed is parsed in [`args`]; each command lives in its own file under [`command`], ends in data, and is printed
-//! by [`render`]. Exit codes: 0 done, 1 failed, 2 bad usage or bad input, 3 timed out waiting.
+//! [`args`] defines the command line, [`command`] has one module per command, and [`render`] prints the results. Exit
+//! codes: 0 success, 1 failure, 2 invalid usage or input, 3 timeout.
 #![deny(unsafe_code)]
 
 mod args;
@@ -22,8 +22,8 @@ const _: () = assert!(
 );
 
 fn main() -> ExitCode {
-    let typed = args::Typed::try_parse().unwrap_or_else(|error| args::hinted(error).exit());
-    match command::run(typed) {
+    let cli = args::Cli::try_parse().unwrap_or_else(|error| args::add_hint(error).exit());
+    match command::run(cli) {
         Ok(code) => code,
         Err(failure) => {
             failure.print();

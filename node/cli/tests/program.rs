@@ -1,28 +1,28 @@
-//! The program as it is built: with this test cargo builds it beside the others, with the same features, which spares the tests
-//! of whole clusters a build of their own (`.ci/run`).
+//! Tests of the built binary. They also make cargo build it with the other tests and the same features, so the cluster
+//! tests need no build of their own (`.ci/run`).
 
 use std::io::Write as _;
 use std::process::{Command, Stdio};
 
 #[test]
-fn it_says_its_version_and_refuses_what_it_does_not_know() -> Result<(), std::io::Error> {
+fn prints_version_and_rejects_unknown_subcommand() -> Result<(), std::io::Error> {
     let run = |word: &str| Command::new(env!("CARGO_BIN_EXE_dunlin")).arg(word).output();
-    let said = String::from_utf8_lossy(&run("--version")?.stdout).into_owned();
-    assert!(said.contains(env!("CARGO_PKG_VERSION")), "{said}");
+    let text = String::from_utf8_lossy(&run("--version")?.stdout).into_owned();
+    assert!(text.contains(env!("CARGO_PKG_VERSION")), "{text}");
     assert_eq!(run("no-such-command")?.status.code(), Some(2), "bad usage");
     Ok(())
 }
 
 #[test]
-fn what_only_the_program_calls_is_offered_to_nobody() -> Result<(), std::io::Error> {
-    // The variable does not count as typed.
+fn internal_subcommands_are_hidden_from_help_and_completions() -> Result<(), std::io::Error> {
+    // `DUNLIN_DATA_DIR` must not count as an argument, or `dunlin` alone would not print its help.
     let dunlin = |words: &[&str]| {
         Command::new(env!("CARGO_BIN_EXE_dunlin")).args(words).env("DUNLIN_DATA_DIR", "/no/such/folder").output()
     };
     let alone = dunlin(&[])?;
-    let said = String::from_utf8_lossy(&alone.stderr).into_owned();
-    assert_eq!(alone.status.code(), Some(2), "{said}");
-    assert!(said.contains("Begin with:") && !said.contains("demo-guard"), "{said}");
+    let text = String::from_utf8_lossy(&alone.stderr).into_owned();
+    assert_eq!(alone.status.code(), Some(2), "{text}");
+    assert!(text.contains("Get started:") && !text.contains("demo-guard"), "{text}");
     for shell in ["bash", "elvish", "fish", "powershell", "zsh"] {
         let script = dunlin(&["completions", shell])?.stdout;
         let script = String::from_utf8_lossy(&script);
@@ -32,33 +32,33 @@ fn what_only_the_program_calls_is_offered_to_nobody() -> Result<(), std::io::Err
 }
 
 #[test]
-fn whoever_reads_no_further_ends_it_quietly() -> Result<(), std::io::Error> {
+fn closed_output_pipe_exits_quietly() -> Result<(), std::io::Error> {
     let closed = || std::io::pipe().map(|(_reader, writer)| writer);
     let dunlin = || Command::new(env!("CARGO_BIN_EXE_dunlin"));
-    let answer = dunlin().args(["completions", "bash"]).stdout(closed()?).stderr(Stdio::piped()).output()?;
-    let said = String::from_utf8_lossy(&answer.stderr).into_owned();
-    assert_eq!((answer.status.code(), said.as_str()), (Some(1), ""));
-    // No agent answers there, which nobody hears.
+    let result = dunlin().args(["completions", "bash"]).stdout(closed()?).stderr(Stdio::piped()).output()?;
+    let text = String::from_utf8_lossy(&result.stderr).into_owned();
+    assert_eq!((result.status.code(), text.as_str()), (Some(1), ""));
+    // The error about the missing agent goes to a closed standard error.
     let status = dunlin().args(["--data-dir", "/no/such/folder", "events"]).stderr(closed()?).status()?;
     assert_eq!(status.code(), Some(1));
     Ok(())
 }
 
 #[test]
-fn a_part_of_the_order_that_is_not_there_is_refused_with_those_that_are() -> Result<(), std::io::Error> {
-    let typed = ["sim", "place", "--nodes", "n.csv", "--tasks", "t.csv", "--without", "luck"];
-    let answer = Command::new(env!("CARGO_BIN_EXE_dunlin")).args(typed).output()?;
-    let said = String::from_utf8_lossy(&answer.stderr).into_owned();
-    assert_eq!(answer.status.code(), Some(2), "{said}");
-    assert!(said.contains("idle-devices, fragments, uneven, left, size"), "{said}");
+fn unknown_score_part_is_rejected_with_valid_values() -> Result<(), std::io::Error> {
+    let args = ["sim", "place", "--nodes", "n.csv", "--tasks", "t.csv", "--without", "luck"];
+    let result = Command::new(env!("CARGO_BIN_EXE_dunlin")).args(args).output()?;
+    let text = String::from_utf8_lossy(&result.stderr).into_owned();
+    assert_eq!(result.status.code(), Some(2), "{text}");
+    assert!(text.contains("idle-devices, fragments, uneven, left, size"), "{text}");
     Ok(())
 }
 
 #[test]
-fn a_large_world_comes_through_a_pipe_and_is_the_same_with_large_pages() -> Result<(), Box<dyn std::error::Error>> {
+fn large_scenario_from_pipe_has_same_trace_with_and_without_huge_pages() -> Result<(), Box<dyn std::error::Error>> {
     let world = "name: x\nabout: y\nhosts: 300\nstart: joined\nservices: [{name: web, replicas: 1}]\ntimeline: []\n\
                  settle: 1s\nend: 2s\n";
-    // Whoever has set something for the allocator keeps that.
+    // If the user has set `GLIBC_TUNABLES`, dunlin does not enable huge pages.
     let hash = |tunables: Option<&str>| -> Result<String, Box<dyn std::error::Error>> {
         let (reader, mut writer) = std::io::pipe()?;
         writer.write_all(world.as_bytes())?;
@@ -68,9 +68,9 @@ fn a_large_world_comes_through_a_pipe_and_is_the_same_with_large_pages() -> Resu
             .args(["sim", "run", "/dev/stdin", "--nodes", "300", "--json"])
             .stdin(reader)
             .env_remove("GLIBC_TUNABLES");
-        let answer = dunlin.envs(tunables.map(|value| ("GLIBC_TUNABLES", value))).output()?;
-        let said: serde_json::Value = serde_json::from_slice(&answer.stdout)?;
-        Ok(said["trace_hash"].as_str().ok_or("no trace hash")?.to_owned())
+        let result = dunlin.envs(tunables.map(|value| ("GLIBC_TUNABLES", value))).output()?;
+        let text: serde_json::Value = serde_json::from_slice(&result.stdout)?;
+        Ok(text["trace_hash"].as_str().ok_or("no trace hash")?.to_owned())
     };
     assert_eq!(hash(None)?, hash(Some("glibc.malloc.check=0"))?);
     Ok(())
@@ -91,12 +91,12 @@ fn deploy_needs_the_external_secret_that_secret_create_stores() -> Result<(), st
         let mut command = Command::new(env!("CARGO_BIN_EXE_dunlin"));
         command.args(words.split(' ')).current_dir(&dir).env("XDG_CONFIG_HOME", &dir).env("DUNLIN_DATA_DIR", &dir);
         let output = command.output()?;
-        let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-        assert!(!said.contains("hunter2"), "{said}");
-        Ok::<_, std::io::Error>((output.status.code(), said))
+        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        assert!(!text.contains("hunter2"), "{text}");
+        Ok::<_, std::io::Error>((output.status.code(), text))
     };
-    let (code, said) = dunlin("deploy")?;
-    assert!(code == Some(2) && said.contains("dunlin secret create db FILE"), "{said}");
+    let (code, text) = dunlin("deploy")?;
+    assert!(code == Some(2) && text.contains("dunlin secret create db FILE"), "{text}");
 
     assert_eq!(dunlin("secret create db value")?.0, Some(0));
     assert_eq!(std::fs::metadata(dir.join("dunlin/secrets/db"))?.permissions().mode() & 0o777, 0o600);

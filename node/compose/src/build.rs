@@ -1,4 +1,4 @@
-//! How a service's image is built: the checked form of `build`. It stays with the command and never reaches a node.
+//! The validated form of a service's `build`. Only the CLI uses it: it is never sent to a node.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -19,7 +19,7 @@ pub struct Build {
     pub context: BuildContext,
     /// The build's instructions.
     pub dockerfile: Dockerfile,
-    /// Further contexts, by the name that the Dockerfile uses.
+    /// Additional contexts, by the name that the Dockerfile uses.
     pub additional_contexts: BTreeMap<String, BuildContext>,
     /// The build arguments that have a value.
     pub args: BTreeMap<String, String>,
@@ -27,7 +27,7 @@ pub struct Build {
     pub labels: BTreeMap<String, String>,
     /// Secrets, by the id that the Dockerfile uses.
     pub secrets: BTreeMap<String, BuildSecret>,
-    /// The path of a key or an agent's socket for each id; none for the user's SSH agent.
+    /// For each id, the path of a key or of an agent's socket. `None` means the user's SSH agent.
     pub ssh: BTreeMap<String, Option<String>>,
     /// The stage to build.
     pub target: Option<String>,
@@ -37,7 +37,7 @@ pub struct Build {
     pub isolation: Option<String>,
     /// The platforms: the service's `platform`, or else `platforms`.
     pub platforms: Vec<String>,
-    /// Further names of the image.
+    /// Additional names of the image.
     pub tags: Vec<String>,
     /// Caches to read.
     pub cache_from: Vec<String>,
@@ -63,12 +63,12 @@ pub struct Build {
     pub sbom: Option<String>,
 }
 
-/// Where the files of a build come from.
+/// The source of a build's files.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum BuildContext {
     /// A folder of this machine.
     Folder(String),
-    /// A Git repository, an archive or an image, as the builder reads the address.
+    /// The address of a Git repository, an archive or an image. The builder interprets it.
     Address(String),
     /// The image that another service builds.
     Service(ServiceName),
@@ -92,14 +92,14 @@ pub enum Dockerfile {
     Inline(String),
 }
 
-/// Where the value of a build's secret is.
+/// The source of a build secret's value.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum BuildSecret {
-    /// In a file, which the builder reads.
+    /// The path of a file, which the builder reads.
     File(String),
     /// The value of a variable.
     Value(Content),
-    /// In this variable, which is not set. Only a build fails for that.
+    /// The name of a variable that is not set. This is an error only when the image is built.
     UnsetVariable(String),
 }
 

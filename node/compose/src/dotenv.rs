@@ -1,9 +1,9 @@
-//! `.env`, and what `env_file` and `label_file` name: variables by the rules of the library that Compose uses.
+//! Parses `.env` files and the files in `env_file` and `label_file`, by the rules of the library that Compose uses.
 //!
-//! `NAME=value` on each line, also with `export` before it or `:` for `=`. Without quotes a value ends with its line, or before
-//! ` #` within it; in quotes it may have several lines. Variables are replaced, except in single quotes.
+//! Each line is `NAME=value`. It may start with `export`, and may use `:` instead of `=`. An unquoted value ends at the
+//! end of the line or before ` #`. A quoted value may span lines. Variables are expanded, except in single quotes.
 //!
-//! Passwords stand in such files: no message may repeat anything of a value, or of a line that could be a piece of one.
+//! These files hold passwords, so no message may quote a value, or a line that could be part of one.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -14,27 +14,27 @@ use crate::interpolate::{self, MAX_EXPANDED, Variables};
 use crate::parse::Source;
 use crate::problem::{Log, Mark, Problem};
 
-const FORM: &str = "write NAME=value, or begin the line with '#'";
-const NAMELESS: &str = "this line does not begin with the name of a variable";
+const FORM: &str = "write NAME=value, or start the line with '#'";
+const NO_NAME: &str = "this line does not start with a variable name";
 
-/// What a `.env` file says.
+/// The parsed content of `.env` files.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Dotenv {
-    /// Its variables, by name.
+    /// The variables, by name.
     pub variables: BTreeMap<String, String>,
-    /// What its author should know, sorted by place.
+    /// The warnings, sorted by position.
     pub warnings: Vec<Problem>,
 }
 
-/// Reads `.env` files, of which the later ones win. `given` answers for the variables that come first.
+/// Parses `.env` files. Later files win. `given` looks up the variables that take precedence in expansions.
 ///
 /// # Errors
-/// All problems of the files, sorted by place, at least one.
+/// Returns all errors in the files, sorted by position. The list is never empty.
 pub fn dotenv(sources: &[Source<'_>], given: &dyn Fn(&str) -> Option<String>) -> Result<Dotenv, Vec<Problem>> {
     let mut log = Log::new("");
-    let (mut found, mut left) = (Found::new(), MAX_EXPANDED);
+    let (mut found, mut budget) = (VariableMap::new(), MAX_EXPANDED);
     for source in sources {
-        read((source.text, log.file(source.file)), given, &mut left, &mut found, &mut log);
+        read((source.text, log.register_file(source.file)), given, &mut budget, &mut found, &mut log);
     }
     let is_clean = log.is_clean();
     let (errors, warnings) = log.finish();
@@ -42,26 +42,26 @@ pub fn dotenv(sources: &[Source<'_>], given: &dyn Fn(&str) -> Option<String>) ->
     if is_clean { Ok(Dotenv { variables, warnings }) } else { Err(errors) }
 }
 
-/// Variables by name, each with its place.
-pub(crate) type Found = BTreeMap<String, (String, Mark)>;
+/// Variables by name, each with its value and position.
+pub(crate) type VariableMap = BTreeMap<String, (String, Mark)>;
 
-/// Adds what the text of a file says to what those before it said. `given` answers for the variables that come first, and so
-/// many bytes may come of others.
+/// Parses one file and adds its variables to `found`. `given` looks up the variables that take precedence in
+/// expansions. `budget` is the number of bytes that expansions may still produce.
 pub(crate) fn read(
     (text, file): (&str, u32),
     given: Variables<'_>,
-    left: &mut usize,
-    found: &mut Found,
+    budget: &mut usize,
+    found: &mut VariableMap,
     log: &mut Log<'_>,
 ) {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text).replace("\r\n", "\n");
     let (mut rest, mut mark) = (text.as_str(), Mark::start(file));
     while !rest.is_empty() {
-        let Statement { variable, length } = statement(rest, mark, log);
+        let Statement { variable, length } = read_statement(rest, mark, log);
         if let Some((name, template)) = variable {
             let known = |key: &str| given(key).or_else(|| found.get(key).map(|(value, _)| value.clone()));
             let value = match template {
-                Some(template) => interpolate::text(&template, (name, mark), &known, left, log),
+                Some(template) => interpolate::expand_secret(&template, (name, mark), &known, budget, log),
                 None => given(name),
             };
             found.extend(value.map(|value| (name.to_string(), (value, mark))));
@@ -72,8 +72,8 @@ pub(crate) fn read(
     }
 }
 
-/// The same of a file whose values stand for themselves, quotes, comments and dollar signs included: `format: raw`.
-pub(crate) fn raw((text, file): (&str, u32), given: Variables<'_>, found: &mut Found, log: &mut Log<'_>) {
+/// Parses a file with `format: raw` into `found`. Its values are literal, including quotes, `#` and dollar signs.
+pub(crate) fn read_raw((text, file): (&str, u32), given: Variables<'_>, found: &mut VariableMap, log: &mut Log<'_>) {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     for (text, line) in text.lines().zip(1..) {
         let (text, mark) = (text.trim_start(), Mark { line, ..Mark::start(file) });
@@ -82,22 +82,22 @@ pub(crate) fn raw((text, file): (&str, u32), given: Variables<'_>, found: &mut F
         }
         let (name, value) = text.split_once('=').map_or((text, None), |(name, value)| (name, Some(value.to_string())));
         if name.is_empty() || name.contains(char::is_whitespace) {
-            log.error(mark, "", NAMELESS, FORM);
+            log.error(mark, "", NO_NAME, FORM);
         } else if let Some(value) = value.or_else(|| given(name)) {
             found.insert(name.to_string(), (value, mark));
         }
     }
 }
 
-/// What begins with a line.
+/// One assignment, comment or empty line.
 struct Statement<'t> {
-    /// A name, and its value with variables that are still to be replaced; a name alone stands for the variable that is given.
+    /// The name and the unexpanded value. A name without a value takes the value of the caller's variable.
     variable: Option<(&'t str, Option<String>)>,
-    /// Bytes up to the next one.
+    /// The number of bytes up to the next statement.
     length: usize,
 }
 
-fn statement<'t>(text: &'t str, mark: Mark, log: &mut Log<'_>) -> Statement<'t> {
+fn read_statement<'t>(text: &'t str, mark: Mark, log: &mut Log<'_>) -> Statement<'t> {
     let line = text.split('\n').next().unwrap_or_default();
     let none = Statement { variable: None, length: line.len() + 1 };
     if line.trim().is_empty() || line.trim_start().starts_with('#') {
@@ -108,12 +108,12 @@ fn statement<'t>(text: &'t str, mark: Mark, log: &mut Log<'_>) -> Statement<'t> 
     let exported = name.strip_prefix("export").filter(|name| name.starts_with(char::is_whitespace));
     let name = exported.map_or(name, str::trim_start);
     let is_inner = |c: char| c.is_alphanumeric() || matches!(c, '_' | '.' | '-' | '[' | ']');
-    // A row of `=` as a ruler sets a variable without a name, which nothing can use.
+    // A separator line of `=` signs would set a variable without a name, so it is skipped.
     if name.is_empty() {
         return none;
     }
     if !name.chars().all(is_inner) {
-        log.error(mark, "", NAMELESS, FORM);
+        log.error(mark, "", NO_NAME, FORM);
         return none;
     }
     let Some(value) = value else { return Statement { variable: Some((name, None)), ..none } };
@@ -123,19 +123,20 @@ fn statement<'t>(text: &'t str, mark: Mark, log: &mut Log<'_>) -> Statement<'t> 
         return Statement { variable: Some((name, Some(value.trim().to_string()))), ..none };
     };
     let inside = line.len() - begin.len() + 1;
-    let Some((value, length)) = text.get(inside..).and_then(|text| in_quotes(text, quote)) else {
+    let Some((value, length)) = text.get(inside..).and_then(|text| read_quoted(text, quote)) else {
         log.error(mark, name, format!("a {quote} is never closed"), "close it, or remove it");
         return Statement { variable: None, length: text.len() };
     };
     let after = text.get(inside + length..).and_then(|text| text.split('\n').next()).unwrap_or_default();
     if !after.trim().is_empty() && !after.trim_start().starts_with('#') {
-        log.warn(mark, name, format!("the value ends at the closing {quote}, and more follows"), "put all into quotes");
+        log.warn(mark, name, format!("unexpected text after the closing {quote}"), "quote the whole value");
     }
     Statement { variable: Some((name, Some(value))), length: inside + length }
 }
 
-/// What stands in quotes, as a template, and how many bytes it has with the closing one; none if that is missing.
-fn in_quotes(text: &str, quote: char) -> Option<(String, usize)> {
+/// Reads a quoted value. Returns it as a template for interpolation, with its length in bytes including the closing
+/// quote. Returns `None` if the quote is not closed.
+fn read_quoted(text: &str, quote: char) -> Option<(String, usize)> {
     let mut value = String::new();
     let mut chars = text.char_indices();
     while let Some((at, c)) = chars.next() {
@@ -167,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn values() {
+    fn values_are_parsed_like_compose() {
         let cases = [
             ("A=b", "b"),
             ("\u{feff}A=b\r\n", "b"),
@@ -209,9 +210,9 @@ mod tests {
     }
 
     #[test]
-    fn problems_have_a_line() {
+    fn errors_report_their_line() {
         let cases = [
-            ("A=b\nsome words", ".env:2:1: (document): this line does not begin with the name of a variable"),
+            ("A=b\nsome words", ".env:2:1: (document): this line does not start with a variable name"),
             ("A='b\n'\nB=\"c\nC=d", ".env:3:1: B: a \" is never closed"),
             ("\nA=b${", ".env:2:1: A: '${' is not followed by a variable's name"),
             ("A=${B:?say it}", ".env:1:1: A: the required variable B is not set: say it"),
@@ -223,26 +224,26 @@ mod tests {
     }
 
     #[test]
-    fn raw_values_stand_for_themselves() {
-        let (mut found, mut log) = (Found::new(), Log::new("f"));
+    fn raw_format_keeps_values_literal() {
+        let (mut found, mut log) = (VariableMap::new(), Log::new("f"));
         let text = "A=\"b\" # c\n\n  # d\n  B='$A' \r\nGIVEN\nGONE\nC=";
-        raw((text, 0), &|name| (name == "GIVEN").then(|| "here".into()), &mut found, &mut log);
+        read_raw((text, 0), &|name| (name == "GIVEN").then(|| "here".into()), &mut found, &mut log);
         let values: Vec<(&str, &str)> =
             found.iter().map(|(name, (value, _))| (name.as_str(), value.as_str())).collect();
         assert_eq!(values, [("A", "\"b\" # c"), ("B", "'$A' "), ("C", ""), ("GIVEN", "here")]);
-        raw(("A=b\nsome words=c", 0), &|_| None, &mut found, &mut log);
+        read_raw(("A=b\nsome words=c", 0), &|_| None, &mut found, &mut log);
         assert_eq!(log.finish().0.iter().map(|problem| problem.line).collect::<Vec<_>>(), [2]);
     }
 
     #[test]
-    fn nothing_of_a_value_is_repeated() {
+    fn messages_never_quote_a_value() {
         let secrets =
             ["A=hunter2${", "A=hunter2${x!hunter2}", "A='b' hunter2", "A=\"hunter2", "hunter2 hunter2", "A=$hunter2"];
         for text in secrets {
-            let said = read(text).map_or_else(|problems| problems, |found| found.warnings);
+            let messages = read(text).map_or_else(|problems| problems, |found| found.warnings);
             assert!(
-                !said.is_empty() && said.iter().all(|problem| !problem.to_string().contains("hunter2")),
-                "{said:?}"
+                !messages.is_empty() && messages.iter().all(|problem| !problem.to_string().contains("hunter2")),
+                "{messages:?}"
             );
         }
     }

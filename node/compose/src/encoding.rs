@@ -1,13 +1,13 @@
-//! From the bytes of a file to its text.
+//! Decodes the bytes of a file into text.
 //!
-//! Compose files are UTF-8 or UTF-16, as in Docker Compose. All other files are UTF-8. Latin-1 is never guessed: a wrong
-//! guess would silently change a password. No message repeats a byte of the file.
+//! Compose files are UTF-8 or UTF-16, as in Docker Compose. All other files are UTF-8. Latin-1 is never guessed: a
+//! wrong guess would silently change a password. No message quotes the content of the file.
 
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::fmt;
 
-/// Why the bytes of a file are no text that dunlin reads.
+/// Why a file cannot be decoded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum EncodingError {
     /// This line is not UTF-8.
@@ -21,7 +21,7 @@ pub enum EncodingError {
 }
 
 impl EncodingError {
-    /// What to do about it.
+    /// How to fix the file.
     #[must_use]
     pub const fn remedy(self) -> &'static str {
         match self {
@@ -38,17 +38,17 @@ impl fmt::Display for EncodingError {
         match self {
             Self::NotUtf8(line) => write!(f, "line {line} is not UTF-8, probably Latin-1 or Windows-1252"),
             Self::BrokenUtf16(line) => write!(f, "line {line} is not valid UTF-16"),
-            Self::Utf16 => f.write_str("the file is UTF-16 from line 1 on, and must be UTF-8"),
-            Self::Utf32 => f.write_str("the file is UTF-32 from line 1 on, and must be UTF-8"),
+            Self::Utf16 => f.write_str("the file is UTF-16, but must be UTF-8"),
+            Self::Utf32 => f.write_str("the file is UTF-32, but must be UTF-8"),
         }
     }
 }
 
 impl core::error::Error for EncodingError {}
 
-/// An encoding with more than one byte to each character.
+/// An encoding that uses more than one byte for every character.
 enum Wide {
-    /// With the function that reads a code unit in the file's byte order.
+    /// Holds the function that reads a code unit in the file's byte order.
     Utf16(fn([u8; 2]) -> u16),
     Utf32,
 }

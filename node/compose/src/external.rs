@@ -1,11 +1,12 @@
-//! Where the values of external secrets and configs are: in files on the machine that deploys.
+//! Locates the values of external secrets and configs, which are files on the machine that deploys.
 //!
-//! `dunlin secret create` writes them. A deploy reads them like a secret's `file`, so they travel with the service.
+//! `dunlin secret create` writes these files. A deploy reads them like a secret's `file`, and sends them with the
+//! service.
 
 use alloc::format;
 use alloc::string::String;
 
-/// The two kinds of external values. Each has its own names, as in Docker Swarm.
+/// The two kinds of external values. Each has its own namespace, as in Docker Swarm.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ExternalKind {
     /// Declared under `secrets`.
@@ -32,7 +33,7 @@ impl ExternalKind {
         format!("{}/dunlin/{}s", base.as_deref().unwrap_or(".config"), self.as_str())
     }
 
-    /// The command that gives a value to this name.
+    /// The command that stores a value under this name.
     #[must_use]
     pub fn create_command(self, name: &str) -> String {
         let flag = if self == Self::Config { " --config" } else { "" };
@@ -40,7 +41,7 @@ impl ExternalKind {
     }
 }
 
-/// True for a valid name of an external value. Such a name is a file's name, and cannot lead out of its folder.
+/// True for a valid name of an external value. A valid name is a file name that cannot escape its folder.
 #[must_use]
 pub fn is_external_name(name: &str) -> bool {
     (1..=200).contains(&name.len())

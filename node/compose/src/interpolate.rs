@@ -1,7 +1,8 @@
-//! `${V}` in values: Compose's rules, applied to every value under `services` and to `name`, never to keys. And in files of
-//! variables, whose values may be secrets: nothing of them comes into a message.
+//! Expands `${V}` by Compose's rules, in the values of a Compose file (never in keys) and in variable files. The values
+//! of a variable file may be secrets, so messages never quote them.
 //!
-//! A result that became empty stays a text: `replicas: ${N}` with `N` unset is refused as an empty text, not read as absent.
+//! An empty result is still a string: `replicas: ${N}` with `N` unset is refused as an empty string, not read as
+//! absent.
 
 use alloc::format;
 use alloc::string::String;
@@ -13,43 +14,49 @@ use crate::value::quoted;
 /// Looks a variable up.
 pub(crate) type Variables<'v> = &'v dyn Fn(&str) -> Option<String>;
 
-/// How deep defaults may hold further variables.
+/// Maximum nesting depth of variables inside defaults.
 const MAX_NESTING: usize = 8;
-/// Bytes that all expansions of a file, and of all that it names, may produce.
+/// Maximum number of bytes that all expansions in a project may produce.
 pub(crate) const MAX_EXPANDED: usize = 8 << 20;
 
-const DOLLAR: &str = "write '$$' for a dollar sign that is meant as such";
+const DOLLAR: &str = "write '$$' for a literal dollar sign";
 
-/// Replaces the variables of all values of a tree, whose expansions may have so many bytes more.
-pub(crate) fn tree(node: &mut Node, path: &str, variables: Variables<'_>, left: &mut usize, log: &mut Log<'_>) {
-    let mut pass = Pass { variables, log, left: *left, is_secret: false };
-    pass.node(node, path);
-    *left = pass.left;
+/// Expands the variables in all values of a tree. `budget` is the number of bytes that expansions may still produce.
+pub(crate) fn expand_tree(
+    node: &mut Node,
+    path: &str,
+    variables: Variables<'_>,
+    budget: &mut usize,
+    log: &mut Log<'_>,
+) {
+    let mut pass = Expander { variables, log, budget: *budget, is_secret: false };
+    pass.expand_node(node, path);
+    *budget = pass.budget;
 }
 
-/// Replaces the variables of one value of a file of variables, likewise; none if it is wrong.
-pub(crate) fn text(
+/// Expands the variables in one value of a variable file. Logs an error and returns `None` if the value is invalid.
+pub(crate) fn expand_secret(
     text: &str,
     (path, mark): (&str, Mark),
     variables: Variables<'_>,
-    left: &mut usize,
+    budget: &mut usize,
     log: &mut Log<'_>,
 ) -> Option<String> {
-    let mut pass = Pass { variables, log, left: *left, is_secret: true };
-    let found = pass.text(text, path, mark);
-    *left = pass.left;
-    found.map_err(|Fault { what, remedy }| log.broken(mark, path, what, remedy)).ok()
+    let mut pass = Expander { variables, log, budget: *budget, is_secret: true };
+    let found = pass.expand_text(text, path, mark);
+    *budget = pass.budget;
+    found.map_err(|Fault { what, remedy }| log.error_and_mute(mark, path, what, remedy)).ok()
 }
 
-struct Pass<'v, 'l, 'f> {
+struct Expander<'v, 'l, 'f> {
     variables: Variables<'v>,
     log: &'l mut Log<'f>,
-    left: usize,
-    /// A dollar sign in a password is none of an expression, and what follows it is nobody's business.
+    budget: usize,
+    /// True if messages must not quote the text: what looks like a variable may be part of a password.
     is_secret: bool,
 }
 
-/// What is wrong with an expression, and the remedy.
+/// An error in an expression, with its remedy.
 struct Fault {
     what: String,
     remedy: String,
@@ -59,48 +66,48 @@ fn fault<T>(what: impl Into<String>, remedy: impl Into<String>) -> Result<T, Fau
     Err(Fault { what: what.into(), remedy: remedy.into() })
 }
 
-impl Pass<'_, '_, '_> {
-    /// Depth is bounded by the tree's.
-    fn node(&mut self, node: &mut Node, path: &str) {
+impl Expander<'_, '_, '_> {
+    /// Expands all values below a node. The depth limit of the tree bounds the recursion.
+    fn expand_node(&mut self, node: &mut Node, path: &str) {
         let mark = node.mark;
         match &mut node.kind {
             Kind::List(items) => {
                 for (i, item) in items.iter_mut().enumerate() {
-                    self.node(item, &format!("{path}[{i}]"));
+                    self.expand_node(item, &format!("{path}[{i}]"));
                 }
             }
             Kind::Map(entries) => {
                 for entry in entries {
-                    self.node(&mut entry.value, &format!("{path}.{}", entry.key));
+                    self.expand_node(&mut entry.value, &format!("{path}.{}", entry.key));
                 }
             }
-            Kind::Scalar(scalar) if scalar.text.contains('$') => match self.text(&scalar.text, path, mark) {
+            Kind::Scalar(scalar) if scalar.text.contains('$') => match self.expand_text(&scalar.text, path, mark) {
                 Ok(text) => {
-                    // What came from a variable is a text; who wants a number or boolean reads it from that.
+                    // An expanded value is a string. Readers of numbers and booleans accept strings too.
                     scalar.plain = false;
                     scalar.text = text;
                 }
-                Err(Fault { what, remedy }) => self.log.broken(mark, path, what, remedy),
+                Err(Fault { what, remedy }) => self.log.error_and_mute(mark, path, what, remedy),
             },
             Kind::Scalar(_) => {}
         }
     }
 
-    fn text(&mut self, text: &str, path: &str, mark: Mark) -> Result<String, Fault> {
+    fn expand_text(&mut self, text: &str, path: &str, mark: Mark) -> Result<String, Fault> {
         let mut rest = text;
-        let out = self.template(&mut rest, 0, path, mark)?;
-        self.left = self.left.saturating_sub(out.len());
-        if self.left == 0 {
+        let out = self.expand_template(&mut rest, 0, path, mark)?;
+        self.budget = self.budget.saturating_sub(out.len());
+        if self.budget == 0 {
             return fault(
                 format!("the variables of this file expand to more than {MAX_EXPANDED} bytes"),
-                "give the values in files that the service reads",
+                "move large values into files that the service reads",
             );
         }
         Ok(out)
     }
 
-    /// Expands up to the end of the text, or inside braces (`depth > 0`) up to the brace that closes them.
-    fn template(&mut self, rest: &mut &str, depth: usize, path: &str, mark: Mark) -> Result<String, Fault> {
+    /// Expands up to the end of the text, or inside braces (`depth > 0`) up to the closing brace.
+    fn expand_template(&mut self, rest: &mut &str, depth: usize, path: &str, mark: Mark) -> Result<String, Fault> {
         let mut out = String::new();
         let mut braces = 0_usize;
         while let Some(c) = rest.chars().next() {
@@ -108,7 +115,7 @@ impl Pass<'_, '_, '_> {
                 '}' if depth > 0 && braces == 0 => return Ok(out),
                 '$' => {
                     *rest = rest.get(1..).unwrap_or_default();
-                    let value = self.variable(rest, depth, path, mark)?;
+                    let value = self.expand_variable(rest, depth, path, mark)?;
                     out.push_str(&value);
                     if out.len() > MAX_EXPANDED {
                         return fault("this value expands to too many bytes", "shorten the variables");
@@ -125,42 +132,45 @@ impl Pass<'_, '_, '_> {
         if depth > 0 { fault("a '${' is never closed", "add the missing '}'") } else { Ok(out) }
     }
 
-    /// What follows a dollar sign.
-    fn variable(&mut self, rest: &mut &str, depth: usize, path: &str, mark: Mark) -> Result<String, Fault> {
+    /// Expands the expression after a dollar sign.
+    fn expand_variable(&mut self, rest: &mut &str, depth: usize, path: &str, mark: Mark) -> Result<String, Fault> {
         if let Some(after) = rest.strip_prefix('$') {
             *rest = after;
             return Ok("$".into());
         }
         if let Some(inner) = rest.strip_prefix('{') {
             if depth >= MAX_NESTING {
-                return fault(format!("variables are nested more than {MAX_NESTING} deep"), "nest less deeply");
+                return fault(format!("variables are nested more than {MAX_NESTING} deep"), "reduce the nesting");
             }
             *rest = inner;
-            return self.braced(rest, depth + 1, path, mark);
+            return self.expand_braced(rest, depth + 1, path, mark);
         }
         let name = take_name(rest);
         if name.is_empty() {
             return Ok("$".into());
         }
-        Ok(self.plain(name, path, mark))
+        Ok(self.expand_plain(name, path, mark))
     }
 
-    /// What follows `${`, the closing brace included.
-    fn braced(&mut self, rest: &mut &str, depth: usize, path: &str, mark: Mark) -> Result<String, Fault> {
+    /// Expands the expression after `${`, and consumes the closing brace.
+    fn expand_braced(&mut self, rest: &mut &str, depth: usize, path: &str, mark: Mark) -> Result<String, Fault> {
         let begin = *rest;
         let name = take_name(rest);
         if name.is_empty() {
-            return fault(format!("'${{' is not followed by a variable's name in {}", self.expression(begin)), DOLLAR);
+            return fault(
+                format!("'${{' is not followed by a variable's name in {}", self.quote_expression(begin)),
+                DOLLAR,
+            );
         }
         if let Some(after) = rest.strip_prefix('}') {
             *rest = after;
-            return Ok(self.plain(name, path, mark));
+            return Ok(self.expand_plain(name, path, mark));
         }
         let (empty_counts, after) = rest.strip_prefix(':').map_or((true, *rest), |after| (false, after));
         let operator = after.chars().next();
         let Some(operator @ ('-' | '?' | '+')) = operator else {
             return fault(
-                format!("{} is no expression that Compose knows", self.expression(begin)),
+                format!("{} is not a valid variable expression", self.quote_expression(begin)),
                 "write ${V}, ${V:-default}, ${V-default}, ${V:?message} or ${V:+replacement}",
             );
         };
@@ -170,7 +180,7 @@ impl Pass<'_, '_, '_> {
             '+' => set.is_some(),
             _ => set.is_none(),
         };
-        let word = if wanted { self.template(rest, depth, path, mark)? } else { skip(rest)? };
+        let word = if wanted { self.expand_template(rest, depth, path, mark)? } else { skip(rest)? };
         *rest = rest.strip_prefix('}').unwrap_or(rest);
         match (operator, set) {
             ('-', Some(value)) | ('?', Some(value)) => Ok(value),
@@ -178,32 +188,32 @@ impl Pass<'_, '_, '_> {
                 let why = if word.is_empty() { String::new() } else { format!(": {word}") };
                 fault(format!("the required variable {name} is not set{why}"), format!("set {name} and try again"))
             }
-            // '-' without a value, and '+' with or without one: what was expanded, or nothing.
+            // The result is the expanded word for '-' with an unset variable and '+' with a set one, and else empty.
             (_, _) => Ok(word),
         }
     }
 
-    /// `$V` and `${V}`: empty if not set, as Compose has it, and said.
-    fn plain(&mut self, name: &str, path: &str, mark: Mark) -> String {
+    /// Expands `$V` or `${V}`. As in Compose, an unset variable is empty and causes a warning.
+    fn expand_plain(&mut self, name: &str, path: &str, mark: Mark) -> String {
         (self.variables)(name).unwrap_or_else(|| {
             let (what, remedy): (String, String) = if self.is_secret {
                 ("a variable in this value is not set and counts as empty".into(), DOLLAR.into())
             } else {
                 let what = format!("the variable {name} is not set and counts as empty");
-                (what, format!("set it, or write ${{{name}:-default}}, or $${name} for the replica's own"))
+                (what, format!("set it, or write ${{{name}:-default}}, or $${name} to expand it in the replica"))
             };
             self.log.warn(mark, path, what, remedy);
             String::new()
         })
     }
 
-    /// What begins with `${`, for a message.
-    fn expression(&self, begin: &str) -> String {
+    /// Formats the expression after `${` for a message, and hides it if it may be secret.
+    fn quote_expression(&self, begin: &str) -> String {
         if self.is_secret { "'${...}'".into() } else { quoted(&format!("${{{begin}")) }
     }
 }
 
-/// Passes over an expansion that is not wanted (its variables need not be set), up to the brace that closes it.
+/// Skips an unused default or replacement up to its closing brace. Its variables need not be set.
 fn skip(rest: &mut &str) -> Result<String, Fault> {
     let mut braces = 0_usize;
     for (i, c) in rest.char_indices() {
@@ -245,7 +255,7 @@ mod tests {
         let mut log = Log::new("f");
         let scalar = Scalar { text: text.to_string(), plain: true };
         let mut node = Node { mark: Mark::start(0), kind: Kind::Scalar(scalar) };
-        tree(&mut node, "k", &variables, &mut { MAX_EXPANDED }, &mut log);
+        expand_tree(&mut node, "k", &variables, &mut { MAX_EXPANDED }, &mut log);
         if let Some(problem) = log.finish().0.into_iter().next() {
             return Err(problem.what);
         }
@@ -256,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn expressions() {
+    fn expressions_expand_like_compose_or_are_refused() {
         let good: &[(&str, &str)] = &[
             ("a$V.b", "av.b"),
             ("${V}x", "vx"),
@@ -292,9 +302,9 @@ mod tests {
         let bad: &[(&str, &str)] = &[
             ("${}", "'${' is not followed"),
             ("${1}", "'${' is not followed"),
-            ("${V", "no expression"),
-            ("${V!x}", "no expression"),
-            ("${V:x}", "no expression"),
+            ("${V", "not a valid variable expression"),
+            ("${V!x}", "not a valid variable expression"),
+            ("${V:x}", "not a valid variable expression"),
             ("${NO:-x", "never closed"),
             ("${V:-x", "never closed"),
             ("${NO:?give it}", "the required variable NO is not set: give it"),

@@ -1,26 +1,24 @@
-//! From a Compose file's text to the specifications that a cluster keeps.
+//! Parses a Compose file into the service specifications that a cluster stores.
 //!
-//! The file is the Compose Specification plus one block of our own, `x-dunlin`. The rule above all others: *nothing is
-//! dropped silently*. A key is refused only where ignoring it would damage something. Otherwise dunlin does it, or does
-//! the nearest thing and says so once. A refusal comes with its place, a reason
-//! and a remedy; a key that nobody knows is refused with the nearest one that exists. All problems of a file are found in
-//! one pass, since mending one error a run is a waste of a person's time.
+//! The format is the Compose Specification plus one extension block, `x-dunlin`. The main rule is that *nothing is
+//! dropped silently*. A key is refused only if ignoring it would cause damage. Otherwise dunlin implements it, or does
+//! the nearest thing and warns once. Every error has a position, a reason and a remedy. An unknown key is refused with
+//! the nearest valid key as a suggestion. One pass finds all problems of a file, so the author can fix them together.
 //!
-//! Reading order: [`problem`] (what is said to the author), `encoding`, `tree` (YAML with places), `layout` (YAML as
-//! people indent it), `resets` (`!reset`), `interpolate` (`${V:-d}`), `dotenv`, `files` (what a file takes from
-//! others), `schema` (every key there is), `value` (typed reading), `fields` (what each key means),
-//! `parse` (the whole).
+//! Reading order: [`problem`] (errors and warnings), `encoding`, `tree` (YAML with positions), `layout` (tolerant
+//! indentation), `resets` (`!reset`), `interpolate` (`${V:-d}`), `dotenv`, `files` (merging, `include`, `extends`),
+//! `schema` (all valid keys), `value` (typed reading), `fields` (the meaning of each key), `parse` (the entry points).
 //!
-//! Chosen where Compose leaves it open or where dunlin differs:
-//! - A service without `image` or `build` is a process of the host: its arguments are `entrypoint` followed by `command`.
-//! - A reservation that is not given is the limit of the same resource, else [`Resources::DEFAULT_REQUEST`]'s share.
-//! - A plain scalar keeps its text: `A: 1.10` in `environment` means `1.10`, where Compose makes `1.1` of it.
+//! These rules apply where Compose leaves the behaviour open or where dunlin differs:
+//! - A service without `image` or `build` is a host process. Its arguments are `entrypoint` followed by `command`.
+//! - A missing reservation defaults to the limit of the same resource, or else to [`Resources::DEFAULT_REQUEST`].
+//! - A plain scalar keeps its text: `A: 1.10` in `environment` means `1.10`, which Compose turns into `1.1`.
 //! - An unquoted `;`, `|` or `<` ends a container's string command, as in Compose. A process with one is refused.
-//! - What others wait to see complete (`depends_on`) is a job, unless its `deploy.mode` says otherwise.
-//! - `restart` is the policy if `deploy.restart_policy` states no condition; when both do, the latter wins.
+//! - A service is a job if another waits for it to complete (`depends_on`), unless its `deploy.mode` says otherwise.
+//! - A condition in `deploy.restart_policy` wins over `restart`. Without such a condition, `restart` applies.
 //!
-//! This crate must never read a file, the environment or a clock: text, variables and the files that it asks for are given.
-//! `no_std` enforces it.
+//! This crate never reads a file, the environment or a clock, and `no_std` enforces that. The caller supplies the text,
+//! the variables and a function that reads referenced files.
 //!
 //! [`Resources::DEFAULT_REQUEST`]: dunlin_gossip::model::Resources::DEFAULT_REQUEST
 #![no_std]
@@ -52,5 +50,5 @@ pub use encoding::{EncodingError, decode_compose, decode_utf8};
 pub use external::{ExternalKind, is_external_name};
 pub use fields::is_reference;
 pub use files::Proxies;
-pub use parse::{Beside, Project, Source, normalize_name, parse, parse_with, stack_name};
+pub use parse::{ParseOptions, Project, Source, normalize_name, parse, parse_with, stack_name};
 pub use problem::Problem;

@@ -1,4 +1,4 @@
-//! What is said to the author of a file: what is wrong, where, and what to do.
+//! Errors and warnings for the author of a file: what is wrong, where, and what to do.
 
 use alloc::borrow::Cow;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -8,23 +8,23 @@ use alloc::vec;
 use alloc::vec::Vec;
 use core::fmt;
 
-/// A place in a file. Line and column count from 1, columns in characters.
+/// A position in a file. Line and column count from 1, columns in characters.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(crate) struct Mark {
-    /// Which file, by the number that its [`Log`] gave it; 0 is the one that was asked for.
+    /// The number that the [`Log`] assigned to the file. 0 is the main file.
     pub(crate) file: u32,
     pub(crate) line: u32,
     pub(crate) column: u32,
 }
 
 impl Mark {
-    /// Where a file begins.
+    /// The start of a file.
     pub(crate) const fn start(file: u32) -> Self {
         Self { file, line: 1, column: 1 }
     }
 }
 
-/// One thing that is wrong with a file, or (in [`Project::warnings`](crate::Project::warnings)) worth knowing.
+/// An error in a file, or a warning if it is in [`Project::warnings`](crate::Project::warnings).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Problem {
     /// The file, as the caller named it.
@@ -33,11 +33,11 @@ pub struct Problem {
     pub line: u32,
     /// Column in characters, from 1.
     pub column: u32,
-    /// Where in the document, `services.web.ports[0]`; `(document)` at its top.
+    /// The path of the key, such as `services.web.ports[0]`, or `(document)` for the top level.
     pub key: String,
-    /// What is wrong.
+    /// The description of the problem.
     pub what: String,
-    /// What to do about it.
+    /// How to fix the problem.
     pub remedy: String,
 }
 
@@ -50,61 +50,69 @@ impl fmt::Display for Problem {
 
 impl core::error::Error for Problem {}
 
-/// A file of which something may be said.
-struct Known<'a> {
+/// A file that problems can refer to.
+struct FileInfo<'a> {
     name: Cow<'a, str>,
     last_line: u32,
 }
 
-/// Collects problems while a file is read, and what it names, so that reading goes on after the first.
+/// Collects the problems of a file and of the files that it references, so that parsing continues after an error.
 pub(crate) struct Log<'a> {
-    files: Vec<Known<'a>>,
+    files: Vec<FileInfo<'a>>,
     errors: Vec<(Mark, Problem)>,
     warnings: Vec<(Mark, Problem)>,
-    /// Warnings that a file gets once however often it gives cause, by their text.
-    notes: BTreeMap<String, (Mark, Problem)>,
-    /// Values that could not be had at all: whatever else is said of them would only follow from that.
+    /// Warnings that are reported only once however often they occur, keyed by their text.
+    once_warnings: BTreeMap<String, (Mark, Problem)>,
+    /// Positions of values that could not be read at all. Further errors there are only consequences, and are dropped.
     broken: BTreeSet<Mark>,
 }
 
 impl<'a> Log<'a> {
     pub(crate) fn new(file: &'a str) -> Self {
-        let files = vec![Known { name: Cow::Borrowed(file), last_line: u32::MAX }];
-        Self { files, errors: Vec::new(), warnings: Vec::new(), notes: BTreeMap::new(), broken: BTreeSet::new() }
+        let files = vec![FileInfo { name: Cow::Borrowed(file), last_line: u32::MAX }];
+        Self {
+            files,
+            errors: Vec::new(),
+            warnings: Vec::new(),
+            once_warnings: BTreeMap::new(),
+            broken: BTreeSet::new(),
+        }
     }
 
-    /// The number of a further file. One that is read twice keeps its number, so that what is wrong with it is said once.
-    pub(crate) fn file(&mut self, name: &str) -> u32 {
+    /// Registers a file and returns its number. A file that is read twice keeps its number, so that its problems are
+    /// reported once.
+    pub(crate) fn register_file(&mut self, name: &str) -> u32 {
         let known = self.files.iter().position(|file| file.name == name).unwrap_or(self.files.len());
         if known == self.files.len() {
-            self.files.push(Known { name: Cow::Owned(name.to_string()), last_line: u32::MAX });
+            self.files.push(FileInfo { name: Cow::Owned(name.to_string()), last_line: u32::MAX });
         }
         u32::try_from(known).unwrap_or(u32::MAX)
     }
 
-    fn known(&self, mark: Mark) -> Option<&Known<'a>> {
+    fn file_info(&self, mark: Mark) -> Option<&FileInfo<'a>> {
         self.files.get(usize::try_from(mark.file).ok()?)
     }
 
-    /// Says how long a file is. At an unexpected end the scanner stands a line behind it, where nobody can look.
-    pub(crate) fn ends_at(&mut self, file: u32, line: u32) {
+    /// Records the last line of a file. The scanner reports an unexpected end one line past it, so positions are
+    /// clamped to this line.
+    pub(crate) fn set_last_line(&mut self, file: u32, line: u32) {
         if let Some(known) = usize::try_from(file).ok().and_then(|file| self.files.get_mut(file)) {
             known.last_line = line;
         }
     }
 
-    /// A second place for a message, with its file where there is more than one.
-    pub(crate) fn place(&self, mark: Mark) -> String {
+    /// Formats a position for use inside a message. It includes the file name if there are several files.
+    pub(crate) fn format_mark(&self, mark: Mark) -> String {
         let Mark { line, column, .. } = mark;
-        match self.known(mark) {
-            Some(Known { name, .. }) if self.files.len() > 1 => format!("{name}:{line}:{column}"),
+        match self.file_info(mark) {
+            Some(FileInfo { name, .. }) if self.files.len() > 1 => format!("{name}:{line}:{column}"),
             Some(_) | None => format!("{line}:{column}"),
         }
     }
 
     fn problem(&self, mark: Mark, key: &str, what: String, remedy: String) -> (Mark, Problem) {
         let key = if key.is_empty() { "(document)" } else { key };
-        let (file, last_line) = self.known(mark).map_or(("", u32::MAX), |known| (&*known.name, known.last_line));
+        let (file, last_line) = self.file_info(mark).map_or(("", u32::MAX), |known| (&*known.name, known.last_line));
         let mark = Mark { line: mark.line.min(last_line), ..mark };
         let Mark { line, column, .. } = mark;
         (mark, Problem { file: file.into(), line, column, key: key.into(), what, remedy })
@@ -118,33 +126,33 @@ impl<'a> Log<'a> {
         }
     }
 
-    /// Records an error that leaves no value to say more of.
-    pub(crate) fn broken(&mut self, mark: Mark, key: &str, what: impl Into<String>, remedy: impl Into<String>) {
+    /// Records an error for an unreadable value, and suppresses later errors at the same position.
+    pub(crate) fn error_and_mute(&mut self, mark: Mark, key: &str, what: impl Into<String>, remedy: impl Into<String>) {
         self.error(mark, key, what, remedy);
         self.broken.insert(mark);
     }
 
-    /// Records something that the author should know of a file that is accepted.
+    /// Records a warning, which does not cause the file to be refused.
     pub(crate) fn warn(&mut self, mark: Mark, key: &str, what: impl Into<String>, remedy: impl Into<String>) {
         let problem = self.problem(mark, key, what.into(), remedy.into());
         self.warnings.push(problem);
     }
 
-    /// Records a warning once: of all with the same text, only the one at the first place is kept.
+    /// Records a warning once: if the same text occurs several times, only the earliest position is kept.
     pub(crate) fn warn_once(&mut self, mark: Mark, key: &str, what: impl Into<String>, remedy: impl Into<String>) {
         let what = what.into();
-        if self.notes.get(&what).is_none_or(|(first, _)| mark < *first) {
+        if self.once_warnings.get(&what).is_none_or(|(first, _)| mark < *first) {
             let problem = self.problem(mark, key, what.clone(), remedy.into());
-            self.notes.insert(what, problem);
+            self.once_warnings.insert(what, problem);
         }
     }
 
-    /// True if something was warned about there, such as a variable that is not set.
+    /// True if this position has a warning, for example about an unset variable.
     pub(crate) fn has_warned(&self, mark: Mark) -> bool {
         self.warnings.iter().any(|(at, _)| *at == mark)
     }
 
-    /// How many errors there are so far.
+    /// The number of errors so far.
     pub(crate) const fn error_count(&self) -> usize {
         self.errors.len()
     }
@@ -160,10 +168,11 @@ impl<'a> Log<'a> {
         self.errors.is_empty()
     }
 
-    /// Errors and warnings, each sorted by place. An anchor's content is read once per use: it is reported once.
+    /// Returns the errors and the warnings, each sorted by position. A problem inside an anchor is reported once,
+    /// although the anchor is read once per use.
     pub(crate) fn finish(mut self) -> (Vec<Problem>, Vec<Problem>) {
-        // A variable that is not set is the usual cause of a value that is wrong: a refused file must say so too. Of
-        // several warnings at a place the first one counts, from which others may follow.
+        // An unset variable is the usual cause of an invalid value, so an error quotes the warning at its position. If
+        // there are several, it quotes the first, which may have caused the others.
         let warnings = self.warnings.iter().rev();
         let causes: BTreeMap<Mark, &str> = warnings.map(|(mark, w)| (*mark, w.what.as_str())).collect();
         for (mark, error) in &mut self.errors {
@@ -171,7 +180,7 @@ impl<'a> Log<'a> {
                 error.what = format!("{} ({cause})", error.what);
             }
         }
-        self.warnings.extend(self.notes.into_values());
+        self.warnings.extend(self.once_warnings.into_values());
         (sorted(self.errors), sorted(self.warnings))
     }
 }
@@ -187,7 +196,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_error_names_the_first_warning_at_its_place_as_its_cause() {
+    fn error_quotes_first_warning_at_same_position() {
         let (mut log, mark) = (Log::new("f"), Mark::start(0));
         log.warn(mark, "k", "V is not set", "set it");
         log.warn(mark, "k", "another matter", "leave it");

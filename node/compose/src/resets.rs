@@ -1,4 +1,4 @@
-//! `!reset` and `!override`: the keys that a document removes from whatever it is merged into.
+//! `!reset` and `!override`: tags that remove keys from the earlier document in a merge.
 //!
 //! Both tags remove the earlier value. `!override` then keeps its own value, and `!reset` drops it.
 
@@ -16,7 +16,7 @@ pub(crate) enum MergeTag {
     Override,
 }
 
-/// What a node is. A mapping and its first value can begin at the same place.
+/// The kind of a node. A position alone is ambiguous, because a mapping and its first value can start at the same one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Shape {
     Scalar,
@@ -24,10 +24,10 @@ pub(crate) enum Shape {
     Map,
 }
 
-/// The tagged nodes of a file. Copies made by aliases keep their place, and so their tag.
+/// The tagged nodes of a file. A copy made by an alias keeps its position, and therefore its tag.
 pub(crate) type Tagged = BTreeMap<(Mark, Shape), MergeTag>;
 
-/// The tagged keys of a mapping. A key has `None` if it is tagged itself, or else the tagged keys below it.
+/// The tagged keys of a mapping. A key maps to `None` if it is tagged itself, or else to the tagged keys below it.
 #[derive(Default, Debug)]
 pub(crate) struct Resets(BTreeMap<String, Option<Self>>);
 

@@ -1,7 +1,7 @@
-//! Every key that there is: used, or refused with a reason.
+//! Lists the valid keys. Each is either used, or refused with a reason.
 //!
-//! One table a mapping. The tables are complete with respect to the Compose Specification, so that a key which exists is
-//! never called unknown; a key that does not exist is refused with the nearest one that does.
+//! Each mapping has one table. The tables cover the whole Compose Specification, so a real key is never reported as
+//! unknown. An unknown key is refused, with the nearest valid key as a suggestion.
 
 use alloc::format;
 use alloc::string::String;
@@ -10,27 +10,27 @@ use alloc::vec::Vec;
 use crate::problem::Log;
 use crate::value::{Member, Value};
 
-/// What becomes of a key.
+/// How dunlin treats a key.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Verdict {
-    /// Read and meant.
+pub(crate) enum KeySupport {
+    /// The key is accepted.
     Used,
-    /// Known and refused: why, and what to do.
+    /// The key is valid in Compose but refused, with this reason and remedy.
     Refused(&'static str, &'static str),
 }
 
-/// One mapping of the specification.
+/// The valid keys of one mapping.
 #[derive(Debug)]
 pub(crate) struct Table {
-    /// What the mapping is, for messages.
+    /// The name of the mapping in messages.
     pub(crate) name: &'static str,
     /// Its keys, by name.
-    pub(crate) keys: &'static [(&'static str, Verdict)],
-    /// Whether `x-*` are extension fields here, ignored as Compose says.
+    pub(crate) keys: &'static [(&'static str, KeySupport)],
+    /// True if the mapping allows `x-*` extension fields, which are ignored as in Compose.
     pub(crate) extensible: bool,
 }
 
-use Verdict::{Refused, Used};
+use KeySupport::{Refused, Used};
 
 /// The top level of a file.
 pub(crate) const TOP: Table = Table {
@@ -52,7 +52,7 @@ pub(crate) const TOP: Table = Table {
 
 /// `x-dunlin` at the top level.
 pub(crate) const DUNLIN_TOP: Table =
-    Table { name: "'x-dunlin' of a file", extensible: false, keys: &[("waves", Used)] };
+    Table { name: "the top-level 'x-dunlin'", extensible: false, keys: &[("waves", Used)] };
 
 /// `x-dunlin.waves`.
 pub(crate) const WAVES: Table = Table { name: "'waves'", extensible: false, keys: &[("first", Used), ("wait", Used)] };
@@ -158,10 +158,10 @@ pub(crate) const SERVICE: Table = Table {
     ],
 };
 
-/// One of `ulimits`, in its long form.
+/// An entry of `ulimits`, in its long form.
 pub(crate) const ULIMIT: Table = Table { name: "a limit", extensible: true, keys: &[("hard", Used), ("soft", Used)] };
 
-/// One of `devices`, in its long form.
+/// An item of `devices`, in its long form.
 pub(crate) const HOST_DEVICE: Table =
     Table { name: "a device", extensible: true, keys: &[("permissions", Used), ("source", Used), ("target", Used)] };
 
@@ -184,7 +184,7 @@ pub(crate) const DEPLOY: Table = Table {
 
 /// `deploy.update_config` and `deploy.rollback_config`.
 pub(crate) const UPDATE: Table = Table {
-    name: "a policy of updates",
+    name: "an update or rollback config",
     extensible: true,
     keys: &[
         ("delay", Used),
@@ -207,17 +207,17 @@ pub(crate) const PLACEMENT: Table = Table {
     keys: &[("constraints", Used), ("max_replicas_per_node", Used), ("preferences", Used)],
 };
 
-/// One of `deploy.placement.preferences`.
+/// An item of `deploy.placement.preferences`.
 pub(crate) const PREFERENCE: Table = Table { name: "a preference", extensible: true, keys: &[("spread", Used)] };
 
-/// One of `deploy.resources.reservations.devices`.
+/// An item of `deploy.resources.reservations.devices`.
 pub(crate) const DEVICE: Table = Table {
     name: "a device",
     extensible: true,
     keys: &[("capabilities", Used), ("count", Used), ("device_ids", Used), ("driver", Used), ("options", Used)],
 };
 
-/// One of `deploy.resources.reservations.generic_resources`.
+/// An item of `deploy.resources.reservations.generic_resources`.
 pub(crate) const GENERIC: Table =
     Table { name: "a generic resource", extensible: true, keys: &[("discrete_resource_spec", Used)] };
 
@@ -225,14 +225,14 @@ pub(crate) const GENERIC: Table =
 pub(crate) const DISCRETE: Table =
     Table { name: "'discrete_resource_spec'", extensible: true, keys: &[("kind", Used), ("value", Used)] };
 
-/// One of `x-dunlin.devices`.
+/// An item of `x-dunlin.devices`.
 pub(crate) const DUNLIN_DEVICE: Table = Table {
-    name: "a device of 'x-dunlin'",
+    name: "a device in 'x-dunlin'",
     extensible: false,
     keys: &[("count", Used), ("kind", Used), ("models", Used), ("share", Used)],
 };
 
-/// One of `x-dunlin.affinity`.
+/// An item of `x-dunlin.affinity`.
 pub(crate) const AFFINITY: Table = Table {
     name: "an affinity",
     extensible: false,
@@ -276,7 +276,7 @@ pub(crate) const HEALTHCHECK: Table = Table {
     ],
 };
 
-/// One of `ports`, in its long form.
+/// An item of `ports`, in its long form.
 pub(crate) const PORT: Table = Table {
     name: "a port",
     extensible: true,
@@ -349,7 +349,7 @@ pub(crate) const DUNLIN_HEALTH: Table = Table {
         ("retries", Used),
         ("start_period", Used),
         ("tcp", Used),
-        ("test", Refused("commands are Compose's own", "use 'healthcheck.test' of the service")),
+        ("test", Refused("'test' is not allowed here", "use 'healthcheck.test' of the service")),
         ("timeout", Used),
     ],
 };
@@ -365,14 +365,14 @@ pub(crate) const TCP: Table = Table { name: "'tcp'", extensible: false, keys: &[
 pub(crate) struct Fields<'t>(Vec<Member<'t>>);
 
 impl<'t> Fields<'t> {
-    /// Checks every key of a value against a table. Refused and unknown keys go to the log, null counts as absent.
+    /// Reads a mapping and checks its keys against a table. Logs refused and unknown keys. Null counts as absent.
     pub(crate) fn read(table: &Table, value: &Value<'t>, log: &mut Log<'_>) -> Option<Self> {
         let members = value.map(log, &format!("write {} as 'key: value' lines", table.name))?;
-        Some(Self(members.into_iter().filter(|member| check(table, member, log)).collect()))
+        Some(Self(members.into_iter().filter(|member| check_key(table, member, log)).collect()))
     }
 
-    /// The used keys of a mapping that was, or will be, checked elsewhere.
-    pub(crate) fn quiet(table: &Table, value: &Value<'t>) -> Option<Self> {
+    /// Reads a mapping without logging errors, because another reader checks it.
+    pub(crate) fn read_quietly(table: &Table, value: &Value<'t>) -> Option<Self> {
         let mut unheard = Log::new("");
         Self::read(table, value, &mut unheard)
     }
@@ -388,8 +388,8 @@ impl<'t> Fields<'t> {
     }
 }
 
-/// True if the key is used here.
-fn check(table: &Table, member: &Member<'_>, log: &mut Log<'_>) -> bool {
+/// Checks one key against a table. Returns true if the key is used, and logs it if it is refused or unknown.
+fn check_key(table: &Table, member: &Member<'_>, log: &mut Log<'_>) -> bool {
     let Member { name, mark, value } = member;
     if let Some((_, verdict)) = table.keys.iter().find(|(key, _)| key == name) {
         if let Refused(why, remedy) = verdict {
@@ -398,51 +398,51 @@ fn check(table: &Table, member: &Member<'_>, log: &mut Log<'_>) -> bool {
         return matches!(verdict, Used);
     }
     if table.extensible && name.starts_with("x-") {
-        extension(table, member, log);
+        check_extension(table, member, log);
         return false;
     }
-    let remedy = match nearest(table, name) {
+    let remedy = match nearest_key(table, name) {
         Some(near) => format!("did you mean '{near}'?"),
-        None if table.extensible => "remove it; a field of your own begins with 'x-'".into(),
+        None if table.extensible => "remove it, or prefix it with 'x-' to make it an extension field".into(),
         None => "remove it".into(),
     };
     log.error(*mark, &value.path, format!("{} has no key '{name}'", table.name), remedy);
     false
 }
 
-/// Extension fields are ignored, except those that were surely meant for us.
-fn extension(table: &Table, member: &Member<'_>, log: &mut Log<'_>) {
+/// Reports a misplaced or misspelled `x-dunlin`. All other extension fields are ignored.
+fn check_extension(table: &Table, member: &Member<'_>, log: &mut Log<'_>) {
     let Member { name, mark, value } = member;
     if *name == "x-dunlin" {
         let remedy = "move it into a service: services.NAME.x-dunlin";
-        log.error(*mark, &value.path, format!("'x-dunlin' means nothing in {}", table.name), remedy);
-    } else if distance(name, "x-dunlin") <= 2 {
-        log.warn(*mark, &value.path, "an extension field, ignored", "did you mean 'x-dunlin'?");
+        log.error(*mark, &value.path, format!("'x-dunlin' is not allowed in {}", table.name), remedy);
+    } else if edit_distance(name, "x-dunlin") <= 2 {
+        log.warn(*mark, &value.path, "this extension field is ignored", "did you mean 'x-dunlin'?");
     }
 }
 
-/// The key that was probably meant: near in spelling, used ones before refused ones.
-fn nearest(table: &Table, name: &str) -> Option<&'static str> {
+/// Finds the key with the nearest spelling. In a tie, a used key wins over a refused one.
+fn nearest_key(table: &Table, name: &str) -> Option<&'static str> {
     let folded: String = name.to_ascii_lowercase().replace('-', "_");
     let allowed = (name.chars().count() / 3).clamp(1, 3);
     table
         .keys
         .iter()
-        .map(|(key, verdict)| (distance(&folded, &key.replace('-', "_")), !matches!(verdict, Used), *key))
+        .map(|(key, verdict)| (edit_distance(&folded, &key.replace('-', "_")), !matches!(verdict, Used), *key))
         .filter(|(far, _, _)| *far <= allowed)
         .min()
         .map(|(_, _, key)| key)
 }
 
-/// The name that was probably meant, of these.
-pub(crate) fn near<'n>(name: &str, names: impl Iterator<Item = &'n str>) -> Option<&'n str> {
+/// Finds the one of `names` with the nearest spelling, if any is close enough.
+pub(crate) fn nearest_name<'n>(name: &str, names: impl Iterator<Item = &'n str>) -> Option<&'n str> {
     let allowed = (name.chars().count() / 3).clamp(1, 3);
-    let far = names.map(|known| (distance(name, known), known));
+    let far = names.map(|known| (edit_distance(name, known), known));
     far.filter(|(far, _)| *far <= allowed).min().map(|(_, known)| known)
 }
 
-/// How many letters must be added, removed, replaced or swapped with their neighbour.
-fn distance(a: &str, b: &str) -> usize {
+/// Counts the insertions, deletions, replacements and swaps of adjacent letters that turn `a` into `b`.
+fn edit_distance(a: &str, b: &str) -> usize {
     if a.len() > 40 {
         return usize::MAX;
     }
@@ -490,7 +490,7 @@ mod tests {
     ];
 
     #[test]
-    fn tables_are_sorted_and_say_something() {
+    fn tables_are_sorted_and_refusals_have_reasons() {
         for table in ALL {
             assert!(table.keys.is_sorted_by(|a, b| a.0 < b.0), "{} is not sorted", table.name);
             for (key, verdict) in table.keys {
@@ -502,16 +502,16 @@ mod tests {
     }
 
     #[test]
-    fn distances() {
+    fn edit_distance_counts_swap_as_one_edit() {
         for (a, b, expect) in
             [("", "abc", 3), ("ports", "ports", 0), ("prots", "ports", 1), ("port", "ports", 1), ("imge", "image", 1)]
         {
-            assert_eq!(distance(a, b), expect, "{a} {b}");
+            assert_eq!(edit_distance(a, b), expect, "{a} {b}");
         }
     }
 
     #[test]
-    fn suggestions() {
+    fn misspelled_key_suggests_nearest_key() {
         for (name, expect) in [
             ("comand", Some("command")),
             ("Image", Some("image")),
@@ -519,7 +519,7 @@ mod tests {
             ("port", Some("ports")),
             ("zzz", None),
         ] {
-            assert_eq!(nearest(&SERVICE, name), expect, "{name}");
+            assert_eq!(nearest_key(&SERVICE, name), expect, "{name}");
         }
     }
 }

@@ -1,7 +1,7 @@
-//! YAML as a tree that knows its places, bounded in size, with anchors and merges resolved.
+//! Parses YAML into a tree of bounded size, with positions, and with anchors and merge keys resolved.
 //!
-//! Built from the parser's events with an explicit stack, so depth costs no call stack, and with a budget that aliases are
-//! charged to *before* they are copied: a file whose aliases would unfold into gigabytes is refused, not unfolded.
+//! The builder uses an explicit stack, so deep nesting costs no call stack. An alias is charged to the size budget
+//! *before* it is copied, so a file whose aliases would expand to gigabytes is refused early.
 
 use alloc::borrow::Cow;
 use alloc::collections::BTreeMap;
@@ -12,33 +12,33 @@ use alloc::vec::Vec;
 
 use saphyr_parser::{Event, Marker, Parser, ScalarStyle, Span, Tag};
 
-use crate::layout::{self, Moved};
+use crate::layout::{self, LineShifts};
 use crate::problem::{Log, Mark};
 use crate::resets::{MergeTag, Resets, Shape, Tagged};
-use crate::value::{Look, look};
+use crate::value::{ScalarType, scalar_type};
 
-/// Largest text of one file. Real Compose files have at most some 60 KiB.
+/// Maximum size of one file in bytes. Real Compose files have at most about 60 KiB.
 pub(crate) const MAX_TEXT: usize = 1 << 20;
-/// Deepest nesting. Compose itself needs 8.
+/// Maximum nesting depth. Compose itself needs 8.
 pub(crate) const MAX_DEPTH: usize = 64;
-/// Nodes of the trees of a file and of all that it names, copies by aliases and 'extends' included.
+/// Maximum number of tree nodes in all files of a project, including copies made by aliases and `extends`.
 pub(crate) const MAX_NODES: usize = 100_000;
-/// Bytes of one key: keys are repeated in the paths of all that is below them.
+/// Maximum length of a key in bytes. A key is repeated in the path of every value below it.
 pub(crate) const MAX_KEY: usize = 256;
-/// Bytes of all their scalars, copies included.
+/// Maximum total size in bytes of the scalars in all files of a project, including copies.
 pub(crate) const MAX_BYTES: usize = 8 << 20;
 
-/// What to do about a file that holds too much.
+/// The remedy for a file that exceeds the size budget.
 pub(crate) const TOO_MUCH: &str = "use fewer or smaller anchors, or split the file into several stacks";
 
-/// A value and where it begins.
+/// A value and its position.
 #[derive(Clone, Debug)]
 pub(crate) struct Node {
     pub(crate) mark: Mark,
     pub(crate) kind: Kind,
 }
 
-/// What a value is.
+/// The content of a node.
 #[derive(Clone, Debug)]
 pub(crate) enum Kind {
     Scalar(Scalar),
@@ -46,11 +46,11 @@ pub(crate) enum Kind {
     Map(Vec<Entry>),
 }
 
-/// A scalar as written; what it means follows from who reads it.
+/// A scalar as written. The reader of each key decides its type.
 #[derive(Clone, Debug)]
 pub(crate) struct Scalar {
     pub(crate) text: String,
-    /// Neither quoted nor a block: only such a scalar can be null, a number or a boolean.
+    /// True if it is neither quoted nor a block. Only a plain scalar can be null, a number or a boolean.
     pub(crate) plain: bool,
 }
 
@@ -77,9 +77,9 @@ impl Node {
         }
     }
 
-    /// True for a value that is not there: `key:` or `key: null`.
+    /// True for a null value: `key:` or `key: null`.
     pub(crate) fn is_null(&self) -> bool {
-        matches!(&self.kind, Kind::Scalar(s) if look(&s.text, s.plain) == Look::Null)
+        matches!(&self.kind, Kind::Scalar(s) if scalar_type(&s.text, s.plain) == ScalarType::Null)
     }
 
     /// The value of a key of this mapping, unless it is absent or null.
@@ -87,7 +87,7 @@ impl Node {
         self.entries().iter().find(|entry| entry.key == key).map(|entry| &entry.value).filter(|value| !value.is_null())
     }
 
-    /// The keys of this mapping; none of anything else.
+    /// The entries of a mapping; empty for any other node.
     pub(crate) fn entries(&self) -> &[Entry] {
         match &self.kind {
             Kind::Map(entries) => entries,
@@ -95,7 +95,7 @@ impl Node {
         }
     }
 
-    /// The same, to be changed.
+    /// The mutable entries of a mapping; empty for any other node.
     pub(crate) fn entries_mut(&mut self) -> &mut [Entry] {
         match &mut self.kind {
             Kind::Map(entries) => entries,
@@ -103,7 +103,7 @@ impl Node {
         }
     }
 
-    /// Takes a key out of this mapping.
+    /// Removes a key from this mapping and returns its entry.
     pub(crate) fn take(&mut self, key: &str) -> Option<Entry> {
         let Kind::Map(entries) = &mut self.kind else { return None };
         let at = entries.iter().position(|entry| entry.key == key)?;
@@ -111,7 +111,7 @@ impl Node {
     }
 }
 
-/// What a copy of a subtree costs.
+/// The size of a subtree, which a copy charges to the budget.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Cost {
     nodes: usize,
@@ -120,40 +120,40 @@ pub(crate) struct Cost {
 }
 
 impl Cost {
-    /// What it costs to read a text that has a value on each line.
+    /// The cost of a text that has one value per line.
     pub(crate) fn of_text(text: &str) -> Self {
         Self { nodes: text.lines().count(), bytes: text.len(), depth: 0 }
     }
 
-    /// What it costs to keep a text as one value.
+    /// The cost of a text that is kept as one value.
     pub(crate) const fn of_value(text: &str) -> Self {
         Self { nodes: 1, bytes: text.len(), depth: 0 }
     }
 }
 
-/// What a file and all that it names hold so far.
+/// The part of the size budget that the files of a project have used so far.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Held {
+pub(crate) struct SizeBudget {
     nodes: usize,
     bytes: usize,
 }
 
-impl Held {
-    /// Counts more in, or says what there is too much of.
+impl SizeBudget {
+    /// Adds a cost. Returns an error message if a limit is exceeded.
     pub(crate) fn charge(&mut self, cost: Cost) -> Result<(), String> {
         self.nodes = self.nodes.saturating_add(cost.nodes);
         self.bytes = self.bytes.saturating_add(cost.bytes);
         if self.nodes > MAX_NODES {
-            return Err(format!("the file holds more than {MAX_NODES} values, with what it names"));
+            return Err(format!("the file holds more than {MAX_NODES} values, including referenced files"));
         }
         if self.bytes > MAX_BYTES {
-            return Err(format!("the values of the file have more than {MAX_BYTES} bytes, with what it names"));
+            return Err(format!("the values of the file exceed {MAX_BYTES} bytes, including referenced files"));
         }
         Ok(())
     }
 }
 
-/// What a copy of a node costs.
+/// Computes the cost of copying a node.
 pub(crate) fn cost(node: &Node) -> Cost {
     let add = |sum: Cost, part: Cost| Cost {
         nodes: sum.nodes + part.nodes,
@@ -185,24 +185,24 @@ struct OpenMap {
     mark: Mark,
     anchor: usize,
     entries: Vec<Entry>,
-    /// Where each key was first given.
+    /// The position of the first occurrence of each key.
     seen: BTreeMap<String, Mark>,
     merges: Vec<(Mark, Node)>,
     key: Option<Key>,
 }
 
-/// A key whose value has not come yet.
+/// A key whose value has not been read yet.
 struct Key {
     text: String,
     mark: Mark,
     plain: bool,
 }
 
-/// Reading cannot go on; what was wrong is in the log.
+/// Parsing cannot continue. The error is already in the log.
 struct Stop;
 
-/// What the scanner says of a text that it cannot read, and where.
-struct Unread {
+/// A syntax error from the YAML scanner, with its position.
+struct SyntaxError {
     mark: Mark,
     path: String,
     what: String,
@@ -210,8 +210,8 @@ struct Unread {
 
 struct Builder<'l, 'f> {
     file: u32,
-    moved: Moved,
-    held: &'l mut Held,
+    moved: LineShifts,
+    budget: &'l mut SizeBudget,
     log: &'l mut Log<'f>,
     stack: Vec<Open>,
     anchors: BTreeMap<usize, Node>,
@@ -219,44 +219,44 @@ struct Builder<'l, 'f> {
     roots: Vec<Node>,
 }
 
-/// The documents of a file: one null for an empty file. None if it cannot be read at all, and the log says why.
-pub(crate) fn read(text: &str, file: u32, held: &mut Held, log: &mut Log<'_>) -> Option<Vec<Document>> {
+/// Parses the documents of a file. An empty file has one null document. Logs an error and returns `None` on failure.
+pub(crate) fn read(text: &str, file: u32, budget: &mut SizeBudget, log: &mut Log<'_>) -> Option<Vec<Document>> {
     if text.len() > MAX_TEXT {
-        let what = format!("the file has {} bytes, more than the {MAX_TEXT} that are read", text.len());
+        let what = format!("the file has {} bytes, and the limit is {MAX_TEXT}", text.len());
         log.error(Mark::start(file), "", what, "split it into several stacks");
         return None;
     }
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-    log.ends_at(file, last_line(text));
-    let before = *held;
-    let mut found = build(text, Moved::new(), file, held, log);
+    log.set_last_line(file, last_line(text));
+    let before = *budget;
+    let mut found = build(text, LineShifts::new(), file, budget, log);
     if matches!(found, Err(Some(_)))
-        && let Some((text, moved)) = layout::deepened(text)
+        && let Some((text, moved)) = layout::reindent(text)
     {
-        *held = before;
-        found = build(&text, moved, file, held, log);
+        *budget = before;
+        found = build(&text, moved, file, budget, log);
     }
-    if let Err(Some(Unread { mark, path, what })) = &found {
+    if let Err(Some(SyntaxError { mark, path, what })) = &found {
         let what = format!("this is not valid YAML: {what}");
         log.error(*mark, path, what, syntax_remedy(text, mark.line));
     }
     found.ok()
 }
 
-/// The documents of a text whose lines were moved so far; else what the scanner says, or nothing if the log says why.
+/// Parses a text whose lines are shifted by `moved`. `Err(None)` means that the error is already in the log.
 fn build(
     text: &str,
-    moved: Moved,
+    moved: LineShifts,
     file: u32,
-    held: &mut Held,
+    budget: &mut SizeBudget,
     log: &mut Log<'_>,
-) -> Result<Vec<Document>, Option<Unread>> {
+) -> Result<Vec<Document>, Option<SyntaxError>> {
     let (stack, anchors) = (Vec::new(), BTreeMap::new());
-    let mut builder = Builder { file, moved, held, log, stack, anchors, tagged: Tagged::new(), roots: Vec::new() };
+    let mut builder = Builder { file, moved, budget, log, stack, anchors, tagged: Tagged::new(), roots: Vec::new() };
     for event in Parser::new_from_str(text) {
         let (event, span) = event.map_err(|error| {
             let (mark, path) = (builder.place(error.marker()), builder.path());
-            Some(Unread { mark, path, what: error.info().to_string() })
+            Some(SyntaxError { mark, path, what: error.info().to_string() })
         })?;
         if builder.event(event, span).is_err() {
             return Err(None);
@@ -270,11 +270,11 @@ fn build(
     Ok(roots.into_iter().map(|mut root| Document { resets: Resets::extract(&mut root, &tagged), root }).collect())
 }
 
-/// What to do about a syntax error in a line. Text copied from a web page can have spaces that YAML does not know.
+/// The remedy for a syntax error. Text copied from a web page can have non-breaking spaces, which YAML rejects.
 fn syntax_remedy(text: &str, line: u32) -> String {
     let mut nearby = text.lines().zip(1..=line).filter(|(_, number)| line - number <= 1);
     nearby.find(|(text, _)| text.contains('\u{a0}')).map_or_else(
-        || "look at indentation, quotes and colons here and on the line above".to_string(),
+        || "check the indentation, quotes and colons here and on the line above".to_string(),
         |(_, number)| format!("replace the non-breaking space (U+00A0) in line {number} with a plain one"),
     )
 }
@@ -287,7 +287,7 @@ fn last_line(text: &str) -> u32 {
 }
 
 impl Builder<'_, '_> {
-    /// Where something stands in the file.
+    /// Converts a scanner position to a position in the original file.
     fn place(&self, marker: &Marker) -> Mark {
         let small = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
         let moved = self.moved.get(&marker.line()).copied().unwrap_or_default();
@@ -322,7 +322,7 @@ impl Builder<'_, '_> {
         Err(Stop)
     }
 
-    /// The path of what is being read, as [`Problem::key`](crate::Problem::key) has it.
+    /// The path of the current value, in the format of [`Problem::key`](crate::Problem::key).
     fn path(&self) -> String {
         let mut path = String::new();
         for open in &self.stack {
@@ -340,7 +340,7 @@ impl Builder<'_, '_> {
         path
     }
 
-    /// Records the tag of a node. True if it makes a text of a scalar.
+    /// Records the tag of a node. Returns true if the tag forces a scalar to be a string.
     fn tag(&mut self, tag: Option<&Cow<'_, Tag>>, mark: Mark, shape: Shape) -> bool {
         let Some(tag) = tag else { return false };
         let merge_tag = match (tag.is_yaml_core_schema(), tag.suffix.as_str()) {
@@ -359,18 +359,18 @@ impl Builder<'_, '_> {
     }
 
     fn charge(&mut self, cost: Cost, mark: Mark) -> Result<(), Stop> {
-        if let Err(what) = self.held.charge(cost) {
+        if let Err(what) = self.budget.charge(cost) {
             return self.stop(mark, what, TOO_MUCH);
         }
         if self.stack.len().saturating_add(cost.depth) > MAX_DEPTH {
-            return self.stop(mark, format!("values are nested more than {MAX_DEPTH} deep"), "nest less deeply");
+            return self.stop(mark, format!("values are nested more than {MAX_DEPTH} deep"), "reduce the nesting");
         }
         Ok(())
     }
 
     fn open(&mut self, open: Open, mark: Mark) -> Result<(), Stop> {
         if let Some(Open::Map(OpenMap { key: None, .. })) = self.stack.last() {
-            return self.stop(mark, "a key must be a text, not a list or mapping", "write a plain key");
+            return self.stop(mark, "a key must be a string, not a list or mapping", "write a plain key");
         }
         self.charge(Cost { nodes: 1, bytes: 0, depth: 1 }, mark)?;
         self.stack.push(open);
@@ -385,7 +385,7 @@ impl Builder<'_, '_> {
         self.charge(cost, mark)?;
         let node = self.anchors.get(&id).cloned();
         let Some(node) = node else { return Ok(()) };
-        self.put(node, mark)
+        self.attach(node, mark)
     }
 
     fn scalar(
@@ -400,7 +400,7 @@ impl Builder<'_, '_> {
         self.charge(Cost { nodes: 1, bytes: text.len(), depth: 1 }, mark)?;
         let is_plain = style == ScalarStyle::Plain;
         let mark = match self.stack.last() {
-            // A value that is not there has no place of its own: its key's is where the reader looks.
+            // An empty value has no position of its own, so it uses the position of its key.
             Some(Open::Map(OpenMap { key: Some(key), .. })) if is_plain && (span.is_empty() || text.is_empty()) => {
                 key.mark
             }
@@ -408,12 +408,12 @@ impl Builder<'_, '_> {
         };
         let plain = !self.tag(tag, mark, Shape::Scalar) && is_plain;
         let node = Node { mark, kind: Kind::Scalar(Scalar { text: text.to_string(), plain }) };
-        self.remember(anchor, &node)?;
-        self.put(node, mark)
+        self.store_anchor(anchor, &node)?;
+        self.attach(node, mark)
     }
 
-    /// Anchored nodes are kept twice, so they are charged twice.
-    fn remember(&mut self, anchor: usize, node: &Node) -> Result<(), Stop> {
+    /// Stores a copy of an anchored node, and charges the copy to the budget.
+    fn store_anchor(&mut self, anchor: usize, node: &Node) -> Result<(), Stop> {
         if anchor != 0 {
             self.charge(Cost { depth: 0, ..cost(node) }, node.mark)?;
             self.anchors.insert(anchor, node.clone());
@@ -430,12 +430,12 @@ impl Builder<'_, '_> {
                 (Node { mark, kind: Kind::Map(self.merge(map)?) }, anchor)
             }
         };
-        self.remember(anchor, &node)?;
+        self.store_anchor(anchor, &node)?;
         let mark = node.mark;
-        self.put(node, mark)
+        self.attach(node, mark)
     }
 
-    /// Adds what `<<` names: a key of the mapping itself wins, then the earlier of several merged mappings.
+    /// Applies the `<<` keys of a mapping. Its own keys win, then those of the earliest merged mapping.
     fn merge(&mut self, map: OpenMap) -> Result<Vec<Entry>, Stop> {
         let OpenMap { mut entries, mut seen, merges, .. } = map;
         for (mark, merged) in merges {
@@ -445,7 +445,7 @@ impl Builder<'_, '_> {
             };
             for source in sources {
                 let Kind::Map(found) = source.kind else {
-                    let what = "'<<' merges mappings, and this is none";
+                    let what = "'<<' can only merge mappings";
                     self.stop(mark, what, "name an anchor of a mapping, as in '<<: *base'")?;
                     continue;
                 };
@@ -460,8 +460,8 @@ impl Builder<'_, '_> {
         Ok(entries)
     }
 
-    /// Gives a finished node to what is open: as an item, as a key, or as the value of the key before it.
-    fn put(&mut self, node: Node, mark: Mark) -> Result<(), Stop> {
+    /// Adds a finished node to the open collection: as an item, as a key, or as the value of the pending key.
+    fn attach(&mut self, node: Node, mark: Mark) -> Result<(), Stop> {
         let map = match self.stack.last_mut() {
             None => {
                 self.roots.push(node);
@@ -475,7 +475,7 @@ impl Builder<'_, '_> {
         };
         let Some(key) = map.key.take() else {
             let Kind::Scalar(Scalar { text, plain }) = node.kind else {
-                return self.stop(mark, "a key must be a text, not a list or mapping", "write a plain key");
+                return self.stop(mark, "a key must be a string, not a list or mapping", "write a plain key");
             };
             if text.len() > MAX_KEY {
                 return self.stop(mark, format!("a key has more than {MAX_KEY} bytes"), "shorten it");
@@ -486,7 +486,7 @@ impl Builder<'_, '_> {
         if key.plain && key.text == "<<" {
             map.merges.push((key.mark, node));
         } else if let Some(first) = map.seen.get(&key.text) {
-            let what = format!("the key '{}' is given twice, first at {}", key.text, self.log.place(*first));
+            let what = format!("the key '{}' is given twice, first at {}", key.text, self.log.format_mark(*first));
             let path = self.path();
             let path = if path.is_empty() { key.text } else { format!("{path}.{}", key.text) };
             self.log.error(key.mark, &path, what, "keep one of the two");

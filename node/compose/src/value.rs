@@ -1,4 +1,4 @@
-//! Typed reading of the tree: each reader says what it expected and what it found, at its place.
+//! Typed reading of the tree. On a mismatch, each reader logs what it expected and what it found.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -14,7 +14,7 @@ pub(crate) struct Value<'t> {
     pub(crate) node: &'t Node,
 }
 
-/// Where a value was, once it is read.
+/// The position and path of a value, kept for later messages.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Place {
     pub(crate) mark: Mark,
@@ -25,31 +25,31 @@ pub(crate) struct Place {
 #[derive(Clone, Debug)]
 pub(crate) struct Member<'t> {
     pub(crate) name: &'t str,
-    /// Where the key is.
+    /// The position of the key.
     pub(crate) mark: Mark,
     pub(crate) value: Value<'t>,
 }
 
-/// What a plain scalar looks like to YAML's core schema.
+/// The type of a scalar in YAML's core schema.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Look {
+pub(crate) enum ScalarType {
     Null,
     Bool(bool),
     Number,
     Text,
 }
 
-/// How a scalar reads when it is `plain`, that is neither quoted nor a block.
-pub(crate) fn look(text: &str, plain: bool) -> Look {
+/// Returns the type of a scalar. `plain` is true if it is neither quoted nor a block.
+pub(crate) fn scalar_type(text: &str, plain: bool) -> ScalarType {
     if !plain {
-        return Look::Text;
+        return ScalarType::Text;
     }
     match text {
-        "" | "~" | "null" | "Null" | "NULL" => Look::Null,
-        "true" | "True" | "TRUE" => Look::Bool(true),
-        "false" | "False" | "FALSE" => Look::Bool(false),
-        _ if is_number(text) => Look::Number,
-        _ => Look::Text,
+        "" | "~" | "null" | "Null" | "NULL" => ScalarType::Null,
+        "true" | "True" | "TRUE" => ScalarType::Bool(true),
+        "false" | "False" | "FALSE" => ScalarType::Bool(false),
+        _ if is_number(text) => ScalarType::Number,
+        _ => ScalarType::Text,
     }
 }
 
@@ -74,13 +74,13 @@ fn is_number(text: &str) -> bool {
     mantissa_ok && exponent.is_none_or(|e| digits(e.strip_prefix(['+', '-']).unwrap_or(e)))
 }
 
-/// At most this much of a value is quoted in a message.
-const QUOTE: usize = 60;
+/// Maximum number of characters of a value that a message quotes.
+const MAX_QUOTED: usize = 60;
 
-/// A text in quotes for a message, cut where it is long, without control characters.
+/// Quotes a text for a message. Truncates a long text, and escapes control characters.
 pub(crate) fn quoted(text: &str) -> String {
-    let mut short: String = text.chars().take(QUOTE).flat_map(char::escape_debug).collect();
-    if text.chars().nth(QUOTE).is_some() {
+    let mut short: String = text.chars().take(MAX_QUOTED).flat_map(char::escape_debug).collect();
+    if text.chars().nth(MAX_QUOTED).is_some() {
         short.push('…');
     }
     format!("\"{short}\"")
@@ -95,7 +95,7 @@ impl<'t> Value<'t> {
         self.node.mark
     }
 
-    /// Where it is.
+    /// The position and path of this value.
     pub(crate) fn place(&self) -> Place {
         Place { mark: self.node.mark, path: self.path.clone() }
     }
@@ -105,83 +105,83 @@ impl<'t> Value<'t> {
         log.error(self.node.mark, &self.path, what, remedy);
     }
 
-    /// Records a warning at this value, unless the file has the same one at an earlier place.
+    /// Records a warning at this value, unless the same warning occurs at an earlier position.
     pub(crate) fn warn_once(&self, log: &mut Log<'_>, what: impl Into<String>, remedy: impl Into<String>) {
         log.warn_once(self.node.mark, &self.path, what, remedy);
     }
 
-    /// True for a value that is not there: `key:` or `key: null`.
+    /// True for a null value: `key:` or `key: null`.
     pub(crate) fn is_null(&self) -> bool {
         self.node.is_null()
     }
 
-    /// What is here, in words.
-    pub(crate) fn found(&self) -> String {
+    /// Describes this value for a message, as in "the number 5".
+    pub(crate) fn describe(&self) -> String {
         match &self.node.kind {
             Kind::List(_) => "a list".into(),
             Kind::Map(_) => "a mapping".into(),
-            Kind::Scalar(s) => match look(&s.text, s.plain) {
-                Look::Null => "nothing".into(),
-                Look::Bool(b) => format!("the boolean {b}"),
-                Look::Number => format!("the number {}", s.text),
-                Look::Text if s.text.is_empty() => "an empty text".into(),
-                Look::Text => format!("the text {}", quoted(&s.text)),
+            Kind::Scalar(s) => match scalar_type(&s.text, s.plain) {
+                ScalarType::Null => "nothing".into(),
+                ScalarType::Bool(b) => format!("the boolean {b}"),
+                ScalarType::Number => format!("the number {}", s.text),
+                ScalarType::Text if s.text.is_empty() => "an empty string".into(),
+                ScalarType::Text => format!("the string {}", quoted(&s.text)),
             },
         }
     }
 
-    /// Records that something else was expected here.
-    pub(crate) fn wrong(&self, log: &mut Log<'_>, expected: &str, remedy: impl Into<String>) {
-        self.error(log, format!("expected {expected}, found {}", self.found()), remedy);
+    /// Records an "expected ..., found ..." error at this value.
+    pub(crate) fn type_error(&self, log: &mut Log<'_>, expected: &str, remedy: impl Into<String>) {
+        self.error(log, format!("expected {expected}, found {}", self.describe()), remedy);
     }
 
-    /// The text of any scalar that is not null, whatever it looks like.
+    /// Reads the text of a non-null scalar of any type.
     pub(crate) fn scalar(&self, log: &mut Log<'_>, expected: &str, remedy: &str) -> Option<&'t str> {
         match &self.node.kind {
             Kind::Scalar(s) if !self.is_null() => self.without_nul(log, &s.text),
             Kind::Scalar(_) | Kind::List(_) | Kind::Map(_) => {
-                self.wrong(log, expected, remedy);
+                self.type_error(log, expected, remedy);
                 None
             }
         }
     }
 
-    /// A text; a number or boolean must be quoted to be one, as Compose has it.
+    /// Reads a string. As in Compose, a number or a boolean counts as a string only if it is quoted.
     pub(crate) fn text(&self, log: &mut Log<'_>, remedy: &str) -> Option<&'t str> {
         let Kind::Scalar(s) = &self.node.kind else {
-            self.wrong(log, "a text", remedy);
+            self.type_error(log, "a string", remedy);
             return None;
         };
-        match look(&s.text, s.plain) {
-            Look::Text => self.without_nul(log, &s.text),
-            Look::Number | Look::Bool(_) => {
-                self.wrong(log, "a text", format!("put it in quotes: \"{}\"", s.text));
+        match scalar_type(&s.text, s.plain) {
+            ScalarType::Text => self.without_nul(log, &s.text),
+            ScalarType::Number | ScalarType::Bool(_) => {
+                self.type_error(log, "a string", format!("put it in quotes: \"{}\"", s.text));
                 None
             }
-            Look::Null => {
-                self.wrong(log, "a text", remedy);
+            ScalarType::Null => {
+                self.type_error(log, "a string", remedy);
                 None
             }
         }
     }
 
-    /// No argument, variable or path of an operating system can hold a NUL.
+    /// Refuses a text that contains NUL, which no argument, variable or path can hold.
     fn without_nul(&self, log: &mut Log<'_>, text: &'t str) -> Option<&'t str> {
         if text.contains('\0') {
-            self.error(log, "the text holds a NUL character", "remove it");
+            self.error(log, "the string contains a NUL character", "remove it");
             return None;
         }
         Some(text)
     }
 
-    /// A whole number from `least` to `most`, quoted or not.
+    /// Reads a whole number from `least` to `most`, quoted or not.
     pub(crate) fn number(&self, log: &mut Log<'_>, least: u32, most: u32) -> Option<u32> {
         let remedy = format!("write a number from {least} to {most}");
         let expected = "a whole number";
         let text = self.scalar(log, expected, &remedy)?;
         let digits = !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
         if !digits {
-            self.wrong(log, expected, remedy);
+            self.type_error(log, expected, remedy);
             return None;
         }
         match text.parse::<u32>() {
@@ -193,36 +193,36 @@ impl<'t> Value<'t> {
         }
     }
 
-    /// A boolean, quoted or not, also in the words of YAML 1.1.
+    /// Reads a boolean, quoted or not. Also accepts the YAML 1.1 spellings, such as `yes` and `off`.
     pub(crate) fn boolean(&self, log: &mut Log<'_>) -> Option<bool> {
         match self.node.text().to_ascii_lowercase().as_str() {
             "true" | "yes" | "y" | "on" => Some(true),
             "false" | "no" | "n" | "off" => Some(false),
             _ => {
-                self.wrong(log, "a boolean", "write true or false");
+                self.type_error(log, "a boolean", "write true or false");
                 None
             }
         }
     }
 
-    /// The items of a list.
+    /// Reads the items of a list.
     pub(crate) fn list(&self, log: &mut Log<'_>, remedy: &str) -> Option<Vec<Self>> {
         let Kind::List(items) = &self.node.kind else {
-            self.wrong(log, "a list", remedy);
+            self.type_error(log, "a list", remedy);
             return None;
         };
         Some(self.items(items))
     }
 
-    /// The items as values.
+    /// Wraps the items of this list as values with their paths.
     pub(crate) fn items(&self, items: &'t [Node]) -> Vec<Self> {
         items.iter().enumerate().map(|(i, node)| Self::new(format!("{}[{i}]", self.path), node)).collect()
     }
 
-    /// The keys of a mapping, not checked against any table.
+    /// Reads the entries of a mapping, without checking its keys against a table.
     pub(crate) fn map(&self, log: &mut Log<'_>, remedy: &str) -> Option<Vec<Member<'t>>> {
         let Kind::Map(entries) = &self.node.kind else {
-            self.wrong(log, "a mapping", remedy);
+            self.type_error(log, "a mapping", remedy);
             return None;
         };
         let path = |key: &str| {

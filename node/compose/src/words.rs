@@ -1,7 +1,8 @@
-//! A command written as one text, split into arguments by the rules of the library that Compose uses.
+//! Splits a string command into arguments, by the rules of the library that Compose uses.
 //!
-//! Quotes group, a backslash takes the next character (`\n` and `\t` are a line feed and a tab), and no shell looks at the
-//! result. `$(...)` and backticks group too, and stay in the argument. An unquoted `;`, `&`, `|`, `<` or `>` ends the command.
+//! Quotes group words, and a backslash escapes the next character (`\n` and `\t` are a line feed and a tab). No shell
+//! runs the result. `$(...)` and backticks group too, and stay in the argument. An unquoted `;`, `&`, `|`, `<` or `>`
+//! ends the command.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -10,16 +11,16 @@ use alloc::vec::Vec;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Words {
     pub(crate) words: Vec<String>,
-    /// The sign that ended the command, or else the first substitution.
+    /// The shell character that ended the command, or else the start of the first substitution.
     pub(crate) shell_sign: Option<ShellSign>,
 }
 
-/// What became of a sign that only a shell understands.
+/// A character that only a shell understands, and its effect on the split.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum ShellSign {
-    /// The command ends there.
+    /// The command ends at this character.
     Ends(char),
-    /// It begins a substitution, which stays as it is.
+    /// The character starts a substitution, which stays unexpanded in the argument.
     Stays(char),
 }
 
@@ -28,7 +29,7 @@ pub(crate) enum ShellSign {
 pub(crate) enum WordsError {
     /// A quote is never closed.
     Unclosed(char),
-    /// Ends in a lone backslash.
+    /// The text ends in a lone backslash.
     LoneBackslash,
     /// A parenthesis outside of quotes.
     Shell(char),

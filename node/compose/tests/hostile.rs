@@ -1,4 +1,4 @@
-//! What nobody would write: truncations and flipped bytes of a good file, random text, and the files of others.
+//! Fuzz tests: truncated and corrupted copies of a valid file, random text, and real third-party files.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ fn line_breaks(text: &str) -> usize {
     text.replace("\r\n", "\n").matches(['\n', '\r']).count()
 }
 
-/// Reads a text that may be anything, with the files that it names; whatever is said of it has a place and a key.
+/// Parses arbitrary text with the files that it references, and asserts that every error has a position and a key.
 fn read(file: &str, text: &str) -> Result<(), Vec<Problem>> {
     let lines = u32::try_from(line_breaks(text)).expect("a small file") + 1;
     let variable = |name: &str| name.len().is_multiple_of(2).then(|| name.to_string());
@@ -32,14 +32,14 @@ fn read(file: &str, text: &str) -> Result<(), Vec<Problem>> {
 }
 
 #[test]
-fn every_truncation() {
+fn truncated_file_never_panics() {
     for end in (0..=GOOD.len()).filter(|&i| GOOD.is_char_boundary(i)) {
         let _either = read("truncated", &GOOD[..end]);
     }
 }
 
 proptest! {
-    // One seed, so that the gate says the same of the same tree.
+    // A fixed seed makes the result reproducible.
     #![proptest_config(ProptestConfig {
         cases: 2_000,
         failure_persistence: None,
@@ -48,7 +48,7 @@ proptest! {
     })]
 
     #[test]
-    fn flipped_bytes(flips in prop::collection::vec((0..GOOD.len(), any::<u8>()), 1..8)) {
+    fn flipped_bytes_never_panic(flips in prop::collection::vec((0..GOOD.len(), any::<u8>()), 1..8)) {
         let mut bytes = GOOD.as_bytes().to_vec();
         for (at, with) in flips {
             bytes[at] ^= with;
@@ -57,13 +57,13 @@ proptest! {
     }
 
     #[test]
-    fn swapped_pieces(cuts in prop::collection::vec(0..GOOD.len(), 2..6)) {
+    fn shuffled_pieces_never_panic(cuts in prop::collection::vec(0..GOOD.len(), 2..6)) {
         let text: String = cuts.windows(2).map(|w| &GOOD[w[0].min(w[1])..w[0].max(w[1])]).collect();
         let _either = read("swapped", &text);
     }
 
     #[test]
-    fn signs_of_yaml(text in "[-:{}\\[\\],&*!|>'\"%@`#?<~$ \n\ta0é]{0,60}") {
+    fn random_yaml_punctuation_never_panics(text in "[-:{}\\[\\],&*!|>'\"%@`#?<~$ \n\ta0é]{0,60}") {
         let _either = read("signs", &text);
         let _either = read("signs", &format!("services:\n  s:\n    image: {text}\n"));
         let _either = read("signs", &format!("services:\n  s:\n    image: i\n    ports: [{text}]\n"));
@@ -86,7 +86,7 @@ fn yaml_files(folder: &Path, found: &mut Vec<PathBuf>) {
 #[test]
 fn real_files() {
     let Some(folder) = std::env::var_os("DUNLIN_DATA") else {
-        dunlin_test_host::left_out("real_files", "DUNLIN_DATA names no folder with real Compose files");
+        dunlin_test_host::skip_test("real_files", "DUNLIN_DATA names no folder with real Compose files");
         return;
     };
     let mut files = Vec::new();

@@ -1,7 +1,7 @@
-//! Parses durations, sizes and numbers of cpus: in Compose files, in options and in scenarios.
+//! Parses durations, sizes and numbers of CPUs in Compose files, options and scenarios.
 //!
-//! A text has one meaning everywhere: `1m` is a minute as a duration and 1 MiB as a size. Callers check their own ranges and
-//! word their own errors. All arithmetic is in integers. [`text`](crate::text) writes amounts.
+//! A text has one meaning everywhere: `1m` is a minute as a duration and 1 MiB as a size. Callers check their own
+//! ranges and word their own errors. All arithmetic is in integers. [`text`](crate::text) formats amounts.
 
 use core::time::Duration;
 
@@ -10,10 +10,10 @@ const SECOND_NANOS: u128 = 1_000_000_000;
 /// Which spellings are accepted. [`Dialect::Dunlin`] accepts every duration and size of [`Dialect::Compose`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Dialect {
-    /// Compose files. A fraction of a thousandth of a cpu is rounded up.
+    /// Compose files. A fraction of a thousandth of a CPU is rounded up.
     Compose,
-    /// Options, the agent's configuration and scenarios. Cpus have at most three decimals. As in the first version, a
-    /// number may have a plus sign, and a size may repeat its `b` or `ib`.
+    /// Options, the agent's configuration and scenarios. CPUs have at most three decimals. For compatibility, a number
+    /// may have a plus sign, and a size may repeat its `b` or `ib`.
     Dunlin,
 }
 
@@ -54,7 +54,7 @@ pub fn parse_duration(text: &str, dialect: Dialect) -> Option<Duration> {
     }
 }
 
-/// Parses a size into bytes: `1024`, `512m`, `1.5 GB`, `64MiB`. Case does not matter, and every unit is a power of 1024.
+/// Parses a size into bytes: `1024`, `512m`, `1.5 GB`, `64MiB`. Case is ignored, and every unit is a power of 1024.
 #[must_use]
 pub fn parse_size(text: &str, dialect: Dialect) -> Option<u64> {
     let (number, unit) = split_number(dialect.strip_sign(text));
@@ -75,7 +75,7 @@ pub fn parse_size(text: &str, dialect: Dialect) -> Option<u64> {
     scale_decimal(number, 1 << shift)?.try_into().ok()
 }
 
-/// Parses a number of cpus into thousandths: `2`, `0.5`.
+/// Parses a number of CPUs into thousandths: `2`, `0.5`.
 #[must_use]
 pub fn parse_cpus(text: &str, dialect: Dialect) -> Option<u64> {
     let text = dialect.strip_sign(text);
@@ -95,7 +95,7 @@ fn split_number(text: &str) -> (&str, &str) {
     text.split_at(text.find(|c| !is_numeric(c)).unwrap_or(text.len()))
 }
 
-/// Multiplies a decimal number by `scale` and rounds down. None if the text is no decimal number, or on overflow.
+/// Multiplies a decimal number by `scale` and rounds down. None if the text is not a decimal number, or on overflow.
 fn scale_decimal(text: &str, scale: u128) -> Option<u128> {
     let (whole, fraction) = text.split_once('.').unwrap_or((text, "0"));
     let is_digits = |part: &str| part.bytes().all(|b| b.is_ascii_digit());

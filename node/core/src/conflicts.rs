@@ -1,8 +1,8 @@
 //! Conflicts: registers that hold more than one value, and how the values differ, field by field.
 //!
-//! Equal values are no conflict, nor are manifests that name the same services. What is ordered of a node is in force
-//! together, and so is what is said of a rollout. The same rows come out on every node that holds the same records.
-//! What cannot be read by this version is shown without its fields, never left out.
+//! Equal values do not conflict, and neither do manifests that list the same services. Concurrent orders for a node are
+//! merged, as are concurrent values of a rollout. All nodes that hold the same records produce the same rows. A value
+//! that this version cannot read is shown without its fields.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
@@ -22,62 +22,62 @@ use crate::text::node_name;
 use crate::view::{merged_orders, merged_rollout};
 
 /// The JSON path of `restarted_ms`, which is shown as a time.
-const ANEW: &str = "spec.later.starting.anew";
+const RESTARTED_PATH: &str = "spec.later.starting.anew";
 
 /// A register with more than one value.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
 pub struct ConflictRow {
-    /// `stack/service`, or the stack, or `rollout:stack/service`, or `volume:NAME`, or `node:NAME`; of other kinds the
-    /// register's key.
+    /// The register's name: `STACK/SERVICE`, `STACK`, `rollout:STACK/SERVICE`, `volume:NAME` or `node:NAME`. For other
+    /// kinds, the register's key.
     pub what: String,
-    /// `service`, `stack`, `rollout`, `token`, `node` (what is ordered of it), `volume` (which node has its data) or `other`.
+    /// `service`, `stack`, `rollout`, `token`, `node` (its orders), `volume` (its home) or `other`.
     pub kind: &'static str,
-    /// The one in force first, then the newest first.
+    /// The values: first the one in force, then the others from newest to oldest.
     pub versions: Vec<VersionRow>,
 }
 
-/// One of the values.
+/// One value of a register.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
 pub struct VersionRow {
-    /// Names it: the hash of its record.
+    /// The hash of its record, which identifies the version.
     pub version: String,
-    /// True for the one that every node acts upon. Orders of a node are in force together, and so is what is said of a
-    /// rollout: there it is one that says all of it, if there is one.
+    /// True for the value that every node acts on. Node orders and rollouts are merged, so for them it is true only for
+    /// a value that equals the merged result.
     pub in_force: bool,
     /// True for a removal.
     pub removed: bool,
-    /// Who asked for it, as its node knew them; empty if that is not known.
+    /// The user who requested the write, as known to the writing node. Empty if unknown.
     pub author: String,
     /// The name of the node that wrote it.
     pub node: String,
-    /// That node's id.
+    /// The id of the node that wrote it.
     pub node_id: String,
-    /// Its stamp.
+    /// Its hybrid logical clock timestamp.
     pub hlc: u64,
-    /// When, by that node's clock (milliseconds since 1970).
+    /// When it was written, by the writing node's clock (milliseconds since 1970).
     pub at_ms: u64,
-    /// Where it differs from what is in force.
+    /// The fields in which it differs from the value in force.
     pub difference: Vec<FieldRow>,
 }
 
 /// A field in which two versions differ.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
 pub struct FieldRow {
-    /// Its path, as `spec.environment.VERSION`.
+    /// The field's path, such as `spec.environment.VERSION`.
     pub field: String,
-    /// What is in force; none if that lacks the field.
+    /// The field's value in force. None if the value in force lacks the field.
     pub in_force: Option<String>,
-    /// What this version says; none if it lacks the field.
+    /// The field's value in this version. None if this version lacks the field.
     pub here: Option<String>,
 }
 
-/// The conflict about one register, if it has one.
-pub(crate) fn about(cluster: Snapshot<'_>, id: &RecordId) -> Option<ConflictRow> {
+/// The conflict in one register, if it has one.
+pub(crate) fn of_register(cluster: Snapshot<'_>, id: &RecordId) -> Option<ConflictRow> {
     let state = cluster.gossip.state();
     row(cluster, state.value(id)?, state.siblings(id))
 }
 
-/// The versions of a register: of equal values the newest only.
+/// Builds the row of a register. Equal values appear once, as the newest of them. None if there is no conflict.
 pub(crate) fn row(cluster: Snapshot<'_>, winner: &Record, siblings: &[Record]) -> Option<ConflictRow> {
     // The service network merges its registers by itself.
     if matches!(winner.id().kind, Kind::NETWORK_POOLS | Kind::VIRTUAL_ADDRESS | Kind::RESTING_SUBNET) {
@@ -88,10 +88,11 @@ pub(crate) fn row(cluster: Snapshot<'_>, winner: &Record, siblings: &[Record]) -
         return None;
     }
     let merged = match winner.id().kind {
-        Kind::NODE_ORDERS => merged_orders(siblings).map(ordered),
+        Kind::NODE_ORDERS => merged_orders(siblings).map(order_fields),
         Kind::ROLLOUT => {
             let service = RecordId::new(Class::ManyWriters, Kind::SERVICE, &winner.id().key);
-            merged_rollout(siblings, cluster.gossip.state().value(&service)).map(|(_, rollout)| way(&rollout))
+            merged_rollout(siblings, cluster.gossip.state().value(&service))
+                .map(|(_, rollout)| rollout_fields(&rollout))
         }
         _ => None,
     };
@@ -103,13 +104,13 @@ pub(crate) fn row(cluster: Snapshot<'_>, winner: &Record, siblings: &[Record]) -
         }
         _ => winner,
     };
-    // What is added to one deploy at the same time is all in force.
+    // Concurrent additions to the same deploy are all in force.
     let deploy = |record: &Record| record.read_as::<StackManifest>().map(|manifest| manifest.deployed);
     let is_merged = |record: &&Record| winner.id().kind == Kind::STACK && deploy(record) == deploy(in_force);
     let others = siblings.iter().rev().filter(|record| record.payload().is_none() || !is_merged(record));
     let mut newest_first: Vec<&Record> = core::iter::once(in_force).chain(others).collect();
-    let (mut seen, anew) = (BTreeSet::new(), started_anew(in_force));
-    newest_first.retain(|record| seen.insert(meaning(record, anew)));
+    let (mut seen, restarted) = (BTreeSet::new(), restart_time_ms(in_force));
+    newest_first.retain(|record| seen.insert(comparison_key(record, restarted)));
     if newest_first.len() < 2 {
         return None;
     }
@@ -118,7 +119,7 @@ pub(crate) fn row(cluster: Snapshot<'_>, winner: &Record, siblings: &[Record]) -
     let force = merged.unwrap_or(own);
     let is_in_force = |record: &Record| is_whole && record == in_force;
     let versions = newest_first.iter().map(|record| version(cluster, record, is_in_force(record), &force)).collect();
-    Some(ConflictRow { what: what(cluster, winner.id()), kind: kind(winner.id().kind), versions })
+    Some(ConflictRow { what: register_name(cluster, winner.id()), kind: kind(winner.id().kind), versions })
 }
 
 fn in_force_manifest(siblings: &[Record]) -> Option<&Record> {
@@ -131,33 +132,34 @@ fn first_home(siblings: &[Record]) -> Option<&Record> {
     homes.min_by(|(one, _), (other, _)| one.cmp(other)).map(|(_, record)| record)
 }
 
-/// When what a record says of a service was last started anew; 0 if it never was, or is no service.
-fn started_anew(record: &Record) -> u64 {
+/// When the service in a record was last restarted by request. 0 if it never was, or if the record is not a service.
+fn restart_time_ms(record: &Record) -> u64 {
     let service = if record.id().kind == Kind::SERVICE { record.read_as::<Service>() } else { None };
     service.map_or(0, |service| service.spec.restarted_ms)
 }
 
-/// What makes two records of one register the same to people: manifests by the names in them, others by their value. `anew` is
-/// when what is in force was last started anew.
-fn meaning(record: &Record, anew: u64) -> Option<Vec<u8>> {
+/// A key that is equal for two records of a register if users would see no difference. Manifests compare by their
+/// service names, other records by value. `restarted` is when the value in force was last restarted.
+fn comparison_key(record: &Record, restarted: u64) -> Option<Vec<u8>> {
     let payload = record.payload()?;
     match record.id().kind {
-        // What is kept, and what failed, is the same whoever says it first. Of lists of voters the newest counts:
-        // nobody may put an older one in its place. Either of two origins will do.
+        // Kept revisions, failures and finishes are equivalent whichever node writes them. The newest voter list wins
+        // and must not be replaced by an older one. Either of two origins is fine.
         Kind::REVISION | Kind::FAILURE | Kind::FINISH | Kind::VOTERS | Kind::ORIGIN => return Some(Vec::new()),
-        // Two deploys of one service are in conflict about the service; here only about how it goes over.
+        // Two deploys of a service conflict in the service's register. Only the rollout's settings count here.
         Kind::ROLLOUT => {
-            let said = record.read_as::<Rollout>().map(|r| codec::encode(&(r.policy, r.paused, r.promoted, r.undo)));
-            return Some(said.unwrap_or_else(|| payload.to_vec()));
+            let settings =
+                record.read_as::<Rollout>().map(|r| codec::encode(&(r.policy, r.paused, r.promoted, r.undo)));
+            return Some(settings.unwrap_or_else(|| payload.to_vec()));
         }
-        // When each of two deploys said so makes no difference to anybody.
+        // The times at which two deploys started a job or requested a restart make no difference.
         Kind::SERVICE | Kind::STAGED => {
-            let is_changed = |service: &Service| service.mode.job().is_some() || anew > 0;
+            let is_changed = |service: &Service| service.mode.job().is_some() || restarted > 0;
             if let Some(mut service) = record.read_as::<Service>().filter(is_changed) {
                 service.mode.job_mut().into_iter().for_each(|job| (job.since, job.again) = (Hlc(0), Hlc(0)));
-                // Whoever asked for that earlier has what he wanted.
+                // A later restart satisfies an earlier request for one.
                 let asked = &mut service.spec.restarted_ms;
-                *asked = anew.max(*asked);
+                *asked = restarted.max(*asked);
                 return Some(codec::encode(&service));
             }
         }
@@ -177,14 +179,14 @@ fn version(cluster: Snapshot<'_>, record: &Record, in_force: bool, force: &BTree
     let names: BTreeSet<&String> = force.keys().chain(own.keys()).filter(|_| record.payload().is_some()).collect();
     let differing = names.into_iter().filter(|name| force.get(*name) != own.get(*name));
     let difference = differing.map(|name| {
-        let told = |text: &String| if is_hidden(name) { alloc::format!("{} bytes", text.len()) } else { text.clone() };
-        FieldRow { field: name.clone(), in_force: force.get(name).map(told), here: own.get(name).map(told) }
+        let shown = |text: &String| if is_hidden(name) { alloc::format!("{} bytes", text.len()) } else { text.clone() };
+        FieldRow { field: name.clone(), in_force: force.get(name).map(shown), here: own.get(name).map(shown) }
     });
     VersionRow {
         version: alloc::format!("{:016x}", record.hash()),
         in_force,
         removed: record.payload().is_none(),
-        author: record.asker().to_string(),
+        author: record.requester().to_string(),
         node: author.map_or_else(String::new, |id| node_name(cluster.view, id)),
         node_id: author.map_or_else(String::new, |id| id.to_string()),
         hlc: record.hlc().0,
@@ -193,8 +195,8 @@ fn version(cluster: Snapshot<'_>, record: &Record, in_force: bool, force: &BTree
     }
 }
 
-pub(crate) fn what(cluster: Snapshot<'_>, id: &RecordId) -> String {
-    if let Some(about) = id.ordered_node() {
+pub(crate) fn register_name(cluster: Snapshot<'_>, id: &RecordId) -> String {
+    if let Some(about) = id.orders_node() {
         return alloc::format!("node:{}", node_name(cluster.view, about));
     }
     match id.kind {
@@ -217,12 +219,12 @@ const fn kind(kind: Kind) -> &'static str {
     }
 }
 
-/// True for what a container's config or secret says: that it differs is all that is told.
+/// True for the content of a container's config or secret. A conflict shows only its size.
 fn is_hidden(field: &str) -> bool {
     field.starts_with("spec.workload.") && field.ends_with(".content")
 }
 
-/// A value's fields by their paths. Values of environments are among them: whoever asks may read those anyway.
+/// A value's fields by path. Environment values are included, because the requester may read them anyway.
 fn fields(record: &Record) -> BTreeMap<String, String> {
     let mut fields = BTreeMap::new();
     if record.payload().is_none() {
@@ -233,31 +235,31 @@ fn fields(record: &Record) -> BTreeMap<String, String> {
             let service = record.read_as::<Service>();
             let value = service.and_then(|service| serde_json::to_value(service).ok());
             value.iter().for_each(|value| flatten(String::new(), value, &mut fields));
-            let anew = fields.remove(ANEW).and_then(|ms| ms.parse().ok()).filter(|ms| *ms > 0);
-            let anew = anew.and_then(|ms| Timestamp::from_millisecond(ms).ok());
-            fields.extend(anew.map(|at| ("started anew".to_string(), alloc::format!("{at:.3}"))));
+            let restarted = fields.remove(RESTARTED_PATH).and_then(|ms| ms.parse().ok()).filter(|ms| *ms > 0);
+            let restarted = restarted.and_then(|ms| Timestamp::from_millisecond(ms).ok());
+            fields.extend(restarted.map(|at| ("started anew".to_string(), alloc::format!("{at:.3}"))));
         }
-        Kind::ROLLOUT => fields = record.read_as::<Rollout>().as_ref().map(way).unwrap_or_default(),
+        Kind::ROLLOUT => fields = record.read_as::<Rollout>().as_ref().map(rollout_fields).unwrap_or_default(),
         Kind::STACK => {
             let manifest = record.read_as::<StackManifest>().unwrap_or_default();
             let names: Vec<&str> = manifest.services.keys().map(|name| name.as_str()).collect();
             fields.insert("services".to_string(), names.join(", "));
         }
-        Kind::NODE_ORDERS => fields = record.read_as().map(ordered).unwrap_or_default(),
+        Kind::NODE_ORDERS => fields = record.read_as().map(order_fields).unwrap_or_default(),
         _ => {}
     }
     fields
 }
 
 /// The fields of a rollout.
-fn way(rollout: &Rollout) -> BTreeMap<String, String> {
+fn rollout_fields(rollout: &Rollout) -> BTreeMap<String, String> {
     let (mut fields, value) = (BTreeMap::new(), serde_json::to_value(rollout).ok());
     value.iter().for_each(|value| flatten(String::new(), value, &mut fields));
     fields
 }
 
-/// The fields of a node's orders. A taint is one by itself: its place in a list says nothing.
-fn ordered(mut orders: NodeOrders) -> BTreeMap<String, String> {
+/// The fields of a node's orders. Each taint is its own field, because the order of taints is irrelevant.
+fn order_fields(mut orders: NodeOrders) -> BTreeMap<String, String> {
     let taints = core::mem::take(&mut orders.taints);
     let mut fields = taints.iter().map(|taint| (alloc::format!("taints.{taint}"), "true".to_string())).collect();
     let value = serde_json::to_value(orders).ok();
@@ -265,7 +267,7 @@ fn ordered(mut orders: NodeOrders) -> BTreeMap<String, String> {
     fields
 }
 
-/// Leaves by path. Lists of plain values, durations and enum variants with one plain value are leaves.
+/// Collects the leaves by path. Lists of plain values, durations and enum variants with one plain value are leaves.
 fn flatten(path: String, value: &Value, out: &mut BTreeMap<String, String>) {
     let below = |name: &str| if path.is_empty() { name.to_string() } else { alloc::format!("{path}.{name}") };
     match value {
@@ -306,7 +308,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fields_are_paths_and_plain_words() {
+    fn value_is_flattened_into_paths_and_readable_leaves() {
         let value = serde_json::json!({"mode": {"Replicated": 3}, "spec": {"argv": ["a", "b"], "health": null,
             "grace": {"secs": 1, "nanos": 500_000_000}, "env": {"A": "1"}, "ports": [{"name": "http"}]}});
         let mut fields = BTreeMap::new();

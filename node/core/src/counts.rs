@@ -1,5 +1,5 @@
-//! How much a node has put out since its start: for people, and to hold a simulated flock against a real one. Counting must
-//! never decide anything.
+//! Counts a node's outputs since its start, for operators and for comparing a simulated cluster with a real one. No
+//! decision may depend on these counters.
 
 use dunlin_gossip::contract::GossipOutput;
 use schemars::JsonSchema;
@@ -7,21 +7,21 @@ use serde::Serialize;
 
 use crate::contract::Output;
 
-/// What a node has put out since its start.
+/// Counters of a node's outputs since its start.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, JsonSchema)]
 pub struct Counts {
-    /// Packets of membership.
+    /// Membership packets sent.
     pub packets: u64,
-    /// Frames over links.
+    /// Frames sent over links.
     pub frames: u64,
-    /// Syncs that it began.
+    /// Syncs that this node started.
     pub syncs: u64,
-    /// Commands to drivers, probes of health included.
+    /// Commands sent to drivers, including health probes.
     pub driver_commands: u64,
 }
 
 impl Counts {
-    /// Adds what one call put out. Syncs are counted where they begin.
+    /// Adds the outputs of one call. The gossip engine counts syncs itself.
     pub(crate) fn tally(&mut self, outputs: &[Output]) {
         for output in outputs {
             match output {
@@ -37,7 +37,7 @@ impl Counts {
         }
     }
 
-    /// Both together.
+    /// The sum of both.
     #[must_use]
     pub const fn plus(&self, other: &Self) -> Self {
         Self {

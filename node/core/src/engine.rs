@@ -1,8 +1,8 @@
-//! The node: it passes inputs to the subsystems and carries out what they decide. It has no rule of its own.
+//! The node passes inputs to the subsystems and carries out their decisions. It has no rules of its own.
 //!
-//! One call is: the input goes where it belongs, events of the gossip engine change the world, and a bounded slice of what
-//! that made necessary is done, in `due`. What is left is done at an immediate deadline. A packet that changed nothing
-//! costs nothing beyond gossip, and a health check a look at our own allocations.
+//! Each call routes the input to its subsystem, applies the gossip engine's events to the view, and does a bounded
+//! slice of the resulting work (see `due`). Remaining work gets an immediate deadline. A packet that changes nothing
+//! costs only the gossip processing. A health check costs only a pass over this node's allocations.
 
 mod changes;
 mod claims;
@@ -26,8 +26,8 @@ use dunlin_gossip::time::{Instant, Wall};
 use dunlin_gossip::wire::RecordId;
 
 use crate::allocation::past::Past;
-use crate::allocation::{Owned, earliest};
-use crate::boot::{Base, Start, gossip_config};
+use crate::allocation::{OwnAllocations, earliest};
+use crate::boot::{Base, Startup, gossip_config};
 use crate::claims::rebalance::Rebalancer;
 use crate::claims::{Scheduler, holddown};
 use crate::contract::{DriverEvent, Input, NodeConfig, NodeEvent, Output, Outputs};
@@ -36,7 +36,7 @@ use crate::dns_names::Names;
 use crate::event_log::Log;
 use crate::jobs::Jobs;
 use crate::jobs::cron::Crons;
-use crate::lease::Majority;
+use crate::lease::LeaseState;
 use crate::network::Network;
 use crate::nodes::leave::Leaving;
 use crate::nodes::tokens::Tokens;
@@ -48,11 +48,11 @@ use crate::snapshot::{Snapshot, snapshot};
 use crate::storage::homes::VolumeHomes;
 use crate::view::View;
 
-/// Outputs for which a buffer is kept between calls.
+/// The largest capacity of the gossip output buffer that is kept between calls.
 const KEPT_OUTPUTS: usize = 32;
 
-/// One node. After each call drain the outputs in order, then sleep until [`Node::next_deadline`]. Time never goes back; a
-/// late or repeated deadline is harmless.
+/// One node. After each call, carry out the outputs in order, then sleep until [`Node::next_deadline`]. Time must not
+/// go backwards. A late or repeated deadline is harmless.
 #[derive(Debug)]
 pub struct Node {
     pub(crate) config: NodeConfig,
@@ -60,62 +60,63 @@ pub struct Node {
     pub(crate) gossip: Gossip,
     pub(crate) view: View,
     pub(crate) scheduler: Scheduler,
-    /// How often others told this boot that they held it for dead, as far as its header says it.
+    /// How often peers had declared this boot down, as already counted in the header.
     pub(crate) flaps: u64,
-    pub(crate) owned: Owned,
-    pub(crate) start: Start,
+    pub(crate) owned: OwnAllocations,
+    pub(crate) startup: Startup,
     pub(crate) acks: Acks,
     pub(crate) names: Names,
     pub(crate) log: Log,
     pub(crate) past: Past,
     counts: Counts,
-    pub(crate) gouts: GossipOutputs,
+    pub(crate) gossip_out: GossipOutputs,
     /// The newest persist request that is on disk.
     pub(crate) durable: Option<PersistSeq>,
-    /// True once the disk failed or is old: nothing is accepted or claimed any more.
+    /// True once the disk has failed or is stale. The node then accepts no requests and claims nothing.
     pub(crate) failed: bool,
-    /// We go, and stop what runs first.
+    /// Set while the node stops its workloads in order to leave the cluster.
     pub(crate) leaving: Option<Leaving>,
     pub(crate) left: bool,
-    /// When to look whether our own records are still true.
-    pub(crate) own_at: Option<Instant>,
-    /// When to look for orders of nodes that are gone.
-    pub(crate) orders_at: Option<Instant>,
+    /// When to check that this node's allocation records still match its allocations.
+    pub(crate) own_check_at: Option<Instant>,
+    /// When to delete the orders of nodes that have left the cluster.
+    pub(crate) cleanup_at: Option<Instant>,
     pub(crate) rebalancer: Rebalancer,
     pub(crate) homes: VolumeHomes,
     pub(crate) jobs: Jobs,
     pub(crate) crons: Crons,
     pub(crate) tokens: Tokens,
     pub(crate) waves: Waves,
-    pub(crate) majority: Majority,
+    pub(crate) majority: LeaseState,
     pub(crate) merges: Merges,
     pub(crate) network: Network,
-    /// When something is due, gossip and own allocations left out.
+    /// The next deadline, not counting gossip and own allocations.
     pub(crate) wake: Option<Instant>,
-    /// When one of our allocations is to be looked after.
+    /// The next deadline of an own allocation.
     pub(crate) own_wake: Option<Instant>,
 }
 
 impl Node {
-    /// Starts from what the disk holds. Nothing is started and nothing claimed until the driver has told what it found.
+    /// Boots from the records on disk. The node starts and claims nothing until the driver has reported what is
+    /// running.
     #[must_use]
     pub fn new(config: NodeConfig, boot: Boot, seed: Seed, now: Instant, wall: Wall, out: &mut Outputs) -> Self {
-        let mut gouts = GossipOutputs::default();
-        let gossip = Gossip::new(gossip_config(&config), boot, seed, now, wall, &mut gouts);
-        let mut view = View::new(config.me).guarded(&config);
-        // What it says of itself is not read from the disk, and it counts among the nodes all the same.
+        let mut gossip_out = GossipOutputs::default();
+        let gossip = Gossip::new(gossip_config(&config), boot, seed, now, wall, &mut gossip_out);
+        let mut view = View::new(config.me).with_config(&config);
+        // The new header is not on disk yet, but this node must appear in its own view.
         view.set_header(config.me, Some(Arc::new(config.header.clone())));
         let unreadable = view.load(gossip.state(), now, wall);
-        view.see_members(&gossip);
-        let mut node = Self::put_together(config, gossip, view, gouts, now);
-        node.look_at_all();
-        node.begin(&unreadable, now, wall, out);
+        view.copy_members(&gossip);
+        let mut node = Self::assemble(config, gossip, view, gossip_out, now);
+        node.mark_all();
+        node.finish_boot(&unreadable, now, wall, out);
         node
     }
 
-    /// Like [`Node::new`], from what others began with as well and what lies on the own disk besides.
+    /// Like [`Node::new`], but boots from a [`Base`] that many nodes share, plus the records on this node's disk.
     #[must_use]
-    pub fn upon(
+    pub fn from_base(
         base: &Base,
         config: NodeConfig,
         boot: Boot,
@@ -124,31 +125,31 @@ impl Node {
         wall: Wall,
         out: &mut Outputs,
     ) -> Self {
-        let mut view = base.view.seen_by(config.me).guarded(&config);
+        let mut view = base.view.clone_for(config.me).with_config(&config);
         let ids: Vec<RecordId> = boot.records.iter().map(|record| record.id().clone()).collect();
         let boot = Boot { base: Some(base.gossip.clone()), ..boot };
-        let mut gouts = GossipOutputs::default();
-        let gossip = Gossip::new(gossip_config(&config), boot, seed, now, wall, &mut gouts);
+        let mut gossip_out = GossipOutputs::default();
+        let gossip = Gossip::new(gossip_config(&config), boot, seed, now, wall, &mut gossip_out);
         let is_more = !ids.is_empty() || !base.runs;
         let unreadable = view.load_some(gossip.state(), ids, now, wall);
         if is_more {
-            view.see_members(&gossip);
+            view.copy_members(&gossip);
         }
-        let mut node = Self::put_together(config, gossip, view, gouts, now);
+        let mut node = Self::assemble(config, gossip, view, gossip_out, now);
         if is_more {
-            node.look_at_all();
+            node.mark_all();
         } else {
-            node.begin_upon(base);
+            node.inherit_from_base(base);
         }
-        node.begin(&unreadable, now, wall, out);
+        node.finish_boot(&unreadable, now, wall, out);
         node
     }
 
-    fn put_together(
+    fn assemble(
         mut config: NodeConfig,
         gossip: Gossip,
         mut view: View,
-        gouts: GossipOutputs,
+        gossip_out: GossipOutputs,
         now: Instant,
     ) -> Self {
         let me = config.me;
@@ -158,8 +159,8 @@ impl Node {
         let network = Network::load(gossip.state(), me, &mut config.header);
         view.set_header(me, Some(Arc::new(config.header.clone())));
         view.restart_network_versions();
-        let start = Start::new(&gossip, me, now);
-        let majority = Majority::new(gossip.state(), me, now);
+        let startup = Startup::new(&gossip, me, now);
+        let majority = LeaseState::new(gossip.state(), me, now);
         let merges = Merges::load(gossip.state(), me);
         Self {
             config,
@@ -168,20 +169,20 @@ impl Node {
             view,
             scheduler: Scheduler::default(),
             flaps: 0,
-            owned: Owned::default(),
-            start,
+            owned: OwnAllocations::default(),
+            startup,
             acks: Acks::new(me),
             names: Names::default(),
             log: Log::default(),
             past: Past::default(),
             counts: Counts::default(),
-            gouts,
+            gossip_out,
             durable: None,
             failed: false,
             leaving: None,
             left: false,
-            own_at: None,
-            orders_at: Some(now),
+            own_check_at: None,
+            cleanup_at: Some(now),
             rebalancer,
             homes: VolumeHomes::default(),
             jobs: Jobs::new(now),
@@ -197,37 +198,37 @@ impl Node {
     }
 
     /// Marks all names, and all replicas that need an owner, after a start from the disk.
-    fn look_at_all(&mut self) {
+    fn mark_all(&mut self) {
         self.view.untaken().into_iter().for_each(|replica| self.scheduler.mark(replica));
-        self.view.services().keys().for_each(|service| self.names.service(service));
+        self.view.services().keys().for_each(|service| self.names.mark_service(service));
         for (node, known) in self.view.nodes() {
             if known.header.is_some() {
-                self.names.node(*node);
+                self.names.mark_node(*node);
             }
         }
     }
 
-    fn begin(&mut self, unreadable: &[RecordId], now: Instant, wall: Wall, out: &mut Outputs) {
+    fn finish_boot(&mut self, unreadable: &[RecordId], now: Instant, wall: Wall, out: &mut Outputs) {
         let before = out.list.len();
-        unreadable.iter().for_each(|id| self.unreadable(id));
+        unreadable.iter().for_each(|id| self.log_unreadable(id));
         let left_out: Vec<RecordId> = self.view.left_out().cloned().collect();
-        left_out.iter().for_each(|id| self.left_out(id));
+        left_out.iter().for_each(|id| self.log_poisoned(id));
         for (stack, wave) in own_waves(self.snapshot()) {
             let verdict = self.waves.judge_at_boot(&self.view, &stack, &wave);
             self.publish_verdict(&stack, verdict);
         }
-        self.tell_flaps(self.me, Flaps::default(), wall);
-        self.look_at_calendar();
+        self.log_flaps(self.me, Flaps::default(), wall);
+        self.mark_all_crons();
         if self.gossip.roster().is_removed(self.me) {
             self.on_removed(self.me, now, out);
         }
-        self.drain(now, wall, out);
-        self.finish(now, wall, out);
+        self.process_gossip(now, wall, out);
+        self.finish_call(now, wall, out);
         self.counts.tally(out.list.get(before..).unwrap_or_default());
         self.config.at_hand.done();
     }
 
-    /// Takes one input; what is to be done about it is appended to `out`.
+    /// Handles one input and appends the resulting outputs to `out`.
     pub fn handle(&mut self, now: Instant, wall: Wall, input: Input, out: &mut Outputs) {
         let before = out.list.len();
         let (mut busy, mut is_probed) = (true, false);
@@ -236,12 +237,12 @@ impl Node {
                 if let GossipInput::PersistFailed(why) = &input {
                     self.fail(NodeEvent::DiskFailed { error: why.clone() }, out);
                 }
-                self.gossip.handle(now, wall, input, &mut self.gouts);
+                self.gossip.handle(now, wall, input, &mut self.gossip_out);
                 busy = false;
             }
             Input::Deadline => {
                 if self.gossip.next_deadline().is_some_and(|at| at <= now) {
-                    self.gossip.handle(now, wall, GossipInput::Deadline, &mut self.gouts);
+                    self.gossip.handle(now, wall, GossipInput::Deadline, &mut self.gossip_out);
                 }
                 busy = false;
             }
@@ -257,32 +258,32 @@ impl Node {
             }
             Input::Routes(report) => self.network.set_routes(*report),
         }
-        busy |= self.drain(now, wall, out) || self.gossip.flaps() > self.flaps;
+        busy |= self.process_gossip(now, wall, out) || self.gossip.flaps() > self.flaps;
         busy |= self.wake.is_some_and(|at| at <= now);
         self.follow_cluster_clock(busy, now, wall);
         busy |= self.crons.is_due(wall);
         if busy || is_probed || self.own_wake.is_some_and(|at| at <= now) {
-            self.work(busy, now, wall, out);
-            self.finish(now, wall, out);
+            self.run_due_work(busy, now, wall, out);
+            self.finish_call(now, wall, out);
             self.announce_map(before, out);
             self.config.at_hand.done();
         }
         self.counts.tally(out.list.get(before..).unwrap_or_default());
     }
 
-    /// When `handle` wants to be called with a deadline, if nothing else comes before.
+    /// When to call `handle` with [`Input::Deadline`], unless another input arrives first.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
         earliest(self.gossip.next_deadline(), earliest(self.wake, self.own_wake))
     }
 
-    /// The typed world; read-only.
+    /// The decoded cluster state.
     #[must_use]
     pub const fn view(&self) -> &View {
         &self.view
     }
 
-    /// The gossip engine underneath; read-only.
+    /// The gossip engine.
     #[must_use]
     pub const fn gossip(&self) -> &Gossip {
         &self.gossip
@@ -297,24 +298,24 @@ impl Node {
         RolloutEditor::new(self.snapshot())
     }
 
-    /// What this boot has put out.
+    /// Counters of this boot's outputs.
     #[must_use]
     pub fn counts(&self) -> Counts {
         Counts { syncs: self.gossip.syncs(), ..self.counts }
     }
 
-    /// Gives gossip's outputs on and takes its events; true if there was one.
-    pub(crate) fn drain(&mut self, now: Instant, wall: Wall, out: &mut Outputs) -> bool {
-        out.cost += core::mem::take(&mut self.gouts.cost);
-        let heard = !self.gouts.list.is_empty() && self.give_on(now, wall, out);
-        self.tell_conflicts(out);
+    /// Forwards the gossip engine's outputs and handles its events. Returns true if there was an event.
+    pub(crate) fn process_gossip(&mut self, now: Instant, wall: Wall, out: &mut Outputs) -> bool {
+        out.cost += core::mem::take(&mut self.gossip_out.cost);
+        let heard = !self.gossip_out.list.is_empty() && self.forward_gossip_outputs(now, wall, out);
+        self.log_conflicts(out);
         heard
     }
 
-    /// The same where there are any.
-    fn give_on(&mut self, now: Instant, wall: Wall, out: &mut Outputs) -> bool {
+    /// Empties the gossip output buffer. Returns true if it held an event.
+    fn forward_gossip_outputs(&mut self, now: Instant, wall: Wall, out: &mut Outputs) -> bool {
         let mut heard = false;
-        let mut list = core::mem::take(&mut self.gouts.list);
+        let mut list = core::mem::take(&mut self.gossip_out.list);
         for output in list.drain(..) {
             if let GossipOutput::Event(event) = output {
                 heard = true;
@@ -323,9 +324,10 @@ impl Node {
                 out.push(Output::Gossip(output));
             }
         }
-        // What the events caused comes in the next call; the buffer is kept for it, unless a start or a storm made it large.
-        if self.gouts.list.is_empty() && list.capacity() <= KEPT_OUTPUTS {
-            self.gouts.list = list;
+        // Outputs that the events caused wait for the next call. Reuse the buffer unless a boot or a burst made it
+        // large.
+        if self.gossip_out.list.is_empty() && list.capacity() <= KEPT_OUTPUTS {
+            self.gossip_out.list = list;
         }
         heard
     }
@@ -338,11 +340,11 @@ impl Node {
                 self.durable = self.durable.max(Some(seq));
                 self.acks.durable(seq);
                 self.tokens.durable(seq);
-                self.majority_durable(seq, now);
-                self.claims_durable(seq, now, out);
+                self.on_durable_for_leases(seq, now);
+                self.on_claims_durable(seq, now, out);
             }
             GossipEvent::Stored { hlc, by } => self.acks.stored(by, hlc),
-            GossipEvent::Word { from, bytes } => self.on_word(from, &bytes, now, wall, out),
+            GossipEvent::Direct { from, bytes } => self.on_lease_packet(from, &bytes, now, wall, out),
             GossipEvent::Synced { .. } => self.on_synced(now),
             GossipEvent::Peer(change) => {
                 match &*change {
@@ -350,14 +352,14 @@ impl Node {
                     PeerChange::Forgotten { node } => self.on_gone(*node, MemberReason::Forgotten, now, out),
                     PeerChange::Admitted { .. } => {}
                 }
-                self.look_at_orders(now);
-                self.majority.look(now);
+                self.schedule_order_cleanup(now);
+                self.majority.schedule_check(now);
                 out.push(Output::Gossip(GossipOutput::Event(GossipEvent::Peer(change))));
             }
             GossipEvent::Notice(notice) => self.log.node(self.me, NodeEvent::GossipNotice { notice }),
-            GossipEvent::DiskIsOld { newest } => {
+            GossipEvent::DiskIsStale { newest } => {
                 self.fail(NodeEvent::StateOutdated, out);
-                out.push(Output::Gossip(GossipOutput::Event(GossipEvent::DiskIsOld { newest })));
+                out.push(Output::Gossip(GossipOutput::Event(GossipEvent::DiskIsStale { newest })));
             }
             GossipEvent::Fatal(text) => {
                 self.fail(NodeEvent::Fatal { error: text.clone() }, out);
@@ -366,13 +368,13 @@ impl Node {
         }
     }
 
-    /// True if it is this node that does what one is enough for: the first of the members that are alive.
-    pub(crate) fn is_first_alive(&self) -> bool {
+    /// True if this node has the lowest id of all live members. That node does the chores that only one has to do.
+    pub(crate) fn is_lowest_live_member(&self) -> bool {
         let is_before = |(node, state): (NodeId, MemberState)| state == MemberState::Alive && node < self.me;
         !self.gossip.members().any(is_before)
     }
 
-    /// Accepts and claims nothing more, and says so to everybody who waits.
+    /// Stops accepting requests and claiming replicas, and fails all pending requests.
     pub(crate) fn fail(&mut self, cause: NodeEvent, out: &mut Outputs) {
         if self.failed {
             return;

@@ -1,4 +1,5 @@
-//! Events for people: what happened, as this node saw it. Bounded per call; what is left out is counted and said.
+//! Collects the events that this node shows to operators. A call emits a bounded number, and reports how many it
+//! dropped.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
@@ -12,17 +13,17 @@ use dunlin_gossip::wire::RecordId;
 
 use crate::contract::{DesiredEvent, Event, EventReason, MemberEvent, NodeEvent, Output, Outputs};
 
-/// Events of one call.
+/// The most events that one call emits.
 const MAX_EVENTS: usize = 512;
 
-/// Events on their way out.
+/// The events that wait to be emitted.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Log {
     events: Vec<Event>,
     dropped: u64,
-    /// Registers that hold what differs, of which nobody has looked yet whether a write lost by it.
+    /// Registers with different values that have not been checked for a losing write yet.
     contested: BTreeSet<RecordId>,
-    /// Those of which it was told that one did, until they hold one value again.
+    /// Registers whose conflict was logged. They stay here until they hold one value again.
     conflicts: BTreeSet<RecordId>,
 }
 
@@ -56,7 +57,7 @@ impl Log {
         self.push(Event::about_replica(node, replica, reason));
     }
 
-    /// A register holds values that differ, or no longer does.
+    /// Records whether a register holds different values.
     pub(crate) fn contested(&mut self, id: &RecordId, differs: bool) {
         if !differs {
             self.conflicts.remove(id);
@@ -65,17 +66,17 @@ impl Log {
         }
     }
 
-    /// True if anything is to be looked at for writes that lost, which is rare and asked after every call.
+    /// True if a register has to be checked for a losing write. That is rare, and this runs after every call.
     pub(crate) fn has_contested(&self) -> bool {
         !self.contested.is_empty()
     }
 
-    /// What is to be looked at for writes that lost.
+    /// Takes the registers that have to be checked for a losing write.
     pub(crate) fn take_contested(&mut self) -> BTreeSet<RecordId> {
         core::mem::take(&mut self.contested)
     }
 
-    /// About a register in which a write lost. However many more come, it is one conflict until that is settled.
+    /// Logs that a write to a register has lost. Further writes log nothing until the conflict is resolved.
     pub(crate) fn conflict(&mut self, id: RecordId, what: &str) {
         self.conflicts.insert(id);
         let reason = DesiredEvent::Conflict { record: what.into() }.into();

@@ -1,8 +1,8 @@
 //! Pins the image tags of a deploy to digests, so that all nodes run the same image under one revision.
 //!
-//! The shell asks a registry for what [`Pinning::lookups`] lists, and hands the answers to [`Pinning::apply`]. A pinned
-//! specification has `name:tag@digest` as its image, which agents of every version pull, and the reference as written in
-//! the label [`WRITTEN_LABEL`].
+//! The shell sends the queries from [`Pinning::lookups`] to a registry, and passes the answers to [`Pinning::apply`]. A
+//! pinned specification has `name:tag@digest` as its image, which agents of every version can pull. The label
+//! [`WRITTEN_LABEL`] keeps the reference as written.
 
 pub mod stored;
 
@@ -57,7 +57,7 @@ impl<'a> Reference<'a> {
     }
 }
 
-/// A repository's name without the parts that Docker leaves out and Podman writes.
+/// A repository's name without the prefixes that Docker omits and Podman includes.
 #[must_use]
 pub fn short_name(repository: &str) -> &str {
     let name = repository.strip_prefix("docker.io/").unwrap_or(repository);
@@ -76,24 +76,24 @@ pub enum PullPolicy {
     EverySeconds(u64),
 }
 
-/// Which image that an engine already has under a tag spares the question to the registry.
+/// Which local image with the tag makes the registry query unnecessary.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LocalImage {
-    /// None does.
+    /// No local image does.
     Ignored,
-    /// One that was built or imported. Docker Hub may have a stranger's image under the same short name.
+    /// An image that was built or imported. Docker Hub may have an unrelated image under the same short name.
     IfBuilt,
-    /// Any.
+    /// Any local image.
     Preferred,
 }
 
-/// A question for an engine: which digest does this tag stand for?
+/// A query to an engine for the digest of a tag.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct Lookup {
     /// `repository:tag`.
     pub image: String,
-    /// What an image on the engine's own host means.
+    /// Which local image of the engine may answer the query.
     pub local: LocalImage,
 }
 
@@ -107,7 +107,7 @@ pub enum Resolved {
     Built,
 }
 
-/// What a deploy needs to know of the cluster to pin the images of one stack.
+/// The cluster state that a deploy needs to pin the images of one stack.
 #[derive(Clone, Debug, Default)]
 pub struct Pinning {
     /// Live nodes that have a container engine, this node first.
@@ -129,7 +129,7 @@ impl Pinning {
         Self { engines: engines(view), running: running.collect(), last_deploy, now }
     }
 
-    /// The questions that this deploy needs answered.
+    /// The lookups that this deploy needs.
     #[must_use]
     pub fn lookups(
         &self,
@@ -167,7 +167,8 @@ impl Pinning {
         Some(running).filter(|running| running.tagged() == image.tagged())
     }
 
-    /// The digest that the last deploy chose for a tag: for this service, or for another if this one is new to the tag.
+    /// The digest that the last deploy chose for a tag: for this service, or for another if this one did not use the
+    /// tag.
     fn last_digest(&self, name: &ServiceName, image: Reference<'_>) -> Option<&str> {
         let of_others = || self.running.keys().find_map(|other| self.running_tag(other, image)?.digest);
         self.running_tag(name, image).map_or_else(of_others, |running| running.digest)
@@ -202,7 +203,7 @@ impl Pinning {
             }
         }
         renew_dependents(services);
-        // The check of the deploy says that no node has an engine.
+        // The deploy's own check already reports that no node has an engine.
         if self.engines.is_empty() {
             return Vec::new();
         }
@@ -220,7 +221,7 @@ impl Pinning {
 pub fn engines(view: &View) -> Vec<NodeId> {
     let has_engine = |node: &NodeId| {
         let header = view.nodes().get(node).and_then(|known| known.header.as_deref());
-        view.stands(*node) && header.is_some_and(|header| header.drivers.contains(&DriverKind::Docker))
+        view.is_up(*node) && header.is_some_and(|header| header.drivers.contains(&DriverKind::Docker))
     };
     let mut engines: Vec<NodeId> = view.nodes().keys().copied().filter(has_engine).collect();
     engines.sort_by_key(|node| *node != view.me());

@@ -1,16 +1,20 @@
-//! The node: one state machine that composes gossip, placement, allocations and names, and does no I/O.
+//! The node: a state machine without I/O that combines gossip, placement, allocations and DNS names.
 //!
-//! The life of a deploy, from write to healthy answer: a [`Request::Deploy`](contract::Request) is checked against the flock
-//! and written as one batch of records. Every node that holds the batch puts it in force in its [`View`](view::View) and
-//! looks for replicas that nobody claims. A node that comes first on a replica's ladder ([`placement`], [`claims`]) admits it if
-//! it fits, puts its claim on disk, and only then tells its driver to start it. When it runs, or its health check passes,
-//! the allocation's record says so to everybody, and names point to it.
+//! A deploy goes through these steps:
+//!
+//! 1. The node checks a [`Request::Deploy`](contract::Request) against the cluster and writes it as one batch of
+//!    records.
+//! 2. Every node that receives the batch applies it to its [`View`](view::View) and looks for unclaimed replicas.
+//! 3. The first node on a replica's ladder ([`placement`], [`claims`]) claims the replica if it fits. It writes the
+//!    claim to disk, and only then has its driver start the workload.
+//! 4. When the workload runs, or passes its health check, the node publishes that in the allocation's record. DNS names
+//!    then resolve to it.
 //!
 //! Reading order: [`contract`], [`view`], `snapshot`, `engine`, [`placement`], [`claims`], `allocation`, `rollout`,
 //! [`requests`], `nodes`, [`jobs`], [`storage`], [`lease`], `network`, `boot`, `forecast`, [`query`].
 //!
-//! This crate must never read a clock, touch a file, a socket or a process, or decide by anything that two nodes with the
-//! same knowledge could see differently.
+//! This crate must never read a clock or use a file, a socket or a process. Two nodes that hold the same records must
+//! make the same decisions.
 #![no_std]
 #![forbid(unsafe_code)]
 

@@ -1,13 +1,14 @@
-//! Records whose meaning is left out on this node, and which record is at hand.
+//! Skips poison records: records that have made this node panic.
 //!
-//! A handler that panics over a record would do so again on every start, and on every node that runs the same version. So the
-//! shell asks, after a panic, which record was at hand; it drops the whole node, whose inside nobody can trust any more, and
-//! makes another one from the disk, which leaves that record's meaning out. The record itself stays in the state: it is kept,
-//! hashed and passed on like any other. What runs is never stopped for want of a meaning.
+//! A handler that panics on a record would panic again on every start, and on every node of the same version. So after
+//! a panic, the shell looks up which record was being processed. It drops the node, whose state can no longer be
+//! trusted, and boots a new one from disk that does not decode that record. The record stays in the replicated state,
+//! where it is stored, hashed and forwarded like any other. A skipped record never stops a running workload.
 //!
-//! The note is an atomic in the shell's hands, not a field: a node that panics while it is made has no fields yet.
+//! The shell holds the current record in an atomic, not in a field of the node, because a node can panic while it is
+//! being constructed.
 //!
-//! Never: a decision about what a record means, or a record dropped.
+//! This module does not interpret or drop records.
 
 use alloc::collections::BTreeSet;
 
@@ -15,10 +16,10 @@ use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::state::State;
 use dunlin_gossip::wire::RecordId;
 
-/// What is left out.
+/// The records that this node skips.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Skip {
-    /// Hashes of records over which this node has panicked.
+    /// The hashes of the records that have made this node panic.
     hashes: BTreeSet<u64>,
     /// The registers that hold one of them.
     pub(crate) registers: BTreeSet<RecordId>,
@@ -29,8 +30,8 @@ impl Skip {
         Self { hashes, registers: BTreeSet::new() }
     }
 
-    /// True if a register's record must not be looked into; notes it, or that it is another one now.
-    pub(crate) fn leaves_out(&mut self, id: &RecordId, state: &State) -> bool {
+    /// True if a register holds a poison record and must not be decoded. Updates `registers` accordingly.
+    pub(crate) fn should_skip(&mut self, id: &RecordId, state: &State) -> bool {
         if self.hashes.is_empty() || planted(Bug::LeftOutForgotten) {
             return false;
         }
@@ -44,15 +45,15 @@ impl Skip {
     }
 }
 
-/// The message of a panic that a test has planted. The simulator tells it from a real panic by this constant.
+/// The message of a panic that a test has planted. The simulator uses it to distinguish such a panic from a real one.
 pub const PLANTED_PANIC: &str = "a poison record was swallowed (as a test asked for)";
 
-/// For tests alone: panics over a service whose environment asks for it at this place, `read` or `act`.
+/// Panics if a service's `POISON_FOR_TESTS` variable equals `place`, which is `read` or `act`.
 #[cfg(feature = "poison")]
 pub(crate) fn panic_if_poisoned_for_tests(service: &dunlin_gossip::model::Service, place: &str) {
     assert!(service.spec.environment.get("POISON_FOR_TESTS").is_none_or(|wanted| wanted != place), "{PLANTED_PANIC}");
 }
 
-/// Without the feature there is no poison.
+/// Does nothing without the `poison` feature.
 #[cfg(not(feature = "poison"))]
 pub(crate) const fn panic_if_poisoned_for_tests(_service: &dunlin_gossip::model::Service, _place: &str) {}

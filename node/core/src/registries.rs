@@ -50,7 +50,7 @@ pub fn server_address(host: &str) -> &str {
     if host == DOCKER_HUB { "https://index.docker.io/v1/" } else { host }
 }
 
-/// The login in force at each registry, by host. Of concurrent writes the later login wins, so sealing an old one
+/// The login in force at each registry, by host. Among concurrent writes the later login wins, so sealing an old one
 /// again never replaces a newer one.
 pub fn logins(state: &State) -> impl Iterator<Item = (String, RegistryLogin)> {
     state.of_kind(Class::ManyWriters, Kind::REGISTRY_LOGIN).filter_map(|(id, _)| {

@@ -1,7 +1,7 @@
-//! The read-only input of every subsystem that decides.
+//! The read-only input of every subsystem that makes decisions.
 //!
-//! A subsystem gets a [`Snapshot`], changes only its own state, and returns what has to be done. The engine does that, and
-//! takes a new snapshot for the next question.
+//! A subsystem gets a [`Snapshot`], changes only its own state, and returns effects. The engine carries them out and
+//! takes a new snapshot for the next call.
 
 use alloc::vec::Vec;
 
@@ -12,7 +12,7 @@ use dunlin_gossip::model::{AllocId, ReplicaKey, RosterEntry, ServiceKey, Service
 use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{Record, RecordId};
 
-use crate::allocation::Owned;
+use crate::allocation::OwnAllocations;
 use crate::contract::NodeConfig;
 use crate::view::{View, manifests, merged};
 
@@ -32,10 +32,10 @@ pub(crate) struct Snapshot<'a> {
     /// Membership, clocks and the raw records, including those that are not on disk yet.
     pub(crate) gossip: &'a Gossip,
     /// This node's allocations.
-    pub(crate) owned: &'a Owned,
+    pub(crate) owned: &'a OwnAllocations,
 }
 
-/// Takes a snapshot of a node. It borrows single fields, so that a subsystem of the same node can be borrowed mutably.
+/// Takes a snapshot of a node. It borrows single fields, so that a subsystem of that node can be borrowed mutably.
 macro_rules! snapshot {
     ($node:ident) => {
         $crate::snapshot::Snapshot {

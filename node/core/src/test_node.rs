@@ -1,4 +1,4 @@
-//! A node without others, for unit tests that need a whole one. What takes more than one node is a story.
+//! A single node, for unit tests that need a complete [`Node`]. Tests with several nodes are in `tests/stories`.
 
 use alloc::collections::BTreeSet;
 use alloc::string::ToString;
@@ -13,14 +13,14 @@ use dunlin_gossip::rng::Seed;
 use dunlin_gossip::time::{Instant, Wall};
 use dunlin_gossip::wire::{Record, WireVersion};
 
-use crate::contract::AtHand;
+use crate::contract::CurrentRecord;
 use crate::contract::{NodeConfig, Outputs};
 use crate::engine::Node;
 
-/// The time on its wall clock.
+/// The wall clock time of the test node.
 pub(crate) const WALL: Wall = Wall(1_700_000_000_000);
 
-/// What it says of itself.
+/// The header of the test node.
 pub(crate) fn header() -> NodeHeader {
     NodeHeader {
         service_address: IpAddr::V4(Ipv4Addr::LOCALHOST),
@@ -34,8 +34,8 @@ pub(crate) fn header() -> NodeHeader {
     }
 }
 
-/// A node alone, with this on its disk.
-pub(crate) fn alone(records: Vec<Record>) -> Node {
+/// Creates a node without peers that has these records on its disk.
+pub(crate) fn single_node(records: Vec<Record>) -> Node {
     let config = NodeConfig {
         me: NodeId([1; 16]),
         cluster: ClusterId([9; 16]),
@@ -47,7 +47,7 @@ pub(crate) fn alone(records: Vec<Record>) -> Node {
         crashed: false,
         skip: BTreeSet::new(),
         damaged: Default::default(),
-        at_hand: AtHand::default(),
+        at_hand: CurrentRecord::default(),
     };
     let boot = Boot { records, generation: Generation(WALL.0), ..Boot::default() };
     Node::new(config, boot, Seed(1), Instant::from_millis(1_000), WALL, &mut Outputs::default())

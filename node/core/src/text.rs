@@ -1,7 +1,7 @@
-//! How nodes, replicas, records and amounts are written for people.
+//! Formats nodes, replicas, records and amounts for display.
 //!
-//! Every message and every row takes its names from here, so that one thing has one name. This module reads the view and
-//! imports nothing else of this crate.
+//! Every message and every row takes its names from here, so that one thing has one name. This module reads the view
+//! and imports nothing else of this crate.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -61,14 +61,14 @@ pub fn token_text(id: TokenId) -> String {
     format!("{:016x}", id.0)
 }
 
-/// Writes thousandths of a cpu as cpus: `0.25`.
+/// Formats thousandths of a CPU as CPUs: `0.25`.
 #[must_use]
 pub fn cpus(milli: u64) -> String {
     let text = format!("{}.{:03}", milli / 1_000, milli % 1_000);
     text.trim_end_matches('0').trim_end_matches('.').to_string()
 }
 
-/// Writes a size in the largest unit that it fills, with at most one decimal: `1.5 GiB`.
+/// Formats a size in the largest unit that it fills, with at most one decimal: `1.5 GiB`.
 #[must_use]
 pub fn bytes(amount: u64) -> String {
     let units = [(30, "GiB"), (20, "MiB"), (10, "KiB")];
@@ -85,7 +85,7 @@ pub fn bytes(amount: u64) -> String {
 /// The most names that one list shows.
 const MAX_NAMED: usize = 5;
 
-/// Joins the first few names, and says how many more there are.
+/// Joins the first few names, and appends how many more there are.
 pub(crate) fn listed(mut names: Vec<String>) -> String {
     let more = names.len().saturating_sub(MAX_NAMED);
     names.truncate(MAX_NAMED);

@@ -1,9 +1,8 @@
-//! A model of claiming: every interleaving of two and three claimants with delayed views.
+//! A model check of claiming: every interleaving of two and three claimants with stale views.
 //!
-//! Each claimant has its own true claim and an old view of each other's, which may catch up at any moment and in any number
-//! of jumps (a one-writer register: later versions replace earlier ones, versions may be skipped). The rules are the real
-//! ones of `dunlin_core::claims::rules`. Explored exhaustively: from every reachable state, every possible next event. A state in
-//! which nothing can happen any more must have exactly one live claim: never all stopped for good, never two for good.
+//! Each claimant has its own claim and a stale view of every other claim. A view can catch up at any moment and can
+//! skip versions, as a single-writer register does. The model uses the real rules of `dunlin_core::claims::rules` and
+//! tries every possible event in every reachable state. Each terminal state must have exactly one live claim.
 
 #![allow(clippy::unwrap_used, reason = "a test may fail by panic")]
 
@@ -14,7 +13,7 @@ use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Epoch, Prefer};
 
-/// Claims that one claimant makes at most; enough for every exchange of roles, small enough to explore all.
+/// The most claims that one claimant makes: enough for every exchange of roles, few enough to explore all states.
 const CLAIMS: u8 = 3;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
@@ -28,7 +27,7 @@ struct Claim {
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct World {
     truth: Vec<Claim>,
-    /// `seen[i][j]`: what i last heard of j.
+    /// `seen[i][j]` is claimant i's view of the claim of j.
     seen: Vec<Vec<Claim>>,
 }
 
@@ -37,13 +36,13 @@ fn view(claim: Claim, of: usize) -> ClaimView {
     ClaimView { epoch: Epoch(claim.epoch), node: NodeId([byte; 16]), ready_once: claim.ready_once }
 }
 
-/// What turns a rule under test into a wrong one, to show that the model would notice.
+/// The rule under test. The wrong rules show that the model detects a bug.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Rule {
     Real(Prefer),
-    /// Planted: live health decides, here as "ready now", and readiness comes and goes.
+    /// Planted bug: a claimant also yields to every rival that has been ready.
     YieldToAnyReady,
-    /// Planted: nobody yields.
+    /// Planted bug: no claimant yields.
     Never,
 }
 
@@ -96,7 +95,7 @@ impl World {
     }
 }
 
-/// Explores everything; answers with the number of live claims in each end state, and how many states there were.
+/// Explores all states. Returns the numbers of live claims in the terminal states, and the number of states.
 fn explore(claimants: usize, rule: Rule) -> (BTreeSet<usize>, usize) {
     let mut known = BTreeSet::from([World::new(claimants)]);
     let mut open: Vec<World> = known.iter().cloned().collect();
@@ -134,7 +133,7 @@ fn three_claimants_end_with_exactly_one_claim() {
 }
 
 #[test]
-fn the_model_notices_rules_that_are_wrong() {
+fn model_detects_wrong_rules() {
     assert!(explore(2, Rule::YieldToAnyReady).0.contains(&0), "both would stop");
-    assert!(explore(2, Rule::Never).0.contains(&2), "both would run for good");
+    assert!(explore(2, Rule::Never).0.contains(&2), "both would run forever");
 }

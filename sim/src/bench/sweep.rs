@@ -1,6 +1,6 @@
-//! One scenario in flocks of several sizes: how its figures grow with the flock, as rows, and as curves in a page of their own.
+//! Runs one scenario at several cluster sizes and reports how its figures grow, as table rows and as curves.
 //!
-//! Never: a fit or an extrapolation; what is drawn was run.
+//! Every point is measured. Nothing is fitted or extrapolated.
 
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -8,89 +8,89 @@ use std::ops::RangeInclusive;
 use serde::Serialize;
 
 use crate::cli::{RunOptions, check, run_watched};
-use crate::report::json::{Outcome, Timed};
+use crate::report::json::{DurationSamples, Outcome};
 use crate::report::sweep::{page, svg};
 use crate::scenario::MAX_HOSTS;
 use crate::trace::measure::{Quantiles, Sample};
-use crate::trace::progress::Watch;
+use crate::trace::progress::ProgressCounters;
 
-/// More sizes make no better curve.
+/// The maximum number of sizes. More would not improve the curves.
 const MAX_SIZES: usize = 24;
-/// Where no seeds are named, the runs of a size have so many nodes together, so that each size costs about the same; a size larger
-/// than that runs once,
-const NODES_IN_ALL: u32 = 10_000;
-/// and a small one so often. Chance in medians then no longer shows beside what [`FLAT`] allows.
-const MOST_RUNS: u32 = 10;
-/// A figure whose largest median is at most so many times the smallest does not grow with the flock.
+/// Without explicit seeds, the runs of each size have about this many nodes in total, so that all sizes cost about the
+/// same. A larger size runs once.
+const NODES_PER_SIZE: u32 = 10_000;
+/// The maximum number of runs per size without explicit seeds. The noise in the medians is then small next to [`FLAT`].
+const MAX_RUNS: u32 = 10;
+/// A figure counts as independent of the cluster size if its largest median is at most this many times its smallest.
 const FLAT: f64 = 1.5;
 
-/// What to run.
+/// The options of `dunlin sim sweep`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SweepOptions {
     /// The name of a built-in scenario, or a file.
     pub scenario: String,
-    /// So many nodes, one flock after the other.
+    /// The cluster sizes, which run one after the other.
     pub sizes: Vec<u32>,
-    /// Of each size one run for each; if none are named, many of small flocks and few of large ones.
+    /// The seeds to run at each size. `None` means many seeds for small clusters and few for large ones.
     pub seeds: Option<RangeInclusive<u64>>,
-    /// Runs at a time.
+    /// The number of parallel runs.
     pub jobs: usize,
 }
 
-/// What came of one size.
+/// The results for one cluster size.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct SizeRow {
-    /// So many nodes.
+    /// The number of nodes.
     pub nodes: u32,
-    /// How many replicas the last writes asked for.
+    /// The number of replicas that the last writes requested.
     pub replicas: u32,
-    /// Runs.
+    /// The number of runs.
     pub seeds: usize,
     /// Runs that broke a promise.
     pub broken: usize,
-    /// Hosts that died in all its runs. Of each death `detect_s` has a sample from every observer, and these are much alike.
+    /// Host crashes in all runs. `detect_s` has one sample per crash and observer, and those of one crash are similar.
     pub deaths: u64,
-    /// Replicas that were lost in all its runs: the samples of `failover_s`.
+    /// Replicas lost in all runs, which is the number of samples of `failover_s`.
     pub failovers: usize,
-    /// Over the samples of all its runs: from a host's death to an observer holding it down.
+    /// The time from a host's crash until an observer marks it down, over all runs.
     pub detect_s: Quantiles,
-    /// From a host's death to each of its replicas being ready elsewhere.
+    /// The time from a host's crash until each of its replicas is ready elsewhere.
     pub failover_s: Quantiles,
-    /// From an instance's end to its going from a node's answers.
+    /// The time from an instance's exit until a node drops it from DNS.
     pub dns_stale_s: Quantiles,
-    /// Bytes that a node sent in a second: of the middle run, its middle node,
+    /// Bytes per second sent by the median node, as the median over all runs.
     pub bytes_per_node_s_p50: u64,
-    /// and its busiest.
+    /// Bytes per second sent by the busiest node, as the median over all runs.
     pub bytes_per_node_s_max: u64,
-    /// Packets and frames that a node sent in a second, in the middle run.
+    /// Packets and frames sent per node and second, as the median over all runs.
     pub messages_per_node_s: f64,
-    /// Virtual seconds in a real one; the machine's, not the flock's.
+    /// Virtual seconds per real second. This measures the machine that ran the simulation, not the cluster.
     pub speed: f64,
 }
 
-/// All sizes.
+/// The results for all cluster sizes.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct Sweep {
-    /// Which scenario.
+    /// The scenario's name or path.
     pub scenario: String,
-    /// The command that runs it again.
+    /// The command that reproduces the sweep.
     pub command: String,
-    /// A row a size, ascending.
+    /// One row per size, ascending.
     pub rows: Vec<SizeRow>,
-    /// Whether detection and failover stay as they are while the flock grows; none for one size, and where nothing was lost.
+    /// Whether detection and failover times are independent of the size. `None` for one size, or if nothing was lost.
     pub flat: Option<Flat>,
 }
 
-/// How far the medians of all sizes lie apart.
+/// How much the medians differ between cluster sizes.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize)]
 pub struct Flat {
-    /// So many times the smallest median the largest may be.
+    /// The largest allowed ratio of the largest median to the smallest.
     pub within: f64,
-    /// Whether those of both figures are, or of the one that was measured.
+    /// True if every measured figure is within that ratio.
     pub holds: bool,
-    /// So many times the smallest it is: of `detect_s`; none if a size has no median.
+    /// The ratio for `detect_s`. `None` if a size has no median.
     pub detect: Option<f64>,
-    /// The same of `failover_s`.
+    /// The ratio for `failover_s`. `None` if a size has no median.
     pub failover: Option<f64>,
 }
 
@@ -101,7 +101,7 @@ impl Flat {
         if rows.len() < 2 || figures.iter().all(Vec::is_empty) {
             return None;
         }
-        // A size at which nobody noticed is worse than any time that it could have taken.
+        // A size without a median fails the check, because an undetected crash is worse than any delay.
         let apart = |medians: &Vec<f64>| {
             let (least, most) = medians.iter().fold((f64::MAX, 0.0), |(a, b), m| (f64::min(a, *m), f64::max(b, *m)));
             (medians.len() == rows.len()).then(|| most / least.max(1e-9))
@@ -126,13 +126,13 @@ impl fmt::Display for Flat {
 }
 
 impl Sweep {
-    /// The curves as one drawing that stands alone.
+    /// Renders the curves as a standalone SVG.
     #[must_use]
     pub fn svg(&self) -> String {
         svg(self)
     }
 
-    /// The same as a page, with the rows as a table.
+    /// Renders the curves and the rows as an HTML page.
     #[must_use]
     pub fn html(&self) -> String {
         page(self)
@@ -140,42 +140,42 @@ impl Sweep {
 }
 
 impl SweepOptions {
-    /// The sizes of `100,300,1000`, ascending.
+    /// Parses a list such as `100,300,1000` into sorted, distinct sizes.
     ///
     /// # Errors
-    /// What is wrong, and what to write.
+    /// Fails if a size is invalid or there are too many sizes.
     pub fn sizes(text: &str) -> Result<Vec<u32>, String> {
         let size = |word: &str| word.trim().parse::<u32>().ok().filter(|n| (1..=MAX_HOSTS).contains(n));
         let mut sizes: Vec<u32> = text
             .split(',')
             .map(|word| {
                 size(word).ok_or_else(|| {
-                    format!("--sizes {text}: {word:?} is no number of nodes up to {MAX_HOSTS}; write 100,300,1000")
+                    format!("--sizes {text}: {word:?} is not a node count from 1 to {MAX_HOSTS}; write 100,300,1000")
                 })
             })
             .collect::<Result<_, _>>()?;
         sizes.sort_unstable();
         sizes.dedup();
         if sizes.len() > MAX_SIZES {
-            return Err(format!("--sizes: {} sizes are more than the {MAX_SIZES} that make a curve", sizes.len()));
+            return Err(format!("--sizes: {} sizes given; the maximum is {MAX_SIZES}", sizes.len()));
         }
         Ok(sizes)
     }
 
-    /// The seeds with which a size runs.
+    /// Returns the seeds to run at a cluster size.
     #[must_use]
     pub fn seeds_of(&self, nodes: u32) -> RangeInclusive<u64> {
-        let runs = (NODES_IN_ALL / nodes.max(1)).clamp(1, MOST_RUNS);
+        let runs = (NODES_PER_SIZE / nodes.max(1)).clamp(1, MAX_RUNS);
         self.seeds.clone().unwrap_or_else(|| 1..=u64::from(runs))
     }
 }
 
-/// Runs all sizes, the smallest first. `begins` is told which comes now, and what came of those before: a size that is too large for
-/// the machine takes nothing of it along.
+/// Runs all sizes, smallest first. Before each size it calls `begins` with that size and the results so far, so that
+/// they survive a size that is too large for the machine.
 ///
 /// # Errors
-/// As [`crate::cli::run`]; nothing has run then.
-pub fn sweep(options: &SweepOptions, watch: &Watch, begins: &dyn Fn(u32, &Sweep)) -> Result<Sweep, String> {
+/// Fails like [`crate::cli::run`], before anything runs.
+pub fn sweep(options: &SweepOptions, watch: &ProgressCounters, begins: &dyn Fn(u32, &Sweep)) -> Result<Sweep, String> {
     let sizes: Vec<String> = options.sizes.iter().map(ToString::to_string).collect();
     let mut command = format!("dunlin sim sweep {} --sizes {}", options.scenario, sizes.join(","));
     if let Some(seeds) = &options.seeds {
@@ -196,7 +196,7 @@ pub fn sweep(options: &SweepOptions, watch: &Watch, begins: &dyn Fn(u32, &Sweep)
 }
 
 fn row(nodes: u32, outcomes: &[Outcome]) -> SizeRow {
-    let times = |of: fn(&Timed) -> &Vec<Sample>| {
+    let times = |of: fn(&DurationSamples) -> &Vec<Sample>| {
         let mut all: Vec<f64> = outcomes.iter().flat_map(|o| of(&o.samples)).map(|sample| sample.value_s).collect();
         all.sort_by(f64::total_cmp);
         let at = |percent: usize| all.get((all.len() * percent).div_ceil(100).max(1) - 1).copied();
@@ -233,7 +233,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_are_read_in_any_order_and_once() {
+    fn sizes_are_sorted_and_deduplicated() {
         assert_eq!(SweepOptions::sizes("300, 100,300"), Ok(vec![100, 300]));
         for bad in ["", "10,", "0", "many", "10,100001"] {
             assert!(SweepOptions::sizes(bad).is_err_and(|e| e.contains("100,300,1000")), "{bad}");
@@ -244,7 +244,7 @@ mod tests {
     fn each_size_has_a_row_and_a_point_on_every_curve() -> Result<(), String> {
         let options = SweepOptions { scenario: "kill-one".to_owned(), sizes: vec![4, 8], seeds: Some(1..=2), jobs: 1 };
         let begun = std::cell::RefCell::new(Vec::new());
-        let swept = sweep(&options, &Watch::default(), &|nodes, so_far| {
+        let swept = sweep(&options, &ProgressCounters::default(), &|nodes, so_far| {
             begun.borrow_mut().push((nodes, so_far.rows.len()));
         })?;
         assert_eq!(begun.into_inner(), [(4, 0), (8, 1)]);
@@ -253,7 +253,7 @@ mod tests {
             [(4, 11, 2, 0), (8, 19, 2, 0)]
         );
         assert!(swept.rows.iter().all(|r| r.detect_s.p50.is_some() && r.failover_s.max.is_some()));
-        // One host dies in a run.
+        // Each run crashes one host.
         assert!(swept.rows.iter().all(|r| r.deaths == 2 && r.failovers > 0), "{:?}", swept.rows);
         assert!(swept.flat.is_some_and(|flat| flat.detect >= Some(1.0) && flat.failover >= Some(1.0)));
         let svg = swept.svg();
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn small_flocks_run_often_and_large_ones_once_unless_seeds_are_named() {
+    fn small_clusters_get_more_seeds_unless_seeds_are_given() {
         let mut options = SweepOptions { scenario: String::new(), sizes: Vec::new(), seeds: None, jobs: 1 };
         let sizes = [10, 1_000, 3_000, 10_000, MAX_HOSTS];
         assert_eq!(sizes.map(|nodes| options.seeds_of(nodes)), [1..=10, 1..=10, 1..=3, 1..=1, 1..=1]);
@@ -284,10 +284,10 @@ mod tests {
         };
         let holds = |medians: &[_]| flat(medians).map(|flat| flat.holds);
         assert_eq!(holds(&[(Some(2.0), Some(3.0)), (Some(1.5), Some(4.5)), (Some(2.0), Some(4.0))]), Some(true));
-        // The smallest flock need not be the fastest.
+        // The smallest cluster need not be the fastest.
         assert_eq!(holds(&[(Some(3.2), Some(3.0)), (Some(2.0), Some(3.0))]), Some(false));
         assert_eq!(holds(&[(Some(2.0), Some(3.0)), (Some(2.0), Some(4.6))]), Some(false));
-        // Where one size has no median, somebody's death went unnoticed; where none has, there was nothing to notice.
+        // If one size has no median, a crash went undetected. If no size has one, there was nothing to detect.
         let unnoticed = flat(&[(Some(2.0), Some(3.0)), (None, Some(3.0))]);
         assert!(unnoticed.is_some_and(|flat| !flat.holds && flat.to_string().contains(": no ")), "{unnoticed:?}");
         assert_eq!(holds(&[(None, Some(0.1)), (None, Some(0.1))]), Some(true));
@@ -295,18 +295,18 @@ mod tests {
     }
 
     #[test]
-    fn a_size_that_cannot_be_is_refused_before_the_first_one_runs() {
+    fn invalid_size_is_rejected_before_any_size_runs() {
         let sizes = vec![4, 100_000];
         let options = SweepOptions { scenario: "kill-one".to_owned(), sizes, seeds: Some(1..=1), jobs: 1 };
         let begins = |nodes, _: &Sweep| panic!("{nodes} nodes began");
-        assert!(sweep(&options, &Watch::default(), &begins).is_err_and(|e| e.contains("on 100000 nodes")));
+        assert!(sweep(&options, &ProgressCounters::default(), &begins).is_err_and(|e| e.contains("on 100000 nodes")));
     }
 
     #[test]
-    fn sizes_without_room_for_their_names_have_a_point_and_no_name() {
+    fn overlapping_size_labels_are_omitted() {
         let rows = [10, 9_000, 9_900, 10_000].map(|nodes| row(nodes, &[]));
         let svg = Sweep { scenario: String::new(), command: String::new(), rows: rows.to_vec(), flat: None }.svg();
-        // One chart under the other has the same names.
+        // Each of the five charts has the same labels.
         let named = |size: &str| svg.matches(&format!(">{size}</text>")).count();
         assert_eq!(["10", "9,000", "9,900", "10,000"].map(named), [5, 0, 0, 5], "{svg}");
     }

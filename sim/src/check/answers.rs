@@ -1,11 +1,11 @@
-//! What each host's names answer with, service by service, and a digest of it, so that "everyone answers with exactly
-//! what is ready" costs one comparison a host. It must never ask a core: it is what the cores have told.
+//! Tracks each host's DNS answers by service, as its core reported them. This module never queries a core. It keeps a
+//! digest per host, so checking that a host answers with exactly the ready instances takes one comparison.
 //!
-//! Nearly all hosts answer alike, and hear of a change at nearly the same time. So each instance is held once, with
-//! those who answer with it: who still does when it leaves is known, and what one host has changed is at hand for the
-//! next.
+//! Nearly all hosts have the same answers and hear of a change at about the same time. Each instance is therefore
+//! stored once, with the set of hosts that answer with it. That set is at hand when the instance leaves, and the entry
+//! that one host updated is still in the CPU cache for the next.
 //!
-//! As its names do, a host answers with what is on suspect nodes only while it knows of nothing else.
+//! Like the real DNS server, a host answers with instances on suspect nodes only if it knows no others.
 
 use std::collections::BTreeMap;
 use std::iter::Peekable;
@@ -19,35 +19,35 @@ use dunlin_names::Instance;
 use crate::world::host_set::HostSet;
 use crate::world::net::HostNo;
 
-/// An instance, as names tell it.
+/// An instance as DNS identifies it: slot and node.
 pub(crate) type Place = (Slot, NodeId);
 
-/// Where instances are that were told, in order.
+/// The instances that a core reported, in order.
 #[derive(Debug, Default)]
-pub(crate) struct Told {
-    /// Those on nodes that are well.
+pub(crate) struct Reported {
+    /// The instances on live nodes.
     pub(crate) sure: Vec<Place>,
-    /// Those on suspect nodes.
+    /// The instances on suspect nodes.
     pub(crate) doubtful: Vec<Place>,
 }
 
-impl Told {
+impl Reported {
     pub(crate) fn of(instances: &[Instance]) -> Self {
         let places = |doubtful| {
-            let meant = instances.iter().filter(|instance| instance.doubtful == doubtful);
+            let meant = instances.iter().filter(|instance| instance.is_suspect == doubtful);
             meant.map(|instance| (instance.slot, instance.node)).collect()
         };
         Self { sure: places(false), doubtful: places(true) }
     }
 }
 
-/// Goes along places in order up to this one, and hands over those that it passes; true if this one is there.
-pub(crate) fn go_to<'a>(
+/// Advances the sorted `places` to `place`, calling `passes` for each one skipped. True if `place` is among them.
+pub(crate) fn seek<'a>(
     places: &mut Peekable<impl Iterator<Item = &'a Place>>,
     place: &Place,
     mut passes: impl FnMut(Place),
 ) -> bool {
-    // Mostly both sides hold the same, and it is the next one.
+    // Usually both lists are equal, so it is the next item.
     if places.next_if_eq(&place).is_some() {
         return true;
     }
@@ -57,11 +57,11 @@ pub(crate) fn go_to<'a>(
     places.next_if_eq(&place).is_some()
 }
 
-/// Who answers with an instance.
+/// The hosts that answer with one instance.
 #[derive(Debug)]
 struct Answered {
     by: HostSet,
-    /// What it adds to the digest of each of them.
+    /// The instance's contribution to the digest of each of these hosts.
     weight: u64,
 }
 
@@ -72,7 +72,7 @@ impl Answered {
         }
     }
 
-    /// True if the host did answer with it.
+    /// Removes a host. Returns true if it had been answering with the instance.
     fn end(&mut self, host: HostNo, digest: &mut u64) -> bool {
         let did = self.by.remove(host);
         if did {
@@ -85,35 +85,35 @@ impl Answered {
 /// The answers about one service.
 #[derive(Debug, Default)]
 struct OfService {
-    /// Who knows it, with instances or without.
+    /// The hosts that know the service, with or without instances.
     known_by: HostSet,
-    /// The instances with which anybody answers.
+    /// The instances that any host answers with.
     places: BTreeMap<Place, Answered>,
-    /// Who holds the nodes of which instances suspect.
+    /// For each instance, the hosts that suspect its node.
     doubts: BTreeMap<Place, HostSet>,
-    /// Who knows of no others, and answers with these.
+    /// The hosts that know only suspect instances, and so answer with those.
     unsure: HostSet,
 }
 
 impl OfService {
-    /// A host was told of these instances, and of no others. Those that it has given up.
-    fn tell(&mut self, host: HostNo, service: &ServiceKey, told: &Told, digest: &mut u64) -> Vec<Place> {
+    /// Replaces all instances that a host knows. Returns those that it no longer answers with.
+    fn replace_all(&mut self, host: HostNo, service: &ServiceKey, reported: &Reported, digest: &mut u64) -> Vec<Place> {
         self.doubt_none(host);
-        self.doubt(host, &told.doubtful);
-        if !told.sure.is_empty() || told.doubtful.is_empty() {
-            return self.set(host, service, &told.sure, digest);
+        self.doubt(host, &reported.doubtful);
+        if !reported.sure.is_empty() || reported.doubtful.is_empty() {
+            return self.set(host, service, &reported.sure, digest);
         }
         self.unsure.insert(host);
-        self.set(host, service, &told.doubtful, digest)
+        self.set(host, service, &reported.doubtful, digest)
     }
 
-    /// A host was told of these at some places. True if it answers otherwise at others too.
-    fn tell_some(
+    /// Replaces a host's instances at the places `about`. Returns true if its answers change elsewhere too.
+    fn replace_some(
         &mut self,
         host: HostNo,
         service: &ServiceKey,
         about: &[Place],
-        told: &Told,
+        reported: &Reported,
         digest: &mut u64,
     ) -> bool {
         for place in about {
@@ -121,13 +121,13 @@ impl OfService {
                 self.doubts.remove(place);
             }
         }
-        self.doubt(host, &told.doubtful);
-        // With the first that is well all suspects go.
-        let is_sure_again = !told.sure.is_empty() && self.unsure.remove(host);
+        self.doubt(host, &reported.doubtful);
+        // The first instance on a live node displaces all suspect ones.
+        let is_sure_again = !reported.sure.is_empty() && self.unsure.remove(host);
         if is_sure_again {
             self.set(host, service, &[], digest);
         }
-        let present = if self.unsure.contains(host) { &told.doubtful } else { &told.sure };
+        let present = if self.unsure.contains(host) { &reported.doubtful } else { &reported.sure };
         for place in about.iter().filter(|place| present.binary_search(place).is_err()) {
             self.end(host, place, digest);
         }
@@ -137,7 +137,7 @@ impl OfService {
         is_sure_again || self.fall_back(host, service, digest)
     }
 
-    /// A host that answers with nobody turns to the suspects that it knows; false if it need not, or knows none.
+    /// Makes a host without answers fall back to its suspect instances. Returns true if it did.
     fn fall_back(&mut self, host: HostNo, service: &ServiceKey, digest: &mut u64) -> bool {
         let has_answer = || self.places.values().any(|answered| answered.by.contains(host));
         if self.doubts.is_empty() || self.unsure.contains(host) || has_answer() {
@@ -164,22 +164,22 @@ impl OfService {
         self.unsure.remove(host);
     }
 
-    /// A host answers with these (in order) and no others. Those of before that it has given up.
+    /// Sets a host's answers to the sorted `places`. Returns the instances that it dropped.
     fn set(&mut self, host: HostNo, service: &ServiceKey, places: &[Place], digest: &mut u64) -> Vec<Place> {
-        let (mut places, mut new, mut given_up) = (places.iter().peekable(), Vec::new(), Vec::new());
+        let (mut places, mut new, mut dropped) = (places.iter().peekable(), Vec::new(), Vec::new());
         for (place, answered) in &mut self.places {
-            if go_to(&mut places, place, |other| new.push(other)) {
+            if seek(&mut places, place, |other| new.push(other)) {
                 answered.begin(host, digest);
             } else if answered.end(host, digest) {
-                given_up.push(*place);
+                dropped.push(*place);
             }
         }
         new.extend(places);
         new.into_iter().for_each(|place| self.begin(host, service, place, digest));
-        if !given_up.is_empty() {
+        if !dropped.is_empty() {
             self.places.retain(|_, answered| !answered.by.is_empty());
         }
-        given_up
+        dropped
     }
 
     fn begin(&mut self, host: HostNo, service: &ServiceKey, place: Place, digest: &mut u64) {
@@ -198,31 +198,31 @@ impl OfService {
 /// The answers of all hosts.
 #[derive(Debug)]
 pub(crate) struct Answers {
-    /// Those that any host knows.
+    /// The services that any host knows.
     services: BTreeMap<ServiceKey, OfService>,
-    /// By host.
+    /// The digest of each host.
     digests: Vec<u64>,
 }
 
 impl Answers {
-    /// So many hosts that know nothing.
+    /// Creates empty answers for this many hosts.
     pub(crate) fn new(hosts: usize) -> Self {
         Self { services: BTreeMap::new(), digests: vec![0; hosts] }
     }
 
-    /// A host knows the service, with these instances and no others. Those that it has given up.
-    pub(crate) fn set(&mut self, host: HostNo, service: &ServiceKey, told: &Told) -> Vec<Place> {
+    /// Replaces a host's instances of a service. Returns those that it no longer answers with.
+    pub(crate) fn set(&mut self, host: HostNo, service: &ServiceKey, reported: &Reported) -> Vec<Place> {
         let of_service = self.services.entry(service.clone()).or_default();
         of_service.known_by.insert(host);
-        of_service.tell(host, service, told, &mut self.digests[host as usize])
+        of_service.replace_all(host, service, reported, &mut self.digests[host as usize])
     }
 
-    /// Some places (in order) of a service that a host knows changed: these instances are there, and no others. True if
-    /// it answers otherwise at other places too.
-    pub(crate) fn change(&mut self, host: HostNo, service: &ServiceKey, about: &[Place], told: &Told) -> bool {
+    /// Replaces a host's instances at the sorted places `about`, if it knows the service. Returns true if its answers
+    /// change elsewhere too.
+    pub(crate) fn change(&mut self, host: HostNo, service: &ServiceKey, about: &[Place], reported: &Reported) -> bool {
         let known = self.services.get_mut(service).filter(|of_service| of_service.known_by.contains(host));
         let digest = &mut self.digests[host as usize];
-        known.is_some_and(|of_service| of_service.tell_some(host, service, about, told, digest))
+        known.is_some_and(|of_service| of_service.replace_some(host, service, about, reported, digest))
     }
 
     /// True if a host knows a service, with instances or without.
@@ -230,18 +230,18 @@ impl Answers {
         self.services.get(service).is_some_and(|of_service| of_service.known_by.contains(host))
     }
 
-    /// A host does not know the service from now on. Its instances of before.
+    /// Removes a service from a host. Returns the instances that it had been answering with.
     pub(crate) fn remove(&mut self, host: HostNo, service: &ServiceKey) -> Vec<Place> {
         let Some(of_service) = self.services.get_mut(service) else { return Vec::new() };
-        let given_up = of_service.tell(host, service, &Told::default(), &mut self.digests[host as usize]);
+        let dropped = of_service.replace_all(host, service, &Reported::default(), &mut self.digests[host as usize]);
         of_service.known_by.remove(host);
         if of_service.known_by.is_empty() {
             self.services.remove(service);
         }
-        given_up
+        dropped
     }
 
-    /// A host answers nobody any more.
+    /// Removes all answers of a host.
     pub(crate) fn clear(&mut self, host: HostNo) {
         self.digests[host as usize] = 0;
         self.services.retain(|_, of_service| {
@@ -255,7 +255,7 @@ impl Answers {
         });
     }
 
-    /// The instances of a service with which a host answers, of those in a range, in order.
+    /// The instances of a service within `range` that a host answers with, in order.
     pub(crate) fn by(
         &self,
         host: HostNo,
@@ -271,7 +271,7 @@ impl Answers {
         self.services.iter().filter(move |(_, of_service)| of_service.known_by.contains(host)).map(|(key, _)| key)
     }
 
-    /// Who answers with an instance.
+    /// The hosts that answer with an instance.
     pub(crate) fn answering(&self, service: &ServiceKey, place: &Place) -> Option<&HostSet> {
         self.services.get(service)?.places.get(place).map(|answered| &answered.by)
     }
@@ -281,13 +281,13 @@ impl Answers {
         self.answering(service, place).is_some_and(|by| by.contains(host))
     }
 
-    /// Equal for hosts with equal sets of instances.
+    /// A hash that is equal for hosts with equal sets of instances.
     pub(crate) fn digest(&self, host: HostNo) -> u64 {
         self.digests[host as usize]
     }
 }
 
-/// The digest of such instances.
+/// The digest of a host that answers with exactly these instances.
 pub(crate) fn digest<'a>(instances: impl Iterator<Item = (&'a ReplicaKey, NodeId)>) -> u64 {
     instances.fold(0, |sum, (replica, node)| sum.wrapping_add(weigh(&replica.service, (replica.slot, node))))
 }
@@ -318,21 +318,21 @@ mod tests {
         (Slot::Number(n / 2), NodeId(u128::from(n % 2).to_be_bytes()))
     }
 
-    /// With what a host answers that was told of these; true where the node is suspect.
-    fn answered(told: &BTreeMap<Place, bool>) -> BTreeSet<Place> {
-        let is_sure = told.values().any(|doubtful| !doubtful);
-        told.iter().filter(|(_, doubtful)| !(is_sure && **doubtful)).map(|(place, _)| *place).collect()
+    /// The expected answers of a host that knows these instances. The value is true if the node is suspect.
+    fn answered(reported: &BTreeMap<Place, bool>) -> BTreeSet<Place> {
+        let is_sure = reported.values().any(|doubtful| !doubtful);
+        reported.iter().filter(|(_, doubtful)| !(is_sure && **doubtful)).map(|(place, _)| *place).collect()
     }
 
-    fn all(told: &BTreeMap<Place, bool>) -> Told {
-        let of = |meant| told.iter().filter(|(_, doubtful)| **doubtful == meant).map(|(place, _)| *place).collect();
-        Told { sure: of(false), doubtful: of(true) }
+    fn all(reported: &BTreeMap<Place, bool>) -> Reported {
+        let of = |meant| reported.iter().filter(|(_, doubtful)| **doubtful == meant).map(|(place, _)| *place).collect();
+        Reported { sure: of(false), doubtful: of(true) }
     }
 
     #[test]
-    fn each_host_answers_as_if_it_were_alone() {
+    fn shared_answers_match_separate_model_per_host() {
         let services = ["api", "web"].map(|name| service_key(name).expect("a name"));
-        let (mut rng, mut told) = (Seed(1).rng(), Answers::new(HOSTS as usize));
+        let (mut rng, mut reported) = (Seed(1).rng(), Answers::new(HOSTS as usize));
         let mut alone: Vec<BTreeMap<ServiceKey, BTreeMap<Place, bool>>> = vec![BTreeMap::new(); HOSTS as usize];
         for _ in 0..3_000 {
             let host = HostNo::try_from(rng.below(u64::from(HOSTS))).expect("small");
@@ -343,22 +343,22 @@ mod tests {
             let own = &mut alone[host as usize];
             match rng.below(12) {
                 0 => {
-                    told.clear(host);
+                    reported.clear(host);
                     own.clear();
                 }
                 1 => {
                     let before = own.remove(service).unwrap_or_default();
-                    assert!(told.remove(host, service).iter().eq(&answered(&before)));
+                    assert!(reported.remove(host, service).iter().eq(&answered(&before)));
                 }
                 2..=4 => {
                     let before = own.insert(service.clone(), present.clone()).unwrap_or_default();
-                    let given_up = told.set(host, service, &all(&present));
-                    assert!(given_up.iter().eq(answered(&before).difference(&answered(&present))));
+                    let dropped = reported.set(host, service, &all(&present));
+                    assert!(dropped.iter().eq(answered(&before).difference(&answered(&present))));
                 }
                 _ => {
                     let about: BTreeSet<Place> = gone.iter().chain(present.keys()).copied().collect();
                     let about: Vec<Place> = about.into_iter().collect();
-                    told.change(host, service, &about, &all(&present));
+                    reported.change(host, service, &about, &all(&present));
                     if let Some(places) = own.get_mut(service) {
                         places.retain(|place, _| !about.contains(place));
                         places.extend(present);
@@ -366,37 +366,41 @@ mod tests {
                 }
             }
             for (host, own) in (0..).zip(&alone) {
-                assert!(told.services(host).eq(own.keys()));
+                assert!(reported.services(host).eq(own.keys()));
                 for service in &services {
-                    assert_eq!(told.knows(host, service), own.contains_key(service));
+                    assert_eq!(reported.knows(host, service), own.contains_key(service));
                     let places = own.get(service).map(answered).unwrap_or_default();
-                    assert!(told.by(host, service, ..).eq(&places));
-                    assert!(told.by(host, service, place(5)..).eq(places.range(place(5)..)));
-                    assert!((0..8).map(place).all(|at| told.has(host, service, &at) == places.contains(&at)));
+                    assert!(reported.by(host, service, ..).eq(&places));
+                    assert!(reported.by(host, service, place(5)..).eq(places.range(place(5)..)));
+                    assert!((0..8).map(place).all(|at| reported.has(host, service, &at) == places.contains(&at)));
                 }
                 let replica = |service: &ServiceKey, slot| ReplicaKey { service: service.clone(), slot };
-                let all =
-                    own.iter().flat_map(|(service, told)| answered(told).into_iter().map(move |at| (service, at)));
+                let all = own
+                    .iter()
+                    .flat_map(|(service, reported)| answered(reported).into_iter().map(move |at| (service, at)));
                 let all: Vec<_> = all.map(|(service, (slot, node))| (replica(service, slot), node)).collect();
-                assert_eq!(told.digest(host), digest(all.iter().map(|(replica, node)| (replica, *node))));
+                assert_eq!(reported.digest(host), digest(all.iter().map(|(replica, node)| (replica, *node))));
             }
             let is_held = |all: &OfService| {
                 let mut sets = all.places.values().map(|answered| &answered.by).chain(all.doubts.values());
                 sets.all(|by| !by.is_empty())
             };
-            assert!(told.services.values().all(|all| is_held(all) && !all.known_by.is_empty()), "nothing is left over");
+            assert!(
+                reported.services.values().all(|all| is_held(all) && !all.known_by.is_empty()),
+                "nothing is left over"
+            );
         }
     }
 
     #[test]
-    fn other_instances_have_another_digest() {
+    fn different_instances_give_different_digests() {
         let service = service_key("web").expect("a name");
-        let mut told = Answers::new(2);
-        let sure = |places: &[Place]| Told { sure: places.to_vec(), ..Told::default() };
-        told.set(0, &service, &sure(&[place(2), place(3)]));
-        told.set(1, &service, &sure(&[place(2)]));
-        assert_ne!(told.digest(0), told.digest(1));
-        told.change(1, &service, &[place(3)], &sure(&[place(3)]));
-        assert_eq!(told.digest(0), told.digest(1));
+        let mut reported = Answers::new(2);
+        let sure = |places: &[Place]| Reported { sure: places.to_vec(), ..Reported::default() };
+        reported.set(0, &service, &sure(&[place(2), place(3)]));
+        reported.set(1, &service, &sure(&[place(2)]));
+        assert_ne!(reported.digest(0), reported.digest(1));
+        reported.change(1, &service, &[place(3)], &sure(&[place(3)]));
+        assert_eq!(reported.digest(0), reported.digest(1));
     }
 }

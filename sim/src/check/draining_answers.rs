@@ -1,5 +1,5 @@
-//! Who still has an answer with an instance that is on its way out: an instance leaves the names, and is told to end only
-//! when no client can have its address from an answer any more. It must never ask a core: it judges by what nodes answered.
+//! Checks that an instance gets its stop signal only after it has left DNS and no client can have its address cached.
+//! The check uses the answers that nodes reported, and never queries a core.
 
 pub(crate) mod state;
 
@@ -11,17 +11,17 @@ use crate::world::net::HostNo;
 use crate::world::workload::Process;
 
 impl World {
-    /// A process is told to end: too early, if somebody may still have its address. What ends by itself need not wait.
-    pub(crate) fn told_to_end(&mut self, no: HostNo, alloc: AllocId) {
-        let Self { hosts, answers, partings, truth, now, .. } = self;
+    /// Counts a stop signal as early if a client may still have the process's address. Jobs are exempt.
+    pub(crate) fn check_stop_signal(&mut self, no: HostNo, alloc: AllocId) {
+        let Self { hosts, answers, withdrawals, truth, now, .. } = self;
         let host = &hosts[no as usize];
-        let serves = |p: &&Process| p.is_ready(*now) && !p.is_stopping() && p.behaviour.goes_on();
+        let serves = |p: &&Process| p.is_ready(*now) && !p.is_stopping() && p.behaviour.is_long_running();
         let Some(process) = host.processes.all.get(&alloc).filter(serves) else { return };
         let replica = &process.replica;
-        let kept = partings.ends(*now, replica, no);
+        let kept = withdrawals.ends(*now, replica, no);
         if kept || answers.has(no, &replica.service, &(replica.slot, host.id)) {
             truth.figures.early_signals += 1;
-            truth.figures.counted(
+            truth.figures.record_case(
                 "early-signals",
                 *now,
                 Subjects::of_replica(replica, [no]),

@@ -1,35 +1,35 @@
-//! What the scenario says that its figures may come to, judged at its end.
+//! Checks the measurements of a run against the scenario's `limits`, at its end.
 
 use super::{p3_crons, p7_share};
 use crate::check::node_view;
 use crate::check::subjects::Subjects;
-use crate::trace::concern::When;
 use crate::trace::measure::seconds;
+use crate::trace::scope::TimeSpan;
 use crate::world::World;
 use crate::world::net::HostNo;
 
-/// The most that any agent holds of what exists no more, and which.
+/// The highest count of leftover records on any agent, and the host that has it.
 fn remains(world: &World) -> Option<(u64, HostNo)> {
     let exists = |node| world.by_id.contains_key(&node);
-    world.judged().filter_map(|host| Some((node_view::remains(host.node.as_ref()?, exists), host.no))).max()
+    world.checked_hosts().filter_map(|host| Some((node_view::remains(host.node.as_ref()?, exists), host.no))).max()
 }
 
 impl World {
-    /// How often the agents that run have renewed their identities.
+    /// How often the running agents have renewed their identities.
     pub(crate) fn renewals(&self) -> u64 {
         self.hosts.iter().filter_map(|host| host.node.as_ref()).map(|node| node.gossip().renewals()).sum()
     }
 }
 
-/// One case of what is counted: its subjects and its text.
+/// An example for a count: its subjects and its text.
 type Witness = (Subjects, String);
 
-/// What is counted once the run is over: how much there is of it, and to whom it happened.
+/// The counts that are taken at the end of the run, each with its name and an example.
 fn counted_now(world: &World) -> [(&'static str, u64, Option<Witness>); 5] {
     let limits = world.scenario.limits;
     let on = |no: HostNo| (Subjects::of_hosts([no]), format!("host {no}"));
     let renewed = world.hosts.iter().filter_map(|host| Some((host.node.as_ref()?.gossip().renewals(), host.no)));
-    // Reads every record of every agent, so only where it is asked for.
+    // This reads every record of every agent, so it runs only if the scenario sets the limit.
     let remains = limits.remains.and_then(|_| remains(world));
     let left_out: Vec<HostNo> = world.hosts.iter().filter(|host| !host.skip.is_empty()).map(|host| host.no).collect();
     let unshared = limits.unshared.map_or_else(Vec::new, |_| p7_share::unshared(world));
@@ -44,14 +44,14 @@ fn counted_now(world: &World) -> [(&'static str, u64, Option<Witness>); 5] {
     ]
 }
 
-/// One line for each figure beyond its limit, and when that was of which it tells.
-pub(super) fn check(world: &mut World) -> Vec<(Subjects, String, When)> {
+/// Returns one violation for each exceeded limit, with the time of its worst case.
+pub(super) fn check(world: &mut World) -> Vec<(Subjects, String, TimeSpan)> {
     let (limits, hosts, now) = (world.scenario.limits, world.scenario.hosts, world.now);
     let ends = counted_now(world);
     let figures = &mut world.truth.figures;
     for (name, _, witness) in &ends {
         if let Some((about, what)) = witness {
-            figures.counted(name, now, about.clone(), what);
+            figures.record_case(name, now, about.clone(), what);
         }
     }
     let [renewals, remains, left_out, unshared, lost_runs] = ends.map(|(_, figure, _)| figure);
@@ -90,14 +90,14 @@ pub(super) fn check(world: &mut World) -> Vec<(Subjects, String, When)> {
         let (figure, limit) = figure.zip(limit).filter(|(figure, limit)| figure > limit)?;
         Some((name, format!("{name}: {} s, where the scenario allows {} s", seconds(figure), seconds(limit))))
     });
-    let told = counts.chain(times).map(|(name, text)| match figures.cases.get(name) {
+    let violations = counts.chain(times).map(|(name, text)| match figures.cases.get(name) {
         Some(case) => {
             let since = (case.time > 0).then(|| case.at - case.time);
-            (case.about.clone().with_topic(name), format!("{text}; {}", case.what), When { since, at: case.at })
+            (case.about.clone().with_topic(name), format!("{text}; {}", case.what), TimeSpan { since, at: case.at })
         }
-        None => (Subjects::default().with_topic(name), text, When { since: None, at: now }),
+        None => (Subjects::default().with_topic(name), text, TimeSpan { since: None, at: now }),
     });
-    told.collect()
+    violations.collect()
 }
 
 #[cfg(test)]
@@ -109,7 +109,7 @@ mod tests {
     use crate::scenario::parse;
     use crate::world::World;
 
-    /// What a run of four small hosts breaks if this happens to them.
+    /// The violations of a run with four small hosts and one timeline step.
     fn broken(services: &str, line: &str, limits: &str) -> Result<Vec<String>, String> {
         let text = format!(
             "name: x\nabout: y\nhosts: 4\nstart: running\ncapacity: {{cpu-milli: 1000, memory: 1GiB}}\nservices: [{services}]\n\
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_is_dark_from_whatever_took_its_last_ready_process() -> Result<(), String> {
+    fn outage_starts_when_last_ready_process_is_killed_or_hangs() -> Result<(), String> {
         let (one, two) = ("{name: web, replicas: 1, ready: 2s}", "{name: web, replicas: 2, ready: 2s}");
         for line in ["kill-processes: 1", "hang-processes: 1"] {
             assert!(
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn no_write_ends_an_outage() -> Result<(), String> {
+    fn write_ends_outage_only_if_service_is_no_longer_wanted() -> Result<(), String> {
         let limits = "failover: 1s, dark: 1s";
         let web = "{name: web, replicas: 1}";
         let after = |write: &str| broken(web, &format!("crash-hosts: 1}}, {{at: 11s, {write}"), limits);
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn who_loses_everything_keeps_no_limit() -> Result<(), String> {
+    fn loss_of_all_hosts_exceeds_failover_and_outage_limits() -> Result<(), String> {
         let after = |line: &str| broken("{name: web, replicas: 4}", line, "failover: 20s, dark: 0s");
         let found = after("crash-hosts: 4")?;
         assert!(found.len() == 2 && found.iter().all(|text| text.contains(": 50 s, where")), "{found:?}");
@@ -159,10 +159,10 @@ mod tests {
     }
 
     #[test]
-    fn a_deploy_that_never_ends_counts_unless_nobody_wants_it() -> Result<(), String> {
+    fn unfinished_deploy_counts_unless_removed() -> Result<(), String> {
         let web =
             |replicas| format!("{{name: web, replicas: {replicas}, cpu-milli: 600, rollout: {{parallelism: 5}}}}");
-        // One of them has no room.
+        // One replica has no room.
         let found = broken(&web(5), "deploy: ", "deploy: 20s")?;
         assert!(matches!(found.as_slice(), [one] if one.contains("deploy: 50 s")), "{found:?}");
         assert_eq!(broken(&web(4), "deploy: ", "deploy: 20s")?, Vec::<String>::new());
@@ -171,11 +171,11 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_that_never_came_back_counts_unless_nobody_wants_it() -> Result<(), String> {
+    fn unfinished_failover_counts_unless_replica_is_unwanted() -> Result<(), String> {
         let large = "{name: web, replicas: 4, cpu-milli: 600}, {name: api, replicas: 1}";
         let found = broken(large, "crash-hosts: 1", "failover: 20s")?;
         assert!(matches!(found.as_slice(), [one] if one.contains("failover: 50 s")), "{found:?}");
-        // A write forgets what it is about, and no more.
+        // A write ends the failovers of its own service only.
         let of = |service, replicas| {
             format!("crash-hosts: 1}}, {{at: 11s, scale: {{service: {service}, replicas: {replicas}}}")
         };

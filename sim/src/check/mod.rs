@@ -1,8 +1,9 @@
-//! One checker a promise, each reading the world's truth; a node's own opinion counts only where the promise is about it.
+//! One checker for each invariant (reports call them promises). Checkers read the world's ground truth. They use a
+//! node's own view only where the invariant is about that view.
 //!
-//! P4 and P8 hold at every moment. P1, P3, P5 and the wholeness of names are *eventually* promises: once faults and writes
-//! have ended, they must hold within the scenario's `settle` and hold at its end. P2 is judged at the end.
-#![expect(clippy::result_large_err, reason = "a checker returns once per look, and its error names its subjects")]
+//! P4 and P8 must hold at every moment. P1, P3, P5 and complete DNS answers are eventual: after the last fault or write
+//! they must hold within the scenario's `settle` time, and still hold at its end. P2 is checked at the end.
+#![expect(clippy::result_large_err, reason = "a checker returns once per round, and its error names its subjects")]
 
 pub(crate) mod answers;
 pub(crate) mod draining_answers;
@@ -12,7 +13,7 @@ mod p11_removed;
 pub(crate) mod p1_convergence;
 pub(crate) mod p2_disk_first;
 pub(crate) mod p2_durability;
-mod p2_last_word;
+mod p2_last_write;
 pub(crate) mod p2_unknown_kinds;
 pub(crate) mod p2_versions;
 pub(crate) mod p3_crons;
@@ -34,8 +35,8 @@ pub(crate) mod state;
 pub(crate) mod subjects;
 pub(crate) mod truth;
 
-use crate::trace::concern::{Concern, When};
 use crate::trace::measure::seconds;
+use crate::trace::scope::{TimeSpan, ViolationScope};
 use crate::world::World;
 use crate::world::event::Event;
 use crate::world::host::Host;
@@ -45,16 +46,16 @@ use crate::world::queue::{MS, Nanos, SECOND};
 use state::Violation;
 use subjects::Subjects;
 
-/// While something is on its way to all, it is looked at so often; and first so long after it began.
+/// The interval between checks while a change spreads, and the delay before the first of them.
 const BUSY_PAUSE: Nanos = 50 * MS;
-/// A run stops collecting after so many.
+/// A run records at most this many violations.
 const MAX_VIOLATIONS: usize = 20;
-/// At the end the world must have been seen settled within this time (digests and the like may be under way).
+/// At the end, the world must have been settled within this time. Digests and similar traffic may be in flight.
 const FRESH: Nanos = 5 * SECOND;
-/// A world that was settled is asked again after this: to go through all that runs in it costs what all its events do.
+/// The interval between checks of a settled world. One check of all processes costs as much as all events in between.
 const SETTLED_PAUSE: Nanos = 4 * SECOND;
 
-/// An eventual promise that does not hold now.
+/// An invariant that does not hold at the moment.
 pub(crate) struct Broken {
     pub(crate) invariant: &'static str,
     pub(crate) about: Subjects,
@@ -62,34 +63,35 @@ pub(crate) struct Broken {
 }
 
 impl World {
-    /// The hosts at which promises are judged: the core, once there is one, and nobody who was removed.
-    pub(crate) fn judged(&self) -> impl Iterator<Item = &Host> {
+    /// The hosts whose invariants are checked: all but removed ones, and only the core once the calm phase has started.
+    pub(crate) fn checked_hosts(&self) -> impl Iterator<Item = &Host> {
         self.hosts.iter().filter(|host| self.is_judged(host))
     }
 
-    /// True for one of them.
+    /// True if the invariants are checked on this host.
     fn is_judged(&self, host: &Host) -> bool {
         self.faults.is_judged(host.no) && !host.is_removed
     }
 
-    /// True if what runs on a host is the flock's to judge: an agent is there that could stop it, in the core if there is one.
-    pub(crate) fn answers_for(&self, no: HostNo) -> bool {
+    /// True if the cluster is responsible for a host's processes: its agent runs, and it is in the core if there is
+    /// one.
+    pub(crate) fn is_managed(&self, no: HostNo) -> bool {
         self.faults.is_judged(no) && self.hosts.get(no as usize).is_some_and(Host::is_up)
     }
 
-    /// A promise was broken.
+    /// Records a violation that happens now.
     pub(crate) fn violation(&mut self, invariant: &str, about: Subjects, detail: String) {
-        self.violation_when(invariant, about, detail, When { since: None, at: self.now });
+        self.violation_when(invariant, about, detail, TimeSpan { since: None, at: self.now });
     }
 
-    /// The same, where what it is about was at another time.
-    fn violation_when(&mut self, invariant: &str, about: Subjects, detail: String, when: When) {
+    /// Records a violation whose cause lies at another time.
+    fn violation_when(&mut self, invariant: &str, about: Subjects, detail: String, when: TimeSpan) {
         if self.checks.violations.len() >= MAX_VIOLATIONS {
             return;
         }
         let (seed, at_s) = (self.seed.0, seconds(self.now));
-        let concern = Concern::of(self, self.checks.violations.len(), &about, when);
-        self.checks.concerns.extend(concern);
+        let scope = ViolationScope::of(self, self.checks.violations.len(), &about, when);
+        self.checks.scopes.extend(scope);
         let what = HostNames::new(&self.hosts).named(&detail);
         let detail = format!("seed {seed}, {at_s:.3}s: {what}");
         let Subjects { topic, replica, .. } = about;
@@ -104,38 +106,38 @@ impl World {
         });
     }
 
-    /// Who is there has changed: from now on it is measured how long everyone takes to know.
+    /// Starts to measure how long it takes all nodes to learn of a membership change.
     pub(crate) fn membership_changed(&mut self) {
         self.checks.membership_since = Some(self.now);
-        self.look_soon();
+        self.check_soon();
     }
 
-    /// A write, or the end of a partition: from now on it is measured how long all states take to be equal.
+    /// Starts to measure how long it takes all states to converge after a write or a heal.
     pub(crate) fn state_changed(&mut self) {
         self.checks.state_since = Some(self.now);
-        self.look_soon();
+        self.check_soon();
     }
 
-    /// At rest the next look is far off.
-    fn look_soon(&mut self) {
+    /// Moves the next check forward, because checks are rare in an idle world.
+    fn check_soon(&mut self) {
         let soon = self.now + BUSY_PAUSE;
-        if soon < self.checks.look_at {
-            self.look_next(soon);
+        if soon < self.checks.next_check {
+            self.schedule_check(soon);
         }
     }
 
-    fn look_next(&mut self, at: Nanos) {
-        self.checks.look_at = at;
-        self.queue.push(at, Event::Look);
+    fn schedule_check(&mut self, at: Nanos) {
+        self.checks.next_check = at;
+        self.queue.push(at, Event::Check);
     }
 
-    /// True if this is the moment of the next look.
-    pub(crate) const fn is_time_to_look(&self) -> bool {
-        self.checks.look_at == self.now
+    /// True if the next check is due now.
+    pub(crate) const fn is_check_due(&self) -> bool {
+        self.checks.next_check == self.now
     }
 
-    /// Looks at what must come true, and measures how long it took.
-    pub(crate) fn look(&mut self) {
+    /// Runs the periodic checks, and records convergence times.
+    pub(crate) fn run_checks(&mut self) {
         let now = self.now;
         self.checks.looked = now;
         if let Some(since) = self.checks.membership_since {
@@ -148,7 +150,7 @@ impl World {
             }
         }
         if let Some(since) = self.checks.state_since
-            // Before, what was written may not have reached its own node's state: all would be equal.
+            // Any earlier, the write may not have reached even its own node's state, and all states would be equal.
             && now >= since + BUSY_PAUSE
             && p1_convergence::check(self).is_ok()
         {
@@ -162,10 +164,10 @@ impl World {
                     self.checks.is_settled = true;
                     self.checks.last_settled = Some(now);
                 }
-                // What came true before its time was over, and went again, still has the rest of it.
+                // A world that settled early and then broke again has until `settle_by` to recover.
                 Err(_) if now <= self.checks.settle_by => self.checks.is_settled = false,
                 Err(broken) => {
-                    // Processes that crash by themselves are missing at any look.
+                    // Processes that crash by themselves can be missing at any check.
                     let was_fresh = self.checks.last_settled.is_some_and(|at| at + FRESH >= now);
                     let is_late = !self.checks.is_settled && !was_fresh;
                     if is_late && !std::mem::replace(&mut self.checks.is_late, true) {
@@ -183,13 +185,13 @@ impl World {
         service_network::check(self);
         let busy = self.checks.membership_since.is_some() || self.checks.state_since.is_some();
         let pause = if busy { BUSY_PAUSE } else { 500 * MS };
-        // Where everything is off, nothing changes before the next event.
+        // While no agent runs, nothing changes before the next event.
         let next = self.queue.next_at().filter(|_| !self.hosts.iter().any(Host::is_up)).unwrap_or(now);
-        // Some events never come: what lies beyond the end is as far as it.
-        self.look_next(next.min(self.scenario.end).max(now) + pause);
+        // Some events lie beyond the end of the run, so the time is capped there.
+        self.schedule_check(next.min(self.scenario.end).max(now) + pause);
     }
 
-    /// Whether everything that must come true has.
+    /// Checks all eventual invariants.
     pub(crate) fn settled(&self) -> Result<(), Broken> {
         p1_convergence::check(self)?;
         p3_progress::check(self)?;
@@ -200,14 +202,14 @@ impl World {
         p5_one_claim::check(self)?;
         p5_jobs::check(self)?;
         p5_rollouts::check(self)?;
-        p8_honest_names::are_whole(self)?;
+        p8_honest_names::check_complete(self)?;
         service_network::is_whole(self)?;
         p11_removed::check(self)
     }
 
-    /// The last judgement.
+    /// Runs the checks at the end of a run.
     pub(crate) fn finish(&mut self) {
-        let wanted = p3_progress::wanted_still(self);
+        let wanted = p3_progress::still_wanted(self);
         self.truth.close(self.now, &wanted);
         let fresh = self.checks.last_settled.is_some_and(|at| at + FRESH >= self.now);
         if !fresh
@@ -217,10 +219,10 @@ impl World {
             self.violation(
                 broken.invariant,
                 broken.about,
-                format!("had come true and does not hold at the end: {}", broken.detail),
+                format!("held earlier but not at the end: {}", broken.detail),
             );
         }
-        if let Err(broken) = p2_last_word::check(self) {
+        if let Err(broken) = p2_last_write::check(self) {
             self.violation(broken.invariant, broken.about, broken.detail);
         }
         if let Err(broken) = p2_durability::check(self) {
@@ -238,7 +240,7 @@ impl World {
         for no in 0..self.hosts.len() {
             p8_honest_names::check_all(self, u32::try_from(no).unwrap_or(u32::MAX));
         }
-        for (topic, text) in self.toothless() {
+        for (topic, text) in self.ineffective_faults() {
             self.violation("fault", Subjects::default().with_topic(topic), text);
         }
     }
@@ -255,10 +257,10 @@ mod tests {
     use crate::scenario::parse;
 
     #[test]
-    fn what_all_hold_soon_is_not_measured_late_because_nobody_looked() -> Result<(), String> {
+    fn convergence_time_is_not_inflated_by_check_interval() -> Result<(), String> {
         let mut text =
             "name: x\nabout: y\nhosts: 5\nstart: joined\nservices: [{name: web, replicas: 0}]\ntimeline:\n".to_owned();
-        // At all moments between two looks.
+        // Deploys fall on all phases of the check interval.
         for n in 0..20 {
             let _infallible = writeln!(text, "  - {{at: {}ms, deploy: }}", 10_000 + n * 2_030);
         }
@@ -271,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn what_crashes_now_and_then_is_not_late_for_it() -> Result<(), String> {
+    fn occasional_crashes_do_not_count_as_settling_late() -> Result<(), String> {
         let text = "name: x\nabout: y\nhosts: 4\nstart: running\nservices: [{name: web, replicas: 20, crash-after: 30s}]\n\
                     timeline: []\nsettle: 10s\nend: 60s\n";
         for seed in 1..=20 {
@@ -284,13 +286,13 @@ mod tests {
     }
 
     #[test]
-    fn what_came_true_and_went_again_before_its_time_was_over_is_late() -> Result<(), String> {
+    fn invariant_that_holds_early_then_breaks_counts_as_late() -> Result<(), String> {
         let text = "name: x\nabout: y\nhosts: 3\nstart: running\nservices: [{name: web, replicas: 3}]\ntimeline: []\n\
                     settle: 10s\nend: 60s\n";
         let mut world = World::new(Arc::new(parse("x", text)?), Seed(1));
         world.advance(2 * SECOND);
         assert!(world.checks.is_settled);
-        // It is gone, and its node never hears of it.
+        // The process disappears without its node noticing.
         let (replica, alloc) =
             world.truth.runs.iter().find_map(|(r, runs)| Some((r.clone(), runs.first()?.alloc))).ok_or("it runs")?;
         world.truth.ended(world.now, &replica, alloc, "a test");

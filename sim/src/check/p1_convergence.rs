@@ -1,4 +1,4 @@
-//! P1: nodes that can reach each other, once writes stop, hold byte-identical replicated state.
+//! P1: once writes stop, nodes that can reach each other hold byte-identical replicated state.
 
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::NodeId;
@@ -10,9 +10,10 @@ use crate::world::World;
 use crate::world::host::Host;
 use crate::world::net::HostNo;
 
-/// All agents that run (in the core, if there is one) hold states of equal hash.
+/// Checks that all running agents (of the core, if there is one) have the same state hash.
 pub(super) fn check(world: &World) -> Result<(), Broken> {
-    let mut hashes = world.judged().filter_map(|h| h.node.as_ref().map(|node| (h.no, node_view::state_hash(node))));
+    let mut hashes =
+        world.checked_hosts().filter_map(|h| h.node.as_ref().map(|node| (h.no, node_view::state_hash(node))));
     let Some((first, expected)) = hashes.next() else { return Ok(()) };
     hashes.find(|(_, hash)| *hash != expected).map_or(Ok(()), |(other, hash)| {
         let why = if world.net.is_parted(first, other) { "; a cut is still there: end it with `heal`" } else { "" };
@@ -22,29 +23,31 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
     })
 }
 
-/// All agents that run hold exactly those members alive whom they can reach, and those down who are dead or cut off.
-///
-/// Returns a host that does not, if there is one. The one named is asked first: who was wrong a moment ago mostly still is.
+/// Finds a host whose membership view is wrong. Each agent must see the members that it can reach as alive, and dead or
+/// unreachable ones as down. `first` is checked first, because a host that was just wrong usually still is.
 pub(super) fn members_disagree(world: &World, first: HostNo) -> Option<HostNo> {
     let doubted = world.hosts.get(first as usize).filter(|host| world.is_judged(host));
-    if doubted.is_some_and(|observer| !sees_who_is_there(world, observer, admitted(world))) {
+    if doubted.is_some_and(|observer| !has_correct_members(world, observer, admitted(world))) {
         return Some(first);
     }
-    // To go to every host takes longer than to ask one of them: for all that are asked now it is done once.
+    // Visiting all hosts takes longer than checking one of them, so the list is built once for all observers.
     let all: Vec<Admitted> = admitted(world).collect();
-    world.judged().find(|observer| !sees_who_is_there(world, observer, all.iter().copied())).map(|host| host.no)
+    world
+        .checked_hosts()
+        .find(|observer| !has_correct_members(world, observer, all.iter().copied()))
+        .map(|host| host.no)
 }
 
-/// A host that belongs.
+/// A host that is a member of the cluster.
 #[derive(Clone, Copy)]
 struct Admitted {
     id: NodeId,
     no: HostNo,
-    /// True if those who reach it should hold it alive.
+    /// True if hosts that can reach it should see it as alive.
     is_well: bool,
 }
 
-/// All of them, in order of ids.
+/// All admitted hosts, in order of ids.
 fn admitted(world: &World) -> impl Iterator<Item = Admitted> {
     let all = world.by_id.iter().map(|(id, no)| (*id, &world.hosts[*no as usize]));
     all.filter(|(_, host)| host.is_admitted).map(|(id, host)| {
@@ -53,7 +56,7 @@ fn admitted(world: &World) -> impl Iterator<Item = Admitted> {
     })
 }
 
-fn sees_who_is_there(world: &World, observer: &Host, mut hosts: impl Iterator<Item = Admitted>) -> bool {
+fn has_correct_members(world: &World, observer: &Host, mut hosts: impl Iterator<Item = Admitted>) -> bool {
     let Some(node) = observer.node.as_ref() else { return true };
     let mut members = node_view::members(node).peekable();
     // Both lists are in order of ids.
@@ -86,16 +89,16 @@ mod tests {
     use crate::world::queue::SECOND;
 
     #[test]
-    fn who_left_a_cut_where_it_is_reads_so() -> Result<(), String> {
+    fn violation_mentions_cut_only_while_it_is_unhealed() -> Result<(), String> {
         let text = "name: x\nabout: y\nhosts: 3\nstart: running\nservices: [{name: web, replicas: 3}]\n\
                     timeline: [{at: 1s, partition: [0]}, {at: 2s, deploy: {at: [0]}}]\nsettle: 1s\nend: 9s\n";
         let mut world = World::new(Arc::new(parse("x", text)?), Seed(1));
         world.advance(3 * SECOND);
-        let said = |world: &World| check(world).err().map(|broken| broken.detail).unwrap_or_default();
-        assert!(said(&world).ends_with("a cut is still there: end it with `heal`"), "{}", said(&world));
-        // They still differ, but it is up to them now.
+        let message = |world: &World| check(world).err().map(|broken| broken.detail).unwrap_or_default();
+        assert!(message(&world).ends_with("a cut is still there: end it with `heal`"), "{}", message(&world));
+        // The states still differ, but the cut is no longer the cause.
         world.net.heal();
-        assert!(said(&world).ends_with(')'), "{}", said(&world));
+        assert!(message(&world).ends_with(')'), "{}", message(&world));
         Ok(())
     }
 }

@@ -1,5 +1,5 @@
-//! P2, the order of things: nothing of a node's own is in its state before it is on its disk, and nothing is started before
-//! its claim is.
+//! P2, ordering: a node's own record enters its state only after it is on disk, and a workload starts only after its
+//! claim is on disk.
 
 use dunlin_gossip::contract::PersistOp;
 use dunlin_gossip::id::NodeId;
@@ -11,16 +11,16 @@ use crate::world::World;
 use crate::world::host::Host;
 use crate::world::net::HostNo;
 
-/// False only if a node did not write this record: whatever its class, it names its author, whose id stands in the
-/// bytes as it is. Nearly all that a node keeps is of others, and hardly any of that has even the first two bytes of the
-/// id side by side: to look for these, at many places at once and without a branch, costs far less than to read it.
+/// A fast filter: false only if `node` did not write this record. Every record contains its author's id verbatim.
+/// Nearly all records on a node are from others, and few of them contain even the first two bytes of its id. A
+/// vectorised, branch-free search for those bytes costs far less than parsing the record.
 fn may_be_by(node: NodeId, bytes: &[u8]) -> bool {
     let [first, second, ..] = node.0;
     let differs = |(one, next): (&u8, &u8)| (one ^ first) | (next ^ second);
     bytes.iter().zip(bytes.get(1..).unwrap_or_default()).map(differs).fold(u8::MAX, u8::min) == 0
 }
 
-/// A node asks its disk to keep these: its own records among them must not be in its state yet.
+/// Checks that the node's own records in a persist request are not in its state yet.
 pub(crate) fn check_persist(world: &mut World, no: HostNo, ops: &[PersistOp]) {
     let Host { id, node, asked, .. } = &mut world.hosts[no as usize];
     let Some(node) = node.as_ref() else { return };
@@ -32,16 +32,16 @@ pub(crate) fn check_persist(world: &mut World, no: HostNo, ops: &[PersistOp]) {
         }
         let record = Record::read(bytes).ok()?;
         let own = record.author().is_some_and(|author| author.node == *id && author.generation == boot);
-        // What shares its place on the disk with a record of an earlier boot may have to be written again.
+        // A record that shares its disk slot with one from an earlier boot may have to be written twice.
         let early = own && asked.insert(record.hash()) && state.siblings(record.id()).contains(&record);
-        early.then(|| format!("host {no} holds its own {:?} before its disk does", record.id()))
+        early.then(|| format!("host {no} has its own {:?} in its state before it is on disk", record.id()))
     };
     if let Some(detail) = ops.iter().filter_map(&mut is_early).last() {
         world.violation("p2-disk-first", Subjects::of_hosts([no]), detail);
     }
 }
 
-/// A node has something started: its claim must be on its disk.
+/// Checks that the claim of a starting allocation is on the node's disk.
 pub(crate) fn check_start(world: &mut World, no: HostNo, alloc: AllocId) {
     let host = &world.hosts[no as usize];
     let claim = RecordId::allocation(host.id, alloc);
@@ -58,16 +58,16 @@ pub(crate) fn check_start(world: &mut World, no: HostNo, alloc: AllocId) {
 mod tests {
     use dunlin_gossip::hlc::Hlc;
     use dunlin_gossip::id::{Actor, Generation};
-    use dunlin_gossip::model::Asker;
+    use dunlin_gossip::model::Requester;
     use dunlin_gossip::wire::{Class, Context, Kind, Stamp};
 
     use super::*;
 
     #[test]
-    fn whoever_wrote_a_record_stands_in_it() {
+    fn record_bytes_contain_author_id() {
         let [me, other] = [[3; 16], [4; 16]].map(NodeId);
         let (author, generation) = (Actor { node: me, generation: Generation(5) }, Generation(5));
-        let context = Context { author, asker: Asker::default(), seen: vec![(author, 6)], below: 0 };
+        let context = Context { author, asker: Requester::default(), seen: vec![(author, 6)], below: 0 };
         for (id, stamp) in [
             (RecordId::new(Class::ManyWriters, Kind::STACK, b"shop"), context.into()),
             (RecordId::header(me), Stamp::Sequence { generation, sequence: 1 }),
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn an_id_is_seen_wherever_it_begins_and_half_of_its_beginning_is_not() {
+    fn filter_needs_both_id_bytes_and_finds_them_at_any_offset() {
         let mut id = [0; 16];
         (id[0], id[1]) = (7, 9);
         for len in 2..100 {

@@ -1,11 +1,12 @@
-//! P2: an acknowledged change is kept. On every node that runs, each register that it wrote holds it, or what was written by
-//! somebody who had seen it; and in force is what the registers say. A concurrent change may be the one in force. A write that
-//! nobody acknowledged may be in force too: that is no loss. What was on no other disk than those that were replaced or stand
-//! still for good is lost, as promised; who truly held it is read from the disks.
-//! That an acknowledged write is where the acknowledgement says is judged when it comes ([`World::promised`]).
+//! P2: an acknowledged write is not lost. On every running node, each register that it wrote holds either the write or
+//! a later one whose author had seen it. The services in force match the registers.
 //!
-//! Causality is read from the records' own contexts: clocks that are off further than they are let follow one another make a
-//! later write bear an earlier stamp.
+//! A concurrent write may win, and so may one that was never acknowledged. A write may be lost if all disks that held
+//! it were replaced or are paused forever; the disks themselves show who held it. [`World::check_acked_write`] checks
+//! at acknowledgement that the write is on the disks that the reply names.
+//!
+//! Causality comes from the records' contexts and not from timestamps. With more clock skew than hybrid clocks absorb,
+//! a later write can have an earlier timestamp.
 
 use dunlin_core::Node;
 use dunlin_gossip::model::{ServiceKey, StackManifest};
@@ -14,38 +15,38 @@ use dunlin_gossip::wire::RecordId;
 use super::Broken;
 use crate::check::node_view;
 use crate::check::subjects::Subjects;
-use crate::operators::promise::Promise;
+use crate::operators::acked_writes::AckedWrite;
 use crate::operators::stack;
 use crate::world::World;
 use crate::world::net::HostNo;
 
-/// At the end.
+/// Checks every node at the end of a run.
 pub(super) fn check(world: &World) -> Result<(), Broken> {
     let broken = |about, detail| Err(Broken { about, invariant: "p2-durability", detail });
     let counts = |no: &HostNo| world.faults.is_judged(*no) && !world.hosts[*no as usize].is_removed;
-    let kept = |promise: &&Promise| promise.holders.iter().any(counts);
-    for host in world.judged() {
+    let kept = |write: &&AckedWrite| write.holders.iter().any(counts);
+    for host in world.checked_hosts() {
         let Some(node) = host.node.as_ref() else { continue };
-        for promise in world.operator.promises.iter().filter(kept) {
-            let place = format!("acknowledged by host {} with stamp {}", promise.by, promise.hlc);
-            for register in &promise.registers {
+        for write in world.operator.acked_writes.iter().filter(kept) {
+            let place = format!("acknowledged by host {} with stamp {}", write.by, write.hlc);
+            for register in &write.registers {
                 let siblings = node_view::siblings(node, register);
-                let is_kept = promise.is_among(siblings) || siblings.is_empty() && is_collected(world, node, promise);
+                let is_kept = write.is_among(siblings) || siblings.is_empty() && is_collected(world, node, write);
                 if !is_kept {
                     return broken(
-                        Subjects::of_hosts([host.no, promise.by]),
+                        Subjects::of_hosts([host.no, write.by]),
                         format!("host {} has lost {register:?}, {place}", host.no),
                     );
                 }
-                if is_beaten(node, promise, register) {
+                if is_beaten(node, write, register) {
                     return broken(
-                        Subjects::of_hosts([host.no, promise.by]),
+                        Subjects::of_hosts([host.no, write.by]),
                         format!("host {} has an earlier write of {register:?} in force, {place}", host.no),
                     );
                 }
             }
         }
-        let services = world.operator.promises.iter().flat_map(|promise| &promise.services);
+        let services = world.operator.acked_writes.iter().flat_map(|write| &write.services);
         for service in services {
             let (forced, due) = (node_view::service(node, service).map(|(hlc, _)| hlc), due(node, service));
             if forced != due {
@@ -58,24 +59,24 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
     Ok(())
 }
 
-/// True if the stack was removed since, and so long ago that nothing of it has to be held.
-fn is_collected(world: &World, node: &Node, promise: &Promise) -> bool {
+/// True if the stack was removed later, and long enough ago for garbage collection.
+fn is_collected(world: &World, node: &Node, write: &AckedWrite) -> bool {
     let is_removal =
-        |other: &&Promise| other.services.is_empty() && other.registers.contains(&RecordId::stack(&stack()));
+        |other: &&AckedWrite| other.services.is_empty() && other.registers.contains(&RecordId::stack(&stack()));
     let settled = node.gossip().state().settled_below().0;
-    let mut removals = world.operator.promises.iter().filter(is_removal);
-    removals.any(|removal| removal.hlc >= promise.hlc && removal.hlc < settled)
+    let mut removals = world.operator.acked_writes.iter().filter(is_removal);
+    removals.any(|removal| removal.hlc >= write.hlc && removal.hlc < settled)
 }
 
-/// True if a value that nobody has superseded is not in force, though what is bears an earlier stamp, or is a removal.
-fn is_beaten(node: &Node, promise: &Promise, register: &RecordId) -> bool {
+/// True if a write that was never superseded has lost to an earlier timestamp or to a removal.
+fn is_beaten(node: &Node, write: &AckedWrite, register: &RecordId) -> bool {
     let siblings = node_view::siblings(node, register);
-    let stands = siblings.iter().any(|record| promise.wrote_it(record) && record.payload().is_some());
+    let stands = siblings.iter().any(|record| write.wrote_it(record) && record.payload().is_some());
     let winner = node_view::value(node, register).map(|record| record.hlc().0);
-    stands && winner.is_none_or(|hlc| hlc < promise.hlc)
+    stands && winner.is_none_or(|hlc| hlc < write.hlc)
 }
 
-/// The stamp of the service that should be in force: the value of its register, if the stack's newest deploy names it.
+/// The timestamp of the service that should be in force: its register's value, if the newest deploy includes it.
 fn due(node: &Node, service: &ServiceKey) -> Option<u64> {
     let siblings = node_view::siblings(node, &RecordId::stack(&stack()));
     let manifests = siblings.iter().filter_map(|record| record.read_as::<StackManifest>());

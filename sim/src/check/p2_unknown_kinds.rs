@@ -1,9 +1,11 @@
-//! P2 for what only nodes of the next version understand, and the way that they speak. What such a node was acknowledged for
-//! of a kind that the others do not know is at the end on every disk, whatever version wrote it there or restarted upon it
-//! (that it is in every state as well is [`p2_durability`](super::p2_durability)'s business), and nodes of the next version
-//! read it. At no moment is a node sent a frame of a version that it does not speak, and none edits what it knows in part.
+//! P2 in a cluster with two wire versions. An acknowledged record of a kind that only the next version knows must be on
+//! every disk at the end, whichever versions stored it or restarted on it. Nodes of the next version must be able to
+//! read it. [`p2_durability`](super::p2_durability) checks that it is also in every state.
+//!
+//! At all times, no node is sent a frame in a version that it does not speak, and no node edits a record that it only
+//! partly understands.
 
-use dunlin_gossip::wire::{Grasp, RecordId, WireVersion, codec, rehearsal};
+use dunlin_gossip::wire::{Coverage, RecordId, WireVersion, codec, rehearsal};
 
 use super::Broken;
 use crate::check::node_view;
@@ -18,9 +20,9 @@ pub(crate) fn register() -> RecordId {
     rehearsal::of_stack(&stack())
 }
 
-/// A node was given a frame: could it read it?
+/// Checks that a node could read the frame that it just received. `before` is its earlier count of unreadable frames.
 pub(crate) fn check_frame(world: &mut World, from: HostNo, to: HostNo, before: u64) {
-    if foreign(world, to) > before {
+    if unreadable_frames(world, to) > before {
         let version = world.hosts[to as usize].wire.0;
         let detail =
             format!("host {from} sends host {to}, which speaks version {version}, a frame that it cannot read");
@@ -28,38 +30,38 @@ pub(crate) fn check_frame(world: &mut World, from: HostNo, to: HostNo, before: u
     }
 }
 
-/// Frames that a host's agent could not read.
-pub(crate) fn foreign(world: &World, no: HostNo) -> u64 {
-    world.hosts[no as usize].node.as_ref().map_or(0, |node| node.gossip().foreign_frames())
+/// The number of frames that a host's agent could not read.
+pub(crate) fn unreadable_frames(world: &World, no: HostNo) -> u64 {
+    world.hosts[no as usize].node.as_ref().map_or(0, |node| node.gossip().unreadable_frames())
 }
 
-/// True if a host's agent does not know all of what it holds in a register, so that it could not edit it without loss.
+/// True if a host's agent understands a register only in part, so that an edit would lose fields.
 pub(crate) fn would_drop(world: &World, no: HostNo, register: &RecordId) -> bool {
     let Some(host) = world.hosts.get(no as usize) else { return false };
     let siblings = host.node.as_ref().map_or(&[][..], |node| node_view::siblings(node, register));
-    siblings.iter().any(|record| host.wire.grasp(record) == Grasp::Part)
+    siblings.iter().any(|record| host.wire.coverage(record) == Coverage::Part)
 }
 
-/// At the end.
+/// Checks every node at the end of a run.
 pub(super) fn check(world: &mut World) -> Result<(), Broken> {
     let register = register();
     let place = codec::encode(&register);
     let World { hosts, operator, faults, .. } = world;
     let is_kept = |holder: &HostNo| faults.is_judged(*holder);
     let broken = |about, detail| Err(Broken { about, invariant: "p2-unknown-kinds", detail });
-    let promises = operator.promises.iter().filter(|promise| promise.registers.contains(&register));
-    let kept: Vec<_> = promises.filter(|promise| promise.holders.iter().any(is_kept)).collect();
+    let acked_writes = operator.acked_writes.iter().filter(|write| write.registers.contains(&register));
+    let kept: Vec<_> = acked_writes.filter(|write| write.holders.iter().any(is_kept)).collect();
     for host in hosts.iter_mut().filter(|host| faults.is_judged(host.no)) {
         let Host { no, node, disk, wire, .. } = host;
         let Some(node) = node.as_ref() else { continue };
-        // Mostly nothing of the kind was promised, and no disk need be put in order for it.
+        // Usually no such write exists, and then the disk image need not be compacted.
         let on_disk = if kept.is_empty() { Vec::new() } else { disk.image.siblings(&place) };
-        if let Some(promise) = kept.iter().find(|promise| !promise.is_among(&on_disk)) {
+        if let Some(write) = kept.iter().find(|write| !write.is_among(&on_disk)) {
             let detail = format!(
                 "the disk of host {no} has lost {register:?}, acknowledged by host {} with stamp {}",
-                promise.by, promise.hlc
+                write.by, write.hlc
             );
-            return broken(Subjects::of_hosts([*no, promise.by]), detail);
+            return broken(Subjects::of_hosts([*no, write.by]), detail);
         }
         let written = node_view::value(node, &register);
         let is_read = written.is_none_or(|record| record.payload().is_some_and(|p| rehearsal::read(p).is_some()));

@@ -1,4 +1,4 @@
-//! P2 for two kinds of writers on one service: a scaling never brings back a version that an acknowledged deploy replaced.
+//! P2 for deploys and scalings of one service: a scaling never restores a version that an acknowledged deploy replaced.
 //!
 //! `p2_durability` cannot see that, since the next scaling has seen both writes and so supersedes the deploy. Timelines
 //! with a rollback, a removal or waves are left out: there a replaced version may rightly stay or return. So are drawn
@@ -11,13 +11,13 @@ use dunlin_gossip::wire::RecordId;
 use super::Broken;
 use crate::check::node_view;
 use crate::check::subjects::Subjects;
-use crate::operators::promise::Promise;
+use crate::operators::acked_writes::AckedWrite;
 use crate::scenario::{Action, Step};
 use crate::world::World;
 use crate::world::net::HostNo;
 use crate::world::workload::Behaviour;
 
-/// The versions of these services that a host holds and that are older than the file which operators deploy now.
+/// The versions of these services on a host that are older than the version being deployed.
 pub(crate) fn held(world: &World, host: HostNo, services: &[ServiceKey]) -> Vec<(ServiceKey, u64)> {
     let Some(node) = world.hosts.get(host as usize).and_then(|host| host.node.as_ref()) else { return Vec::new() };
     let versions = services.iter().filter_map(|key| Some((key.clone(), version(node, key)?)));
@@ -36,12 +36,12 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
     if scenario.may_miss || scenario.waves.is_some() || scenario.timeline.iter().any(may_return) {
         return Ok(());
     }
-    let is_kept = |promise: &&Promise| promise.holders.iter().any(|no| world.judged().any(|host| host.no == *no));
-    for promise in world.operator.promises.iter().filter(is_kept) {
-        for (key, replaced) in &promise.replaces {
+    let is_kept = |write: &&AckedWrite| write.holders.iter().any(|no| world.checked_hosts().any(|host| host.no == *no));
+    for write in world.operator.acked_writes.iter().filter(is_kept) {
+        for (key, replaced) in &write.replaces {
             let holds_it = |node: &Node| version(node, key) == Some(*replaced);
-            if let Some(host) = world.judged().find(|host| host.node.as_deref().is_some_and(holds_it)) {
-                let (no, by) = (host.no, promise.by);
+            if let Some(host) = world.checked_hosts().find(|host| host.node.as_deref().is_some_and(holds_it)) {
+                let (no, by) = (host.no, write.by);
                 let detail = format!("host {no} has version {replaced} of {key}, which a deploy at host {by} replaced");
                 return Err(Broken { invariant: "p2-durability", about: Subjects::of_service(key, [no, by]), detail });
             }

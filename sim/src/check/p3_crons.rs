@@ -1,8 +1,8 @@
-//! P3 and P5 of work that is done again and again, by the world's own clock: a run that comes due in the calm is worked on or done,
-//! unless its author's policy skips or replaces it; and what must not overlap does not.
+//! P3 and P5 for cron services, by the world's true clock. A run that is due after the last fault is running or done,
+//! unless its policy skips or replaces it. Runs do not overlap if their policy forbids that.
 //!
-//! At least once is what is promised. How often a run was begun again, ran beside another, or was given up after it had been
-//! begun is counted, and judged where a scenario says so.
+//! The guarantee is at least once. Reruns, overlaps and abandoned runs are counted, and fail a run only if the scenario
+//! limits them.
 
 use dunlin_gossip::model::{Cron, Mode, Overlap, ReplicaKey, Service, ServiceKey, Slot};
 
@@ -16,12 +16,12 @@ use crate::world::host::Host;
 use crate::world::queue::{Nanos, SECOND};
 use crate::world::workload::Behaviour;
 
-/// So long after it was due a run is under way where there is room, whatever the ladder says, in seconds.
+/// A run must have started this many seconds after it was due, if there is room, whatever its node's rank.
 const BOUND_S: u64 = 50;
-/// Between the end of a slot and the next one's start.
+/// The time allowed between the end of one slot and the start of the next.
 const PAUSE: Nanos = 20 * SECOND;
 
-/// What a wall clock shows that is not off, in seconds.
+/// The true wall time, in seconds.
 fn wall_s(at: Nanos) -> u64 {
     Clock::default().wall(at).0 / 1_000
 }
@@ -33,7 +33,7 @@ fn due_of(slot: Slot) -> Option<u64> {
     }
 }
 
-/// The runs of a service that are under way, by what runs on hosts that are the flock's to judge.
+/// The due times of a service's runs that have a process which matches the filter.
 fn under_way(world: &World, service: &ServiceKey, is_meant: impl Fn(&Run) -> bool) -> Vec<u64> {
     let first = ReplicaKey { service: service.clone(), slot: Slot::Number(0) };
     let of_service = world.truth.runs.range(first..).take_while(|(replica, _)| replica.service == *service);
@@ -43,7 +43,7 @@ fn under_way(world: &World, service: &ServiceKey, is_meant: impl Fn(&Run) -> boo
     all
 }
 
-/// A process of a run has come up: is it alone, where it must be?
+/// Records the start of a cron run's process, and counts it if it overlaps another run against its policy.
 pub(super) fn note(world: &mut World, replica: &ReplicaKey) {
     let Some(due) = due_of(replica.slot) else { return };
     let others = under_way(world, &replica.service, |_| true).into_iter().filter(|other| *other != due).count();
@@ -54,10 +54,10 @@ pub(super) fn note(world: &mut World, replica: &ReplicaKey) {
     let is_forbidden = cron.is_some_and(|cron| cron.overlap == Overlap::Forbid);
     if others > 0 && is_forbidden {
         world.truth.figures.overlaps += 1;
-        world.truth.figures.counted("overlaps", world.now, Subjects::of_replica(replica, []), replica);
-        world.truth.note(world.now, replica, "it begins beside another run");
+        world.truth.figures.record_case("overlaps", world.now, Subjects::of_replica(replica, []), replica);
+        world.truth.note(world.now, replica, "starts while another run is active");
     }
-    world.truth.begun.insert((replica.service.clone(), due), world.now);
+    world.truth.cron_starts.insert((replica.service.clone(), due), world.now);
 }
 
 /// The cron services that are wanted.
@@ -66,17 +66,17 @@ fn wanted(world: &World) -> Vec<(ServiceKey, Cron, std::sync::Arc<Service>)> {
     all.filter_map(|(key, service)| Some((key, *service.mode.cron()?, service))).collect()
 }
 
-/// True if so many slots of a run are done, or one has just ended, so that the next follows.
+/// True if all slots of a run are done, or one has just ended and the next is about to start.
 fn is_done_or_going_on(world: &World, key: &ServiceKey, due: u64, slots: u32) -> bool {
     let finish = |n| world.truth.run_finish(&ReplicaKey { service: key.clone(), slot: Slot::Run(due, n) });
     let ends: Vec<Nanos> = (1..=slots).filter_map(finish).collect();
     ends.len() as u64 >= u64::from(slots) || ends.iter().any(|at| at + PAUSE > world.now)
 }
 
-/// What came due in the calm is done or under way, and what must be alone is.
+/// Checks that the latest due run is done or running, and that runs overlap only where allowed.
 pub(super) fn check(world: &World) -> Result<(), Broken> {
     for (key, cron, service) in wanted(world) {
-        let running = under_way(world, &key, |run| world.answers_for(run.host));
+        let running = under_way(world, &key, |run| world.is_managed(run.host));
         let events = |due| {
             let replica = ReplicaKey { service: key.clone(), slot: Slot::Run(due, 1) };
             world.truth.last_events(&replica)
@@ -89,18 +89,18 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
         let Some(due) = latest_due(world, &cron) else { continue };
         let Behaviour { reserve, fail_one_in, .. } = Behaviour::of(&service.spec.workload);
         let replica = ReplicaKey { service: key.clone(), slot: Slot::Run(due, 1) };
-        // Where starts fail now and then, the few hosts that are left may all have had one that did.
+        // If starts fail at random, each of the few remaining hosts may have had a failure.
         let refuses = |host: &Host| {
             let now = host.clock.local(world.now);
             host.node.as_ref().is_none_or(|node| node_view::refuses(node, host.id, &replica, now))
         };
         let is_excused = running.contains(&due)
             || is_done_or_going_on(world, &key, due, cron.job.completions)
-            // A host whose clock is ahead had done later ones by then.
+            // A host whose clock is ahead has already finished later runs.
             || is_past(world, &key, due, &cron)
-            // It was skipped for one before it, or a later one has taken its place.
-            || (cron.overlap != Overlap::Allow && is_crowded_out(world, &key, due))
-            || (fail_one_in > 0 && world.judged().all(refuses))
+            // The run was skipped because of an earlier one, or replaced by a later one.
+            || (cron.overlap != Overlap::Allow && is_displaced_by_overlap(world, &key, due))
+            || (fail_one_in > 0 && world.checked_hosts().all(refuses))
             || p3_progress::with_room(world, &reserve, service.spec.priority, Some((&replica, &service))).is_none();
         if !is_excused {
             let detail = format!("{key}: the run due at {due} is neither done nor under way; {}", events(due));
@@ -110,36 +110,36 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
     Ok(())
 }
 
-/// The last run that came due in the calm, and so long ago that it must have been begun.
+/// The latest run that was due after the last fault, and long enough ago that it must have started.
 fn latest_due(world: &World, cron: &Cron) -> Option<u64> {
     let dates = dunlin_core::jobs::cron::Dates::of(cron)?;
     let since = cron.job.since.wall().0 / 1_000;
     let calm = wall_s(world.scenario.quiet_from()) + BOUND_S;
-    // By the clock that is furthest behind: one may have been set back with its host's disk.
-    let clocks = world.judged().map(|host| host.clock.wall(world.now).0 / 1_000);
+    // Uses the clock that is furthest behind, because one may have been set back along with its host's disk.
+    let clocks = world.checked_hosts().map(|host| host.clock.wall(world.now).0 / 1_000);
     let now = clocks.min().unwrap_or_else(|| wall_s(world.now)).min(wall_s(world.now));
     let skew = world.scenario.skew_ms / 1_000 + 1;
     let due = dates.upto(now.checked_sub(BOUND_S)?, calm.max(since + skew))?;
     (cron.job.completions > 0).then_some(due)
 }
 
-/// True if so many later runs have ended that nobody keeps how this one did: none is begun that is older.
+/// True if enough later runs have finished to push this one out of the history. Such a run is never started.
 fn is_past(world: &World, key: &ServiceKey, due: u64, cron: &Cron) -> bool {
-    let later = world.truth.begun.range((key.clone(), due + 1)..).take_while(|((service, _), _)| service == key);
-    later.filter(|((_, run), _)| world.truth.last_finish_of_run(key, *run).is_some()).count() >= cron.kept()
+    let later = world.truth.cron_starts.range((key.clone(), due + 1)..).take_while(|((service, _), _)| service == key);
+    later.filter(|((_, run), _)| world.truth.last_finish_of_run(key, *run).is_some()).count() >= cron.history_len()
 }
 
-/// True if a run of the same service was begun earlier and was not long done when this one came due, or a later one was begun.
-fn is_crowded_out(world: &World, key: &ServiceKey, due: u64) -> bool {
+/// True if an earlier run was active or had only just finished when this one was due, or a later run has started.
+fn is_displaced_by_overlap(world: &World, key: &ServiceKey, due: u64) -> bool {
     let first = (key.clone(), 0);
-    let all = world.truth.begun.range(first..).take_while(|((service, _), _)| service == key);
+    let all = world.truth.cron_starts.range(first..).take_while(|((service, _), _)| service == key);
     let finish = |run: u64| world.truth.last_finish_of_run(key, run);
     all.map(|((_, run), _)| *run).any(|run| {
         run > due || run < due && (finish(run).is_none() || finish(run).is_some_and(|at| wall_s(at) + 2 >= due))
     })
 }
 
-/// Runs that were begun, and are neither done nor under way, though nothing has taken their place.
+/// Runs that started but are neither done, running nor replaced.
 pub(super) fn lost(world: &World) -> Vec<ReplicaKey> {
     let mut lost = Vec::new();
     let now = wall_s(world.now);
@@ -148,7 +148,7 @@ pub(super) fn lost(world: &World) -> Vec<ReplicaKey> {
         let running = under_way(world, &key, |_| true);
         let dues: Vec<u64> = world
             .truth
-            .begun
+            .cron_starts
             .keys()
             .filter(|(service, due)| *service == key && *due > since)
             .map(|(_, due)| *due)
@@ -165,7 +165,7 @@ pub(super) fn lost(world: &World) -> Vec<ReplicaKey> {
     lost
 }
 
-/// True for what is due by the calendar.
+/// True for a cron service.
 pub(crate) const fn is_cron(mode: Mode) -> bool {
     mode.cron().is_some()
 }

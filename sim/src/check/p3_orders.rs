@@ -1,5 +1,5 @@
-//! What operators order of nodes comes true: in the end nothing runs where a taint ends it, nor where a label is not any more to
-//! which it is bound. That it runs elsewhere instead, where there is room, is for P3 to say.
+//! Node orders take effect: eventually no replica runs on a node with a taint that evicts it, or without a label that
+//! it requires. `p3_progress` checks that it runs elsewhere if there is room.
 
 use super::Broken;
 use crate::check::node_view;
@@ -7,11 +7,11 @@ use crate::check::subjects::Subjects;
 use crate::world::World;
 use crate::world::host::Host;
 
-/// Nothing is where it must not be.
+/// Checks that no replica runs where labels or taints forbid it.
 pub(super) fn check(world: &World) -> Result<(), Broken> {
-    let Some(node) = world.judged().find_map(|host| host.node.as_ref()) else { return Ok(()) };
-    let is_marked = |host: &&Host| world.answers_for(host.no) && node_view::is_marked(node, host.id);
-    for host in world.judged().filter(is_marked) {
+    let Some(node) = world.checked_hosts().find_map(|host| host.node.as_ref()) else { return Ok(()) };
+    let is_marked = |host: &&Host| world.is_managed(host.no) && node_view::is_marked(node, host.id);
+    for host in world.checked_hosts().filter(is_marked) {
         let on_it = world.truth.runs.iter().filter(|(_, runs)| runs.iter().any(|run| run.host == host.no));
         let mut banned =
             on_it.filter_map(|(replica, _)| Some((replica, node_view::is_banned(node, replica, host.id)?)));
@@ -34,7 +34,7 @@ mod tests {
     use crate::scenario::parse;
     use crate::world::queue::SECOND;
 
-    /// How it is while drivers do nothing, and at the end.
+    /// The result of the check while the drivers hang, and at the end.
     fn after(order: &str) -> Result<[Result<(), String>; 2], String> {
         let text = format!(
             "name: x\nabout: y\nstart: running\nnodes: [{{count: 3, labels: {{disk: ssd}}}}]\nservices:\n  \
@@ -52,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_not_stay_goes_and_what_may_stays() -> Result<(), String> {
+    fn no_execute_taint_and_lost_label_evict_but_no_schedule_does_not() -> Result<(), String> {
         for (order, why) in [
             ("no-execute: [0]", Some("simulated:no-execute")),
             ("label: {hosts: [0], set: disk=none}", Some("node.labels.disk")),

@@ -1,4 +1,5 @@
-//! P3: each replica that some live node has room for runs, with nobody's help, in bounded time after the last fault.
+//! P3: within a bounded time after the last fault, every replica runs if some live node has room for it. No operator
+//! has to help.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,22 +18,22 @@ use crate::world::host::Host;
 use crate::world::net::HostNo;
 use crate::world::workload::Behaviour;
 
-/// What the flock has agreed to run (P1 says that any node's word is everyone's).
+/// The services that the cluster wants to run. Any node's view will do, since P1 makes them equal.
 pub(crate) fn wanted(world: &World) -> Vec<(ServiceKey, Arc<Service>)> {
-    let Some(node) = world.judged().find_map(|host| host.node.as_ref()) else { return Vec::new() };
+    let Some(node) = world.checked_hosts().find_map(|host| host.node.as_ref()) else { return Vec::new() };
     let names = world.scenario.services.iter().filter_map(|line| ServiceName::new(&line.name).ok());
     let keys = names.map(|service| ServiceKey { stack: stack(), service });
     keys.filter_map(|key| node_view::service(node, &key).map(|(_, service)| (key, service))).collect()
 }
 
-/// The same at the end of a run. Where no agent is left, nobody has taken back what the last one wanted.
-fn wanted_at_last(world: &World) -> Vec<(ServiceKey, Arc<Service>)> {
-    if world.judged().any(Host::is_up) { wanted(world) } else { world.checks.last_word.clone() }
+/// The wanted services at the end of a run. If no agent is left, those of the last agent still count.
+fn wanted_at_end(world: &World) -> Vec<(ServiceKey, Arc<Service>)> {
+    if world.checked_hosts().any(Host::is_up) { wanted(world) } else { world.checks.last_wanted.clone() }
 }
 
-/// What is wanted at the end of a run, of what was lost. Runs of crons have a limit of their own.
-pub(super) fn wanted_still(world: &World) -> Wanted {
-    let services: BTreeMap<_, _> = wanted_at_last(world).into_iter().collect();
+/// The services and lost replicas that are still wanted at the end of a run. Cron runs have their own limit.
+pub(super) fn still_wanted(world: &World) -> Wanted {
+    let services: BTreeMap<_, _> = wanted_at_end(world).into_iter().collect();
     let is_wanted = |replica: &&ReplicaKey| {
         services.get(&replica.service).is_some_and(|service| {
             let is_run = p3_crons::is_cron(service.mode);
@@ -50,27 +51,27 @@ pub(crate) const fn is_wanted(mode: Mode, slot: Slot) -> bool {
     mode.has(slot)
 }
 
-/// Every wanted replica runs at its version and is ready, or there is no room for it anywhere.
+/// Checks that every wanted replica is ready at its version, unless no host has room for it.
 pub(super) fn check(world: &World) -> Result<(), Broken> {
-    let held_up = p5_rollouts::held_up(world);
+    let blocked_rollouts = p5_rollouts::blocked_rollouts(world);
     for (service, specification) in wanted(world) {
         let behaviour = Behaviour::of(&specification.spec.workload);
         if p3_crons::is_cron(specification.mode)
             || p5_jobs::is_under_way(world, &service, &specification)
             || p3_dependencies::waits(world, &service, &specification)
-            || (held_up.contains(&service) && !ends_everywhere(specification.mode, &behaviour))
+            || (blocked_rollouts.contains(&service) && !ends_everywhere(specification.mode, &behaviour))
             || (behaviour.lone && !p6_at_most_one::has_voters(world))
         {
             continue;
         }
         let Some(count) = specification.mode.count() else {
-            everywhere(world, &service, &specification)?;
+            check_global(world, &service, &specification)?;
             continue;
         };
         let (priority, replica) =
             (specification.spec.priority, |n| ReplicaKey { service: service.clone(), slot: Slot::Number(n) });
-        let is_right = |run: &Run| run.version == behaviour.version && run.ready && world.answers_for(run.host);
-        // What runs is in the order of slots.
+        let is_right = |run: &Run| run.version == behaviour.version && run.ready && world.is_managed(run.host);
+        // `truth.runs` is sorted by slot.
         let running = world.truth.runs.range(replica(1)..).filter(|(_, runs)| runs.iter().any(is_right));
         let mut running =
             running.map(|(replica, _)| replica).take_while(|replica| replica.service == service).peekable();
@@ -83,14 +84,15 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
             if p5_jobs::is_done(world, &replica, &specification) || may_stay_ended(world, &replica, &specification) {
                 continue;
             }
-            // What runs somewhere, at whatever version, ends nothing for its next place.
+            // A replica that already runs somewhere, at any version, preempts nothing.
             let priority = if world.truth.runs.get(&replica).is_none_or(Vec::is_empty) { priority } else { i32::MIN };
             if let Some(host) = with_room(world, &behaviour.reserve, priority, Some((&replica, &specification))) {
                 let events = world.truth.last_events(&replica);
                 let (version, no) = (behaviour.version, host.no);
-                let says = host.node.as_ref().map(|node| node_view::opinion(node, &replica)).unwrap_or_default();
+                let view =
+                    host.node.as_ref().map(|node| node_view::describe_replica(node, &replica)).unwrap_or_default();
                 let detail = format!(
-                    "{replica} does not run at version {version} though host {no} has room, which says: {says}; {events}"
+                    "{replica} does not run at version {version} though host {no} has room and sees: {view}; {events}"
                 );
                 return Err(Broken { invariant: "p3-progress", about: Subjects::of_replica(&replica, [no]), detail });
             }
@@ -99,39 +101,38 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
     Ok(())
 }
 
-/// True for work of each host's own that comes to an end, if only by failing for good. It has no rollout that could be held up.
+/// True for a global job that terminates, if only by failing permanently. It has no rollout that could be blocked.
 fn ends_everywhere(mode: Mode, behaviour: &Behaviour) -> bool {
     matches!(mode, Mode::GlobalJob(job) if !behaviour.is_bad() || job.backoff_limit < u32::MAX)
 }
 
-/// A global service runs on each host that can have it, and a global job is done there or under way, unless it has failed there.
-fn everywhere(world: &World, service: &ServiceKey, specification: &Service) -> Result<(), Broken> {
+/// Checks that a global service runs on each suitable host, and that a global job is done, running or failed there.
+fn check_global(world: &World, service: &ServiceKey, specification: &Service) -> Result<(), Broken> {
     let behaviour = Behaviour::of(&specification.spec.workload);
     let is_job = specification.mode.job().is_some();
-    for host in world.judged().filter(|host| host.is_up()) {
+    for host in world.checked_hosts().filter(|host| host.is_up()) {
         let replica = ReplicaKey { service: service.clone(), slot: Slot::Node(host.id) };
         let mut runs = world.truth.runs.get(&replica).into_iter().flatten();
-        // A job's process ends by itself, perhaps before it is ready.
+        // A job's process exits by itself, perhaps before it is ready.
         let is_there = runs.any(|run| run.version == behaviour.version && (run.ready || is_job))
             || p5_jobs::is_done(world, &replica, specification)
             || may_stay_ended(world, &replica, specification);
         let takes_it = || takes(world, host, suitable(world, &replica, specification).as_ref());
-        // Where starts fail now and then, one that did is tried again later.
+        // If starts fail at random, a failed one is retried later.
         let refuses = |node| node_view::refuses(node, host.id, &replica, host.clock.local(world.now));
         let rests = || behaviour.fail_one_in > 0 && host.node.as_deref().is_some_and(refuses);
         if !is_there && room(world, host).holds(&behaviour.reserve) && takes_it() && !rests() {
-            let says = host.node.as_ref().map(|node| node_view::opinion(node, &replica)).unwrap_or_default();
+            let view = host.node.as_ref().map(|node| node_view::describe_replica(node, &replica)).unwrap_or_default();
             let events = world.truth.last_events(&replica);
             let what = if is_job { "is neither done nor under way" } else { "does not run" };
-            let detail = format!("{replica} {what} on host {}, which says: {says}; {events}", host.no);
+            let detail = format!("{replica} {what} on host {}, which sees: {view}; {events}", host.no);
             return Err(Broken { invariant: "p3-progress", about: Subjects::of_replica(&replica, [host.no]), detail });
         }
     }
     Ok(())
 }
 
-/// True for a replica that ended by itself, if its author wants such an end to be final, or bounds how often it is started
-/// again.
+/// True if a replica exited by itself, and its restart policy makes that exit final or limits the restarts.
 fn may_stay_ended(world: &World, replica: &ReplicaKey, service: &Service) -> bool {
     let restart = &service.spec.restart;
     let is_final = |is_well: bool| match restart.condition {
@@ -140,11 +141,11 @@ fn may_stay_ended(world: &World, replica: &ReplicaKey, service: &Service) -> boo
         RestartCondition::Any => restart.max_attempts.is_some(),
     };
     let version = Behaviour::of(&service.spec.workload).version;
-    let end = world.truth.fallen.get(replica).filter(|(fallen, _)| *fallen == version);
+    let end = world.truth.self_exited.get(replica).filter(|(self_exited, _)| *self_exited == version);
     service.mode.job().is_none() && end.is_some_and(|(_, is_well)| is_final(*is_well))
 }
 
-/// A host that could take one replica more of this size, in the place of less important ones if need be.
+/// A host that could take one more replica of this size, by preempting lower priorities if necessary.
 pub(super) fn with_room<'a>(
     world: &'a World,
     reserve: &Resources,
@@ -152,22 +153,22 @@ pub(super) fn with_room<'a>(
     of: Option<(&ReplicaKey, &Service)>,
 ) -> Option<&'a Host> {
     let suits = of.and_then(|(replica, service)| suitable(world, replica, service));
-    let room = |host: &Host| room(world, host).plus(&below(world, host, priority));
-    world.judged().find(|host| host.is_up() && room(host).holds(reserve) && takes(world, host, suits.as_ref()))
+    let room = |host: &Host| room(world, host).plus(&preemptible_on(world, host, priority));
+    world.checked_hosts().find(|host| host.is_up() && room(host).holds(reserve) && takes(world, host, suits.as_ref()))
 }
 
-/// True if a host takes a replica for which [these](suitable) suit: that goes by what is ordered of them, and by which taints it
-/// tolerates. One of which nothing is said tolerates none.
+/// True if a host is among the [suitable](suitable) nodes, which accounts for orders and tolerations. Without that set
+/// the replica has no tolerations, and any host that accepts work will do.
 pub(super) fn takes(world: &World, host: &Host, suits: Option<&BTreeSet<NodeId>>) -> bool {
     suits.map_or_else(|| p3_drain::takes_work(world, host), |suits| suits.contains(&host.id))
 }
 
-/// Where a replica can be whose author says more of its place than its size; none: anywhere. What labels, ports and company allow
-/// is a question of placement, and answered by its code: whether there is room is still judged by what truly runs.
+/// The nodes that suit a replica with placement rules, or `None` if any node does. The real placement code evaluates
+/// labels, ports and affinities. Room is still checked against the ground truth.
 pub(super) fn suitable(world: &World, replica: &ReplicaKey, service: &Service) -> Option<BTreeSet<NodeId>> {
     let lines = &world.scenario.services;
     let own = lines.iter().find(|line| line.name == replica.service.service.as_str())?;
-    // Who must keep away from others keeps them away as well, and they say nothing of it.
+    // Anti-affinity is symmetric, so it also restricts services that have no rules of their own.
     let keeps_off = |line: &ServiceLine| {
         let mut rules = line.model.iter().flat_map(|model| &model.spec.placing.affinities);
         rules.any(|rule| rule.anti && rule.weight.is_none())
@@ -175,11 +176,11 @@ pub(super) fn suitable(world: &World, replica: &ReplicaKey, service: &Service) -
     if own.model.is_none() && !lines.iter().any(keeps_off) {
         return None;
     }
-    let node = world.judged().find_map(|host| host.node.as_ref())?;
+    let node = world.checked_hosts().find_map(|host| host.node.as_ref())?;
     Some(node_view::suits(node, replica, &service.spec))
 }
 
-/// What nothing on a host holds. A version that never runs holds what its claims reserve, between its runs as well.
+/// The free resources of a host. A version that always crashes keeps its reservation between restarts.
 pub(super) fn room(world: &World, host: &Host) -> Resources {
     let used = world.truth.used(host.no);
     let holds_more = world.scenario.services.iter().any(|line| line.behaviour.bad_version > 0);
@@ -188,8 +189,8 @@ pub(super) fn room(world: &World, host: &Host) -> Resources {
     host.capacity.minus(&used.max_each(&claimed))
 }
 
-/// What less important replicas hold on a host: that is room, where nothing else is.
-fn below(world: &World, host: &Host, priority: i32) -> Resources {
+/// The resources that preemptible replicas of lower priority hold on a host.
+fn preemptible_on(world: &World, host: &Host, priority: i32) -> Resources {
     let gives_way = |line: &&ServiceLine| {
         let bound = line.model.as_ref().map(|service| service.spec.placing.preemptible);
         line.priority < priority && bound.is_none_or(|bound| bound.by(priority))
@@ -204,11 +205,11 @@ fn below(world: &World, host: &Host, priority: i32) -> Resources {
     here.fold(Resources::default(), |sum, run| sum.plus(&run.reserve))
 }
 
-/// Wanted replicas of services that go on, counted by number, that are ready nowhere now: nothing has room for them, no host suits,
-/// or they crash.
+/// Counts the wanted replicas of replicated services that are not ready anywhere, because there is no room, no host
+/// suits, or they crash.
 pub(crate) fn unready(world: &World) -> u32 {
     let mut unready = 0;
-    for (service, specification) in wanted_at_last(world) {
+    for (service, specification) in wanted_at_end(world) {
         let Some(count) = specification.mode.count().filter(|_| specification.mode.job().is_none()) else { continue };
         let first = ReplicaKey { service: service.clone(), slot: Slot::Number(0) };
         let of_service = world.truth.runs.range(first..).take_while(|(replica, _)| replica.service == service);
@@ -220,17 +221,17 @@ pub(crate) fn unready(world: &World) -> u32 {
 }
 
 impl World {
-    /// How many replicas the flock has agreed to run.
+    /// The number of replicas that the cluster wants to run.
     pub(crate) fn wanted_replicas(&self) -> u32 {
         let all = u32::try_from(self.hosts.len()).unwrap_or(u32::MAX);
         let count = |mode: Mode| mode.count().unwrap_or(all);
-        wanted_at_last(self).iter().map(|(_, service)| count(service.mode)).sum()
+        wanted_at_end(self).iter().map(|(_, service)| count(service.mode)).sum()
     }
 
-    /// An agent is about to end. If no other runs, its word about what is wanted is the last.
-    pub(crate) fn hear_last_word(&mut self, no: HostNo) {
-        if self.judged().filter(|host| host.is_up()).map(|host| host.no).eq([no]) {
-            self.checks.last_word = wanted(self);
+    /// Saves the wanted services if the agent that is about to exit is the last one running.
+    pub(crate) fn save_last_wanted(&mut self, no: HostNo) {
+        if self.checked_hosts().filter(|host| host.is_up()).map(|host| host.no).eq([no]) {
+            self.checks.last_wanted = wanted(self);
         }
     }
 }
@@ -244,10 +245,10 @@ mod tests {
     use crate::scenario::parse;
     use crate::world::queue::{MS, SECOND};
 
-    /// What fails is started again at once, and once more after five seconds.
+    /// A global job. After a failure it restarts at once, and once more after five seconds.
     const ONCE_EACH: &str = r#"{"mode": {"GlobalJob": {"completions": 1, "parallelism": 0, "backoff_limit": 2, "timeout": null}}, "restart": {"condition": "OnFailure"}}"#;
 
-    /// How work to be done once on each host, deployed after 12 seconds, stands at this second, and at the end.
+    /// The result of the check at `second` and at the end, for a global job that is deployed after 12 seconds.
     fn after(order: &str, more: &str, second: u64) -> Result<[Result<(), String>; 2], String> {
         let text = format!(
             "name: x\nabout: y\nhosts: 3\nstart: joined\nservices:\n  \
@@ -263,14 +264,14 @@ mod tests {
     }
 
     #[test]
-    fn a_global_job_is_done_on_each_host_that_suits_unless_it_has_failed_there() -> Result<(), String> {
+    fn global_job_must_finish_or_fail_on_each_suitable_host() -> Result<(), String> {
         for (order, more, second, late) in [
             ("hang-drivers: {hosts: [0], time: 20s}", "", 15, Some("on host 0")),
             ("cordon: [0]", "", 15, None),
             ("no-execute: [0]", "", 15, None),
-            // Nobody waits for host 0; the others try again and again, until that is over.
+            // Host 0 is exempt. The others retry until they reach the limit.
             ("cordon: [0]", ", bad-version: 1", 15, Some("on host 1")),
-            // That it has failed for good on the others ends nothing for host 0.
+            // A permanent failure on the other hosts does not exempt host 0.
             ("hang-drivers: {hosts: [0], time: 20s}", ", bad-version: 1", 28, Some("on host 0")),
         ] {
             let [meanwhile, end] = after(order, more, second)?;
@@ -284,11 +285,11 @@ mod tests {
     }
 
     #[test]
-    fn only_what_ended_by_itself_may_stay_ended() -> Result<(), String> {
+    fn replica_may_stay_down_only_if_it_exited_by_itself() -> Result<(), String> {
         for (more, timeline, found) in [
             ("", "{at: 10s, crash-hosts: [0]}", [false, true]),
             ("finish-after: 5s, ", "", [true, true]),
-            // Its end was final; that its host dies later begins nothing anew.
+            // Its exit was final, so the later crash of its host does not restart it.
             ("finish-after: 5s, ", "{at: 10s, crash-hosts: [0]}", [true, true]),
         ] {
             let text = format!(
@@ -307,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_only_learnt_excuses_nobody() -> Result<(), String> {
+    fn learnt_reservations_do_not_block_new_replicas() -> Result<(), String> {
         let text = "name: x\nabout: y\nhosts: 2\nstart: running\n\
                     services: [{name: web, replicas: 2, uses-cpu-milli: 9000}]\n\
                     timeline: [{at: 400s, scale: {service: web, replicas: 9}}]\nsettle: 20s\nend: 440s\n";
@@ -324,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn what_failed_may_stay_ended_only_where_that_is_wanted() -> Result<(), String> {
+    fn failed_replica_may_stay_down_only_if_restart_policy_allows() -> Result<(), String> {
         let bounded = r#""OnFailure", "max_attempts": 3"#;
         for (restart, holds) in [(r#""OnFailure""#, false), (bounded, true), (r#""None""#, true), (r#""Any""#, false)] {
             let text = format!(
@@ -334,7 +335,7 @@ mod tests {
             );
             let mut world = World::new(Arc::new(parse("x", &text)?), Seed(1));
             world.advance(2 * SECOND);
-            // It fails, and its node never hears of it.
+            // The process fails without its node noticing.
             let runs = world.truth.runs.iter().find_map(|(replica, runs)| Some((replica.clone(), runs.first()?.alloc)));
             let (replica, alloc) = runs.ok_or("it runs")?;
             world.truth.ended(world.now, &replica, alloc, "a test");
@@ -344,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tainted_host_has_room_for_what_tolerates_that() -> Result<(), String> {
+    fn tainted_host_has_room_only_for_tolerant_replica() -> Result<(), String> {
         for (tolerated, has_room) in [("gpu", true), ("disk", false)] {
             let spec = format!(r#"{{"placing": {{"tolerance": {{"taints": [{{"key": "{tolerated}"}}]}}}}}}"#);
             let text = format!(

@@ -1,10 +1,11 @@
-//! P4: a node never runs allocations whose reservations exceed its capacity, whatever its peers believe: of cpu and memory, of
-//! processes and disk, of each device; nor two that have one port, nor more of a service than may be on one node.
+//! P4: whatever its peers believe, a node never runs allocations whose reservations exceed its CPU, memory, process
+//! limit, disk or any device. It never gives one port to two allocations, and never exceeds a service's limit of
+//! replicas per node.
 
 use std::collections::BTreeSet;
 
 use dunlin_core::placement::Room;
-use dunlin_gossip::model::{ReplicaKey, ServiceSpec, WHOLE};
+use dunlin_gossip::model::{ReplicaKey, ServiceSpec, WHOLE_DEVICE};
 
 use super::Broken;
 use crate::check::node_view;
@@ -13,7 +14,7 @@ use crate::world::World;
 use crate::world::net::HostNo;
 use crate::world::workload::Process;
 
-/// At each start of a process.
+/// Checks a host at each process start.
 pub(crate) fn check(world: &mut World, no: HostNo, replica: &ReplicaKey) {
     let (used, host) = (world.truth.used(no), &world.hosts[no as usize]);
     let further = running(world, no).filter_map(|process| specification(world, process));
@@ -27,7 +28,7 @@ pub(crate) fn check(world: &mut World, no: HostNo, replica: &ReplicaKey) {
             format!("host {no} runs {used:?} on {capacity:?}; {replica}: {events}"),
         );
     }
-    for what in [given_twice(world, no, replica), crowded(world, no, replica)].into_iter().flatten() {
+    for what in [find_double_use(world, no, replica), find_excess_replicas(world, no, replica)].into_iter().flatten() {
         let events = world.truth.last_events(replica);
         world.violation(
             "p4-overcommit",
@@ -37,12 +38,12 @@ pub(crate) fn check(world: &mut World, no: HostNo, replica: &ReplicaKey) {
     }
 }
 
-/// What claims have learnt to reserve is promised only as far as there is room: all of a host's together are no more than it has.
+/// Checks that a host's reservations fit its capacity even with their learnt part, which may only use free room.
 pub(super) fn check_learnt(world: &World) -> Result<(), Broken> {
     if !world.scenario.services.iter().any(|line| line.behaviour.uses_milli > 0) {
         return Ok(());
     }
-    for host in world.judged() {
+    for host in world.checked_hosts() {
         let reserved = host.node.as_ref().map(|node| node_view::reserved(node, host.id)).unwrap_or_default();
         if !host.capacity.holds(&reserved) {
             let detail = format!("host {} has {:?}, and its claims reserve {reserved:?}", host.no, host.capacity);
@@ -56,15 +57,15 @@ fn running(world: &World, no: HostNo) -> impl Iterator<Item = &Process> {
     world.hosts[no as usize].processes.all.values().filter(|process| process.runs())
 }
 
-/// What a process's author says of it, if that is more than its size.
+/// The full specification of a process's service, if the scenario gives one.
 fn specification<'a>(world: &'a World, process: &Process) -> Option<&'a ServiceSpec> {
     let name = process.replica.service.service.as_str();
     let line = world.scenario.services.iter().find(|line| line.name == name)?;
     line.model.as_ref().map(|service| &service.spec)
 }
 
-/// What of a replica's is more than its host has, with that of the others.
-fn given_twice(world: &World, no: HostNo, replica: &ReplicaKey) -> Option<String> {
+/// Describes a port or device of this replica that is overcommitted, if there is one.
+fn find_double_use(world: &World, no: HostNo, replica: &ReplicaKey) -> Option<String> {
     for mine in running(world, no).filter(|process| process.replica == *replica) {
         for other in running(world, no).filter(|other| !std::ptr::eq(*other, mine)) {
             if let Some((protocol, port)) = mine.ports.iter().find(|port| other.ports.contains(port)) {
@@ -73,34 +74,39 @@ fn given_twice(world: &World, no: HostNo, replica: &ReplicaKey) -> Option<String
         }
         for device in &mine.devices {
             let given: u32 = running(world, no).map(|process| part_of(world, process, device)).sum();
-            if given > WHOLE {
-                return Some(format!("{given} of {WHOLE} parts of {} {}", device.0, device.1));
+            if given > WHOLE_DEVICE {
+                return Some(format!("{given} of {WHOLE_DEVICE} parts of {} {}", device.0, device.1));
             }
         }
     }
     None
 }
 
-/// More replicas of a service than may be on one node. What a node has given up and still ends does not count there; and one whose
-/// disk was replaced may have forgotten that it gave something up.
-fn crowded(world: &World, no: HostNo, replica: &ReplicaKey) -> Option<String> {
+/// Describes a breach of a service's limit of replicas per node. Replicas that the node has released and is still
+/// stopping do not count. A host whose disk was replaced is exempt, because it may have forgotten a release.
+fn find_excess_replicas(world: &World, no: HostNo, replica: &ReplicaKey) -> Option<String> {
     let host = &world.hosts[no as usize];
     let node = host.node.as_deref().filter(|_| host.disk_replaced == 0)?;
     let mine = running(world, no).find(|process| process.replica == *replica)?;
     let most = specification(world, mine)?.placing.max_per_node?;
     let all = running(world, no).map(|process| &process.replica).filter(|other| other.service == replica.service);
     let kept: BTreeSet<&ReplicaKey> = all.filter(|other| node_view::owns(node, other, host.id)).collect();
-    let text = || format!("room to {} replicas of {}, and {most} may be on one node", kept.len(), replica.service);
+    let text = || format!("room to {} replicas of {}, but {most} per node is the limit", kept.len(), replica.service);
     (kept.len() > most as usize).then(text)
 }
 
-/// How much of a device a process has. Of what asks in several ways for one kind, the smallest part counts.
+/// A process's share of a device. If it has several requests for that kind, the smallest counts.
 fn part_of(world: &World, process: &Process, device: &(String, u32)) -> u32 {
     if !process.devices.contains(device) {
         return 0;
     }
     let requests = specification(world, process).map(|spec| spec.placing.devices.as_slice()).unwrap_or_default();
-    requests.iter().filter(|request| request.kind == device.0).map(|request| request.milli).min().unwrap_or(WHOLE)
+    requests
+        .iter()
+        .filter(|request| request.kind == device.0)
+        .map(|request| request.milli)
+        .min()
+        .unwrap_or(WHOLE_DEVICE)
 }
 
 #[cfg(test)]
@@ -114,7 +120,7 @@ mod tests {
     use crate::scenario::parse;
     use crate::world::queue::SECOND;
 
-    /// Half of a device and thirty processes each.
+    /// Each replica needs half of a device and thirty processes.
     const SHARED: &str = r#"
 name: x
 about: y
@@ -129,14 +135,14 @@ end: 60s
 "#;
 
     #[test]
-    fn what_is_used_is_learnt_and_counts_as_far_as_there_is_room() -> Result<(), String> {
+    fn learnt_reservations_count_up_to_capacity() -> Result<(), String> {
         let text = "name: x\nabout: y\nhosts: 1\nstart: running\nservices: [{name: web, replicas: 2, uses-cpu-milli: 400}]\n\
                     timeline: []\nsettle: 10s\nend: 400s\n";
         let mut world = World::new(Arc::new(parse("x", text)?), Seed(1));
         world.run();
         let host = &world.hosts[0];
         let reserved = host.node.as_ref().map(|node| node_view::reserved(node, host.id)).unwrap_or_default();
-        assert_eq!(reserved.cpu_milli, 1_000, "a quarter more than each uses");
+        assert_eq!(reserved.cpu_milli, 1_000, "each reserves its usage plus a quarter");
         assert_eq!((world.checks.violations.as_slice(), check_learnt(&world).is_ok()), (&[][..], true));
         world.hosts[0].capacity.cpu_milli = 999;
         assert!(check_learnt(&world).is_err());
@@ -144,7 +150,7 @@ end: 60s
     }
 
     #[test]
-    fn more_of_a_service_than_may_be_on_one_node_are_seen() -> Result<(), String> {
+    fn exceeding_max_per_node_is_violation() -> Result<(), String> {
         let mut world = World::new(Arc::new(parse("x", SHARED)?), Seed(1));
         world.advance(2 * SECOND);
         let replica = world.truth.runs.keys().next().cloned().ok_or("it runs")?;
@@ -153,14 +159,14 @@ end: 60s
             let model = line.and_then(|line| line.model.as_mut()).ok_or("it has a specification")?;
             Arc::make_mut(model).spec.placing.max_per_node = Some(most);
             check(&mut world, 0, &replica);
-            let is_told = |violation: &Violation| violation.detail.contains("room to 3 replicas of sim/web");
-            assert_eq!(world.checks.violations.iter().any(is_told), is_seen, "{:?}", world.checks.violations);
+            let is_reported = |violation: &Violation| violation.detail.contains("room to 3 replicas of sim/web");
+            assert_eq!(world.checks.violations.iter().any(is_reported), is_seen, "{:?}", world.checks.violations);
         }
         Ok(())
     }
 
     #[test]
-    fn more_than_a_device_and_more_processes_than_a_host_has_are_seen() -> Result<(), String> {
+    fn overcommitted_device_and_process_limit_are_violations() -> Result<(), String> {
         let mut world = World::new(Arc::new(parse("x", SHARED)?), Seed(1));
         world.advance(2 * SECOND);
         let replica = world.truth.runs.keys().next().cloned().ok_or("it runs")?;

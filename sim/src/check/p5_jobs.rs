@@ -1,11 +1,11 @@
-//! P3 and P5 of work that runs to completion: each slot is finished, in bounded time after the last fault; what everybody
-//! knows to be finished does not run; and no more slots are under way than may be.
+//! P3 and P5 for jobs. Each slot finishes within a bounded time after the last fault. A slot does not run once all
+//! nodes know that it has finished. No more slots run at once than the job's parallelism allows.
 //!
-//! That one has failed for good is a node's word, which must have a reason: something of it ended badly. And where its author
-//! bounds how often it is tried, one that can only end badly must come to that.
+//! A node may report a job as permanently failed only if one of its processes failed. A job that can only fail must be
+//! reported so if it has a retry limit.
 //!
-//! At least once is what is promised, so a slot that runs again is judged only where a scenario says that none may, and only
-//! where its end had time to be known.
+//! The guarantee is at least once. A rerun counts only if the first result had time to spread, and is enforced only by
+//! a scenario's limits.
 
 use std::time::Duration;
 
@@ -19,10 +19,10 @@ use crate::world::World;
 use crate::world::queue::{Nanos, SECOND};
 use crate::world::workload::Behaviour;
 
-/// An end is known by then, where nothing keeps hosts apart.
-pub(crate) const SPREADS: Nanos = 2 * SECOND;
+/// The time within which a job's result reaches all nodes of a healthy network.
+pub(crate) const SPREAD_TIME: Nanos = 2 * SECOND;
 
-/// A process of a job has come up: may it?
+/// Records the start of a job's process, and counts it if it is a rerun or exceeds the parallelism.
 pub(crate) fn note(world: &mut World, replica: &ReplicaKey, behaviour: &Behaviour) {
     if behaviour.finish_ms == 0 {
         return;
@@ -31,11 +31,11 @@ pub(crate) fn note(world: &mut World, replica: &ReplicaKey, behaviour: &Behaviou
     let is_run = matches!(replica.slot, Slot::Run(..));
     let finished = world.truth.finish(replica, behaviour.version).map(|(_, at)| at);
     let finished = if is_run { world.truth.run_finish(replica) } else { finished };
-    if finished.is_some_and(|at| at + SPREADS < world.now) {
+    if finished.is_some_and(|at| at + SPREAD_TIME < world.now) {
         world.truth.figures.reruns += 1;
         world.truth.note(world.now, replica, "it runs again, though it has finished");
         let events = world.truth.last_events(replica);
-        world.truth.figures.counted(
+        world.truth.figures.record_case(
             "reruns",
             world.now,
             Subjects::of_replica(replica, []),
@@ -49,28 +49,28 @@ pub(crate) fn note(world: &mut World, replica: &ReplicaKey, behaviour: &Behaviou
     let under_way = of_service.filter(|(_, runs)| runs.iter().any(|run| run.version == behaviour.version)).count();
     if most > 0 && !is_run && under_way > usize::try_from(most).unwrap_or(usize::MAX) {
         world.truth.figures.crowded += 1;
-        world.truth.figures.counted("crowded", world.now, Subjects::of_replica(replica, []), replica);
-        world.truth.note(world.now, replica, "it begins out of its turn");
+        world.truth.figures.record_case("crowded", world.now, Subjects::of_replica(replica, []), replica);
+        world.truth.note(world.now, replica, "starts beyond the job's parallelism");
     }
 }
 
-/// Jobs have failed for good where they had to, and only there.
+/// Checks that jobs have failed permanently if and only if they should have.
 pub(super) fn check(world: &World) -> Result<(), Broken> {
-    let Some(node) = world.judged().find_map(|host| host.node.as_ref()) else { return Ok(()) };
+    let Some(node) = world.checked_hosts().find_map(|host| host.node.as_ref()) else { return Ok(()) };
     for (key, service) in p3_progress::wanted(world) {
         let (Mode::Job(job) | Mode::GlobalJob(job)) = service.mode else { continue };
         let behaviour = Behaviour::of(&service.spec.workload);
         let has_room = || p3_progress::with_room(world, &behaviour.reserve, i32::MIN, None).is_some();
-        // Whether a host's own slot had to end is for P3 to say.
+        // `p3_progress` checks whether the slots of a global job had to finish.
         let is_bounded = service.mode.count().is_some_and(|count| count > 0) && job.backoff_limit < u32::MAX;
         let what = if node_view::has_failed(node, &key) {
-            // Told to end for its time's sake, it may come to its own end before it obeys, as if all were well.
+            // A process that is stopped for its timeout may still exit with code 0 before the signal takes effect.
             let takes = Duration::from_millis(behaviour.finish_ms);
             let has_reason = world.truth.failed.contains(&(key.clone(), behaviour.version))
                 || job.timeout.is_some_and(|most| most < takes);
-            (!has_reason).then_some("has failed for good, though nothing of it ended badly")
+            (!has_reason).then_some("has failed permanently, though none of its processes failed")
         } else {
-            (behaviour.is_bad() && is_bounded && has_room()).then_some("can only fail, and has not failed for good")
+            (behaviour.is_bad() && is_bounded && has_room()).then_some("can only fail, but has not failed permanently")
         };
         if let Some(what) = what {
             return Err(Broken {
@@ -83,30 +83,30 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
     Ok(())
 }
 
-/// True for a slot of a job that is finished, or never will be since its job has failed. What is to be done on each host goes on
-/// wherever it has not ended itself.
+/// True if a job slot has finished, or never will because its job has failed. A global job's slot is not affected by
+/// failures on other hosts.
 pub(super) fn is_done(world: &World, replica: &ReplicaKey, service: &Service) -> bool {
     let version = Behaviour::of(&service.spec.workload).version;
     let has_failed = |node: &Node| !service.mode.is_global() && node_view::has_failed(node, &replica.service);
     service.mode.job().is_some()
         && (world.truth.finish(replica, version).is_some()
             || world
-                .judged()
+                .checked_hosts()
                 .filter_map(|host| host.node.as_deref())
                 .any(|node| node_view::is_finished(node, replica) || has_failed(node)))
 }
 
-/// True while slots of a job run that goes so many at a time: others wait for them.
+/// True while a job with limited parallelism has running slots, for which its other slots wait.
 pub(super) fn is_under_way(world: &World, key: &ServiceKey, service: &Service) -> bool {
     let is_paced = service.mode.job().is_some_and(|job| job.parallelism > 0);
     let version = Behaviour::of(&service.spec.workload).version;
     let mut runs = world.truth.runs.iter().filter(|(replica, _)| replica.service == *key).flat_map(|(_, runs)| runs);
-    is_paced && runs.any(|run| run.version == version && world.answers_for(run.host))
+    is_paced && runs.any(|run| run.version == version && world.is_managed(run.host))
 }
 
-/// True for a slot of a job of which everybody who is judged knows that it is finished.
+/// True if all checked nodes know that a job slot has finished.
 pub(super) fn is_over(world: &World, replica: &ReplicaKey) -> bool {
-    let mut nodes = world.judged().filter_map(|host| host.node.as_ref()).peekable();
+    let mut nodes = world.checked_hosts().filter_map(|host| host.node.as_ref()).peekable();
     nodes.peek().is_some() && nodes.all(|node| node_view::is_finished(node, replica))
 }
 
@@ -132,28 +132,28 @@ end: 90s
 "#;
 
     #[test]
-    fn a_job_fails_for_good_where_it_must_and_only_there() -> Result<(), String> {
+    fn job_fails_permanently_only_with_failed_process() -> Result<(), String> {
         let mut world = World::new(Arc::new(parse("x", BAD)?), Seed(1));
-        let told = |world: &World| check(world).err().map(|broken| broken.detail).unwrap_or_default();
+        let message = |world: &World| check(world).err().map(|broken| broken.detail).unwrap_or_default();
         world.advance(2 * SECOND);
-        assert!(told(&world).contains("has not failed for good"), "{}", told(&world));
+        assert!(message(&world).contains("has not failed permanently"), "{}", message(&world));
         world.run();
-        assert_eq!((world.checks.violations.as_slice(), told(&world).as_str()), (&[][..], ""));
+        assert_eq!((world.checks.violations.as_slice(), message(&world).as_str()), (&[][..], ""));
         world.truth.failed.clear();
-        assert!(told(&world).contains("nothing of it ended badly"), "{}", told(&world));
+        assert!(message(&world).contains("none of its processes failed"), "{}", message(&world));
         Ok(())
     }
 
-    /// It is told to end after four seconds, takes its time, and comes to its own end meanwhile: too late all the same.
+    /// The process is signalled after four seconds and exits with code 0 during its slow stop. It still counts as late.
     #[test]
-    fn what_outlasts_its_time_has_a_reason_to_fail() -> Result<(), String> {
+    fn job_may_fail_by_timeout_without_failed_process() -> Result<(), String> {
         let late = BAD.replace("bad-version: 1", "finish-after: 5s, stop: 2s").replace(
             r#""backoff_limit": 3, "timeout": null"#,
             r#""backoff_limit": 1, "timeout": {"secs": 4, "nanos": 0}"#,
         );
         let mut world = World::new(Arc::new(parse("x", &late)?), Seed(1));
         world.run();
-        assert!(world.truth.failed.is_empty(), "it ended badly: {:?}", world.truth.failed);
+        assert!(world.truth.failed.is_empty(), "a process failed: {:?}", world.truth.failed);
         assert_eq!(world.checks.violations.as_slice(), &[]);
         Ok(())
     }

@@ -1,10 +1,11 @@
-//! P5: with a stable view exactly one process runs a replica and revision, and none runs what is no longer wanted. While
-//! a failover or a rollout is under way there can be more; `duplicate_s` says for how long. What runs on a host without an agent
-//! nobody can stop: it is judged once one is back.
+//! P5: with a stable view, exactly one process runs for each replica and revision, and none for anything unwanted.
+//! There can be more during a failover or a rollout; `duplicate_s` reports for how long. Processes on a host without an
+//! agent cannot be stopped, so they are checked once it is back.
 //!
-//! A rollout goes slot by slot. Where a lower slot has no room anywhere (P3 has judged that before), the slots above it keep
-//! what they run, until there is room again. So does a drained host, where no other has room, and a slot that starts the new
-//! version first, where there is no room for both. What a host takes for its share runs twice until it is ready there.
+//! A rollout goes slot by slot. If a lower slot has no room anywhere (P3 checks that first), the higher slots keep
+//! their old version until there is room. The old version also stays on a drained host if no other has room, and in a
+//! start-first slot if both versions do not fit. A replica that moves to rebalance runs twice until it is ready on its
+//! new host.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,16 +18,16 @@ use crate::check::truth::Run;
 use crate::world::World;
 use crate::world::workload::Behaviour;
 
-/// No surplus runs.
+/// Checks that no surplus process runs.
 pub(super) fn check(world: &World) -> Result<(), Broken> {
     let versioned = |(key, service): (ServiceKey, Arc<Service>)| {
         let version = Behaviour::of(&service.spec.workload).version;
         (key, (service, version))
     };
     let wanted: BTreeMap<_, _> = p3_progress::wanted(world).into_iter().map(versioned).collect();
-    let held_up = p5_rollouts::held_up(world);
+    let blocked_rollouts = p5_rollouts::blocked_rollouts(world);
     for (replica, all) in &world.truth.runs {
-        let runs: Vec<_> = all.iter().filter(|run| world.answers_for(run.host)).collect();
+        let runs: Vec<_> = all.iter().filter(|run| world.is_managed(run.host)).collect();
         if runs.is_empty() {
             continue;
         }
@@ -37,12 +38,12 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
         let waits = || !is_job && version.is_some_and(|version| waits_for_lower(world, replica, version));
         let leaves = |run: &Run| p3_drain::is_drained(world, run.host);
         let starts_first = || p5_rollouts::starts_first(world, &replica.service);
-        // What an earlier deploy began goes on.
+        // A cron run that an earlier deploy started may finish.
         let is_run = service.is_some_and(|(service, _)| p3_crons::is_cron(service.mode));
         let may_run = |run: &&Run| is_run || Some(run.version) == version || waits() || starts_first() || leaves(run);
-        let is_held_up = is_wanted && held_up.contains(&replica.service);
+        let is_blocked = is_wanted && blocked_rollouts.contains(&replica.service);
         let is_alone = |runs: &[&Run]| runs.len() == 1 || p7_share::is_moving(world, replica, runs, version);
-        let is_right = match is_held_up {
+        let is_right = match is_blocked {
             true => p5_rollouts::may_run(world, replica, &runs),
             false => is_wanted && is_alone(&runs) && runs.iter().all(may_run) && !p5_jobs::is_over(world, replica),
         };
@@ -80,7 +81,7 @@ mod tests {
     use crate::world::queue::SECOND;
 
     #[test]
-    fn all_hosts_that_run_a_replica_are_named() -> Result<(), String> {
+    fn duplicate_violation_names_all_hosts() -> Result<(), String> {
         let text = "name: x\nabout: y\nhosts: 2\nstart: running\nservices: [{name: web, replicas: 1}]\ntimeline: []\n\
                     settle: 1s\nend: 20s\n";
         let mut world = World::new(Arc::new(parse("x", text)?), Seed(1));
@@ -89,9 +90,9 @@ mod tests {
         let runs = world.truth.runs.values_mut().next().ok_or("it runs")?;
         let run = *runs.first().ok_or("somewhere")?;
         runs.push(Run { host: 1 - run.host, ..run });
-        let told = check(&world).err().map(|broken| broken.detail).unwrap_or_default();
+        let message = check(&world).err().map(|broken| broken.detail).unwrap_or_default();
         let hosts = format!("runs on host {} at version 1 and host {} at version 1,", run.host, 1 - run.host);
-        assert!(told.contains(&hosts), "{told}");
+        assert!(message.contains(&hosts), "{message}");
         Ok(())
     }
 }

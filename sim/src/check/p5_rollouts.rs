@@ -1,8 +1,8 @@
-//! P5 while a rollout is held up: by hand, by its canaries, or by a failure. Slots may then run either of two versions, and
-//! of a slot that starts the new one first both; never one version twice, and never what failed where the author asked for
-//! the way back.
+//! P5 while a rollout is blocked by a pause, by its canaries or by a failure. A slot may then run either version, and a
+//! start-first slot may run both. No slot runs one version twice, and none runs a failed version if the policy requests
+//! a rollback.
 //!
-//! That it is held up is a matter of records, which are the same everywhere (P1); what runs is the world's truth.
+//! The rollout's state comes from the records, which P1 makes equal everywhere. Processes come from the ground truth.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,11 +17,11 @@ use crate::check::truth::Run;
 use crate::world::World;
 use crate::world::workload::Behaviour;
 
-/// States in which nothing more happens of itself.
-const HELD_UP: [&str; 3] = ["paused", "failed", "canary"];
+/// Rollout states that last until an operator acts.
+const BLOCKED: [&str; 3] = ["paused", "failed", "canary"];
 
 fn judged_node(world: &World) -> Option<&Node> {
-    world.judged().find_map(|host| host.node.as_deref())
+    world.checked_hosts().find_map(|host| host.node.as_deref())
 }
 
 fn row(world: &World, service: &ServiceKey) -> Option<RolloutRow> {
@@ -31,30 +31,30 @@ fn row(world: &World, service: &ServiceKey) -> Option<RolloutRow> {
     query::rollouts(node).into_iter().find(|row| row.service == service.to_string())
 }
 
-/// True if a rollout leads to what is in force, and nobody went there by hand: that says what shall run. What a deploy wrote
-/// of which no more arrived before its author died is about a revision that nobody has.
-fn leads_back(world: &World, service: &ServiceKey) -> bool {
+/// True if the rollout's target is the revision in force, and not the result of a manual undo. If a deploy's author
+/// crashed before all its records spread, the rollout can refer to a revision that no node has.
+fn targets_current_revision(world: &World, service: &ServiceKey) -> bool {
     let view = judged_node(world).map(Node::view);
     let rollout = view.and_then(|view| Some((view.services().get(service)?, &view.rollout(service)?.1)));
     rollout.is_some_and(|(force, rollout)| rollout.of == force.revision && !rollout.undo)
 }
 
-/// The services whose rollouts wait for somebody, or for other services, or lead, for want of anything better, to what
-/// never runs. All at once: to tell one goes through what runs of every service.
-pub(super) fn held_up(world: &World) -> BTreeSet<ServiceKey> {
+/// The services whose rollouts wait for an operator or a dependency, or are stuck on a version that always crashes.
+/// They are computed together, because finding one means reading the processes of every service.
+pub(super) fn blocked_rollouts(world: &World) -> BTreeSet<ServiceKey> {
     let (wanted, node) = (p3_progress::wanted(world), judged_node(world));
     let has_rollout = |service: &ServiceKey| node.is_some_and(|node| node.view().rollout(service).is_some());
     let rows = node.filter(|_| wanted.iter().any(|(service, _)| has_rollout(service))).map(query::rollouts);
-    let waiting = rows.into_iter().flatten().filter(|row| HELD_UP.contains(&row.state));
+    let waiting = rows.into_iter().flatten().filter(|row| BLOCKED.contains(&row.state));
     let waiting: BTreeSet<String> = waiting.map(|row| row.service).collect();
-    let is_held_up = |(service, wanted): &(ServiceKey, Arc<Service>)| {
+    let is_blocked = |(service, wanted): &(ServiceKey, Arc<Service>)| {
         let waits = has_rollout(service) && waiting.contains(&service.to_string());
         waits || Behaviour::of(&wanted.spec.workload).is_bad() || p3_dependencies::waits(world, service, wanted)
     };
-    wanted.into_iter().filter(is_held_up).map(|(service, _)| service).collect()
+    wanted.into_iter().filter(is_blocked).map(|(service, _)| service).collect()
 }
 
-/// True if a slot of a rollout that is held up may run what it runs.
+/// True if a slot of a blocked rollout may have these processes.
 pub(super) fn may_run(world: &World, replica: &ReplicaKey, runs: &[&Run]) -> bool {
     match runs {
         [_] => true,
@@ -69,7 +69,7 @@ pub(super) fn starts_first(world: &World, service: &ServiceKey) -> bool {
     node.is_some_and(|node| node.view().update_policy(service).order == UpdateOrder::StartFirst)
 }
 
-/// Nobody runs what failed where the way back was asked for; only canaries run what is not promoted.
+/// Checks that failed versions are rolled back if the policy requests it, and that only canaries run unpromoted ones.
 pub(super) fn check(world: &World) -> Result<(), Broken> {
     for (service, specification) in p3_progress::wanted(world) {
         let Some(line) = world.scenario.services.iter().find(|line| line.name == service.service.as_str()) else {
@@ -78,10 +78,10 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
         let behaviour = Behaviour::of(&specification.spec.workload);
         let broken = |about, detail| Err(Broken { about, invariant: "p5-rollouts", detail });
         let has_way_back = || {
-            leads_back(world, &service)
+            targets_current_revision(world, &service)
                 && row(world, &service).is_some_and(|row| row.from.is_some() && row.state != "paused")
         };
-        // What has no place anywhere, or of which none is wanted, cannot fail, and is not given up for that.
+        // A version that has no room or no replicas cannot fail, so it is not rolled back.
         let is_wanted = specification.mode != Mode::Replicated(0);
         let was_tried = || {
             is_wanted
@@ -96,7 +96,7 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
                 format!("{service} is in force at version {}, which failed", behaviour.version),
             );
         }
-        let Some(canary) = line.rollout.canary.filter(|_| waits_for_a_word(world, &service)) else { continue };
+        let Some(canary) = line.rollout.canary.filter(|_| awaits_promotion(world, &service)) else { continue };
         let of_service = world.truth.runs.iter().filter(|(replica, _)| replica.service == service);
         for (replica, runs) in of_service {
             let is_canary = matches!(replica.slot, Slot::Number(n) if n <= canary.count);
@@ -113,8 +113,8 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
     Ok(())
 }
 
-/// True if nobody has said of the canaries that they are good, and nothing else ends the wait for them.
-fn waits_for_a_word(world: &World, service: &ServiceKey) -> bool {
+/// True if the canaries wait for a manual promotion, and nothing else has ended that wait.
+fn awaits_promotion(world: &World, service: &ServiceKey) -> bool {
     let node = judged_node(world);
     let rollout = node.and_then(|node| Some((node, &node.view().rollout(service)?.1)));
     rollout.is_some_and(|(node, rollout)| {

@@ -1,8 +1,9 @@
-//! P6: of a replica with `partition: majority` at most one process runs at any moment, whatever hosts, clocks and agents do: judged
-//! by the true time of each start and end, not by what anybody believes. Promised for clock rates within a hundredth.
+//! P6: at any moment, at most one process runs for a replica with `partition: majority`, whatever hosts, clocks and
+//! agents do. The check uses the true time of each start and exit. The guarantee assumes clock rates within 1 %.
 //!
-//! Excepted is what runs on a host that was suspended, whose clock stood still: by that clock until the lease that it had before is over,
-//! but no longer than until a voter tells its agent that another node has it; and then until it is killed.
+//! Processes on a host that was suspended are exempt, because its clock stopped. The exemption lasts until the old
+//! lease expires by that clock or a voter reports its new holder, whichever is first, plus the time to kill the
+//! process.
 
 use dunlin_core::lease::terms::{HELD, KILL};
 use dunlin_gossip::model::{AllocId, ReplicaKey, VoterList};
@@ -13,9 +14,9 @@ use crate::world::World;
 use crate::world::host::Host;
 use crate::world::queue::Nanos;
 
-/// At each start of a process.
+/// Checks a replica at each process start.
 pub(crate) fn check(world: &mut World, replica: &ReplicaKey) {
-    let lone: Vec<_> = world.truth.runs.get(replica).into_iter().flatten().filter(|run| run.is_lone).collect();
+    let lone: Vec<_> = world.truth.runs.get(replica).into_iter().flatten().filter(|run| run.is_exclusive).collect();
     let judged = lone.iter().filter(|run| !is_excepted(&world.hosts[run.host as usize], run.alloc, world.now));
     if judged.count() > 1 {
         let about = Subjects::of_replica(replica, lone.iter().map(|run| run.host));
@@ -25,7 +26,7 @@ pub(crate) fn check(world: &mut World, replica: &ReplicaKey) {
     }
 }
 
-/// Before each end of one: what was excepted when another one started may have run on for too long since.
+/// Checks again before each exit, because a process that was exempt at another's start may have outlived its exemption.
 pub(crate) fn check_end(world: &mut World, replica: &ReplicaKey) {
     let mut runs = world.truth.runs.get(replica).into_iter().flatten();
     if runs.any(|run| world.hosts[run.host as usize].suspended.is_some()) {
@@ -33,32 +34,32 @@ pub(crate) fn check_end(world: &mut World, replica: &ReplicaKey) {
     }
 }
 
-/// The agent of a host that was suspended has taken an input: of what does it know by now that another node has the lease?
-pub(crate) fn listen(host: &mut Host, now: Nanos) {
+/// Records which leases a formerly suspended agent knows it has lost. Called after each of its inputs.
+pub(crate) fn record_lost_leases(host: &mut Host, now: Nanos) {
     let (Some(node), now) = (host.node.as_ref(), host.clock.local(now)) else { return };
-    for process in host.processes.all.values_mut().filter(|process| process.told.is_none()) {
-        process.told = node_view::has_lost(node, &process.replica).then_some(now);
+    for process in host.processes.all.values_mut().filter(|process| process.lost_at.is_none()) {
+        process.lost_at = node_view::has_lost(node, &process.replica).then_some(now);
     }
 }
 
-/// True while a host that was suspended cannot know that what it runs is another's by now.
+/// True while a formerly suspended host cannot know that another node has taken over the replica.
 fn is_excepted(host: &Host, alloc: AllocId, now: Nanos) -> bool {
     let Some(suspended) = host.suspended else { return false };
-    // What died with its host has nothing to answer for.
+    // A process that died with its host cannot overlap with another.
     let Some(process) = host.processes.all.get(&alloc) else { return true };
     let now = host.clock.local(now);
-    // A lease that ends later was granted after the host had gone on.
+    // A lease that expires later was granted after the host resumed.
     let by_lease = process.lease.is_some_and(|end| end <= suspended + HELD && now <= end + KILL);
-    by_lease && process.told.is_none_or(|told| now <= told + KILL)
+    by_lease && process.lost_at.is_none_or(|lost_at| now <= lost_at + KILL)
 }
 
-/// True if more than half of the voters are there, by the newest list that anybody there knows: without them nothing of the kind
-/// need run.
+/// True if a majority of the voters is up, by the newest list that any checked node knows. Without one, replicas with
+/// `partition: majority` need not run.
 pub(super) fn has_voters(world: &World) -> bool {
-    let nodes = world.judged().filter_map(|host| host.node.as_ref());
+    let nodes = world.checked_hosts().filter_map(|host| host.node.as_ref());
     let Some(list) = nodes.map(|node| node_view::voters(node)).max_by_key(|list| list.version) else { return false };
     let is_there = |host: &&Host| host.is_up() && list.voters.contains(&host.id);
-    world.judged().filter(is_there).count() >= VoterList::majority(list.voters.len())
+    world.checked_hosts().filter(is_there).count() >= VoterList::majority(list.voters.len())
 }
 
 #[cfg(test)]
@@ -71,16 +72,20 @@ mod tests {
     use crate::scenario::parse;
 
     #[test]
-    fn a_suspended_host_is_excepted_until_it_is_told_and_no_longer() -> Result<(), String> {
+    fn suspended_host_is_exempt_until_it_learns_of_lost_lease() -> Result<(), String> {
         let text = "name: x\nabout: y\nhosts: 5\nstart: joined\nservices: [{name: db, replicas: 5, partition: majority}]\n\
                     timeline: [{at: 11s, deploy: }, {at: 150s, suspend: {hosts: 1, time: 40s}}]\nsettle: 60s\nend: 300s\n";
         let mut world = World::new(Arc::new(parse("x", text)?), Seed(1));
         world.advance(189 * crate::world::queue::SECOND);
         let twice = world.truth.runs.iter().find(|(_, runs)| runs.len() > 1).map(|(replica, _)| replica.clone());
-        let twice = twice.ok_or("nobody has taken over what it ran")?;
+        let twice = twice.ok_or("no replica was taken over")?;
         assert_eq!(world.checks.violations, []);
-        let told = Some(dunlin_gossip::time::Instant::ZERO);
-        world.hosts.iter_mut().flat_map(|host| host.processes.all.values_mut()).for_each(|process| process.told = told);
+        let lost_at = Some(dunlin_gossip::time::Instant::ZERO);
+        world
+            .hosts
+            .iter_mut()
+            .flat_map(|host| host.processes.all.values_mut())
+            .for_each(|process| process.lost_at = lost_at);
         check_end(&mut world, &twice);
         let broken = world.checks.violations.first().ok_or("it runs twice")?;
         assert_eq!(broken.invariant, "p6-at-most-one");
@@ -92,7 +97,7 @@ mod tests {
                          timeline:\n  - {at: 150s, drain: {hosts: [0, 1], deadline: 5s}}\n";
 
     #[test]
-    fn voters_grow_to_seven_and_two_that_are_drained_at_once_are_replaced() -> Result<(), String> {
+    fn voters_grow_to_seven_and_two_drained_voters_are_replaced() -> Result<(), String> {
         let mut world = World::new(Arc::new(parse("grows", GROWS)?), Seed(3));
         world.advance(140 * crate::world::queue::SECOND);
         let lists = |world: &World| -> Vec<VoterList> {
@@ -105,7 +110,7 @@ mod tests {
         };
         let before = lists(&world);
         assert!(before.iter().all(|list| *list == before[0] && list.voters.len() == 7), "{before:?}");
-        assert!(before[0].voters.contains(&world.hosts[0].id), "the first node began the list");
+        assert!(before[0].voters.contains(&world.hosts[0].id), "the first node is a voter");
         world.run();
         let after = lists(&world);
         let drained = [world.hosts[0].id, world.hosts[1].id];

@@ -1,12 +1,12 @@
-//! P8, to the last step: what a node's DNS server would answer is what its core has told, no more and no less. The zone is the
-//! real one; the question goes through it as a client's would.
+//! P8, end to end: a node's DNS server answers with exactly the instances that its core reported. The check queries the
+//! real zone, as a client would.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use dunlin_gossip::model::ServiceKey;
 use dunlin_gossip::rng::Seed;
-use dunlin_names::{Answer, Data, Fqdn, Wanted, Zone};
+use dunlin_names::{Answer, Data, Fqdn, QueryType, Zone};
 
 use crate::check::subjects::Subjects;
 use crate::world::World;
@@ -14,24 +14,24 @@ use crate::world::net::HostNo;
 
 /// The zone that every host serves.
 const DOMAIN: &str = "dunlin.internal";
-/// In larger worlds no host has a zone: a thousand of them would hold what one of them shows.
+/// Worlds with more hosts have no zones. A thousand zones would cost memory and show no more than one does.
 const MOST_HOSTS: usize = 64;
 
-/// The zone of an agent that begins, in a world that has them.
+/// The zone for a starting agent, if the world is small enough to have zones.
 pub(crate) fn zone(hosts: usize) -> Option<Box<Zone>> {
     (hosts <= MOST_HOSTS).then(|| Box::new(Zone::new(DOMAIN, "sim", 1)))
 }
 
-/// All that a host would answer about services, if it was told anything since all that was right.
+/// Checks all service answers of a host, if its zone has changed since it last passed.
 pub(crate) fn check(world: &mut World, no: HostNo) {
     let host = &world.hosts[no as usize];
     let is_judged = host.is_zone_new && host.node.is_some() && world.faults.is_judged(no);
     let Some(zone) = host.zone.as_ref().filter(|_| is_judged) else { return };
     let differs = world.answers.services(no).find_map(|service| {
-        let told = told(world, no, service).filter(|_| is_reachable(world, service))?;
+        let reported = reported(world, no, service).filter(|_| is_reachable(world, service))?;
         let answered = answered(zone, service);
-        (answered != told).then(|| {
-            let detail = format!("host {no} would answer {answered:?} for {service}, told were {told:?}");
+        (answered != reported).then(|| {
+            let detail = format!("host {no} would answer {answered:?} for {service}, but should give {reported:?}");
             (Subjects::of_service(service, [no]), detail)
         })
     });
@@ -41,22 +41,22 @@ pub(crate) fn check(world: &mut World, no: HostNo) {
     }
 }
 
-/// True if the names of a service lead to anything: it has a port, and all of them are open to other hosts.
+/// True if a service has DNS answers: it has a port, and all its ports are open to other hosts.
 fn is_reachable(world: &World, service: &ServiceKey) -> bool {
     let line = world.scenario.services.iter().find(|line| line.name == service.service.as_str());
     let Some(spec) = line.and_then(|line| line.model.as_ref()).map(|model| &model.spec) else { return true };
     !spec.ports.is_empty() && spec.local_ports.is_empty()
 }
 
-/// The addresses of the hosts that its core told; none if one of them is a host no more.
-fn told(world: &World, no: HostNo, service: &ServiceKey) -> Option<BTreeSet<IpAddr>> {
+/// The addresses of the instances that the host's core reported. `None` if one of their nodes no longer exists.
+fn reported(world: &World, no: HostNo, service: &ServiceKey) -> Option<BTreeSet<IpAddr>> {
     let places = world.answers.by(no, service, ..);
     places.map(|(_, node)| world.by_id.get(node).map(|on| world.hosts[*on as usize].address)).collect()
 }
 
 fn answered(zone: &Zone, service: &ServiceKey) -> BTreeSet<IpAddr> {
     let name = Fqdn::parse(&format!("{}.{}.{DOMAIN}", service.service, service.stack));
-    match zone.answer(&name, Wanted::A, &mut Seed(0).rng()) {
+    match zone.answer(&name, QueryType::A, &mut Seed(0).rng()) {
         Answer::Found { answers, .. } => {
             let address = |data| if let Data::Address(address) = data { Some(address) } else { None };
             answers.into_iter().filter_map(|record| address(record.data)).collect()

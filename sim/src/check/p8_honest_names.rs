@@ -1,12 +1,11 @@
-//! P8: names never answer with an instance that this node knows to be dead, stopping or failing its health check.
+//! P8: DNS never answers with an instance that the node knows to be dead, stopping or unhealthy. It also does not
+//! answer with an instance on a suspect node while it has one on a live node.
 //!
-//! Judged at each change of a node's answers. Where a change names places, those are judged and the ones that follow them in
-//! order; all of a node's answers are judged in turn while the checkers look, and every node's at the end.
+//! Each change of a node's answers is checked. If the change lists instances, those and the next few are checked. Each
+//! periodic check covers all answers of one node in turn, and the final check covers all nodes.
 //!
-//! Nor with one on a node that it suspects while it answers with one on a node that is alive.
-//!
-//! Silence is no honesty: once the flock has settled, every node answers with all that is ready, and with nothing else. An
-//! agent does not probe what it found running at a revision that is no longer in force: there its last word stands.
+//! Answers must also be complete: once the cluster has settled, every node answers with exactly the ready instances. An
+//! agent does not probe an adopted process whose revision is no longer in force, so its last report counts there.
 
 use std::collections::BTreeSet;
 
@@ -24,31 +23,31 @@ use crate::world::host::Host;
 use crate::world::net::HostNo;
 use crate::world::workload::Behaviour;
 
-/// Places beyond the changed ones that a change has judged.
+/// How many further instances are checked after the changed ones.
 const NEIGHBOURS: usize = 8;
 
-/// All answers of a node about a service.
+/// Checks all answers of a node for one service.
 pub(crate) fn check(world: &mut World, no: HostNo, service: &ServiceKey) {
     check_some(world, no, std::slice::from_ref(service));
 }
 
-/// All its answers about these services.
+/// Checks all answers of a node for these services.
 fn check_some(world: &mut World, no: HostNo, services: &[ServiceKey]) {
     let node = world.hosts[no as usize].node.as_deref().filter(|_| world.faults.is_judged(no));
     let Some(gone) = node.map(node_view::gone) else { return };
     for service in services {
         let doubtful = doubtful(world, no, service, &gone);
-        judge(world, no, service, &doubtful);
+        check_answers(world, no, service, &doubtful);
     }
 }
 
-/// Answers that need a closer look. Those of a service and what is ready of it are in one order: a walk along both finds them.
+/// Finds the answers that need a full check, by merging the sorted answers with the sorted ready instances.
 fn doubtful(world: &World, no: HostNo, service: &ServiceKey, gone: &BTreeSet<NodeId>) -> Vec<Place> {
     let Some(node) = world.hosts[no as usize].node.as_ref() else { return Vec::new() };
     let (mut held, mut doubtful) = (world.answers.by(no, service, ..).peekable(), Vec::new());
-    // The node goes through its claims in a loop of its own, which is quicker than to ask it for one after the other.
+    // `for_each` lets the node iterate over its claims internally, which is faster than calling `next`.
     node_view::ready(node, service).for_each(|ready| {
-        let is_held = answers::go_to(&mut held, &ready, |place| doubtful.push(place));
+        let is_held = answers::seek(&mut held, &ready, |place| doubtful.push(place));
         if is_held && gone.contains(&ready.1) {
             doubtful.push(ready);
         }
@@ -57,37 +56,37 @@ fn doubtful(world: &World, no: HostNo, service: &ServiceKey, gone: &BTreeSet<Nod
     doubtful
 }
 
-/// The answers at places that changed, and some others.
+/// Checks the answers for the changed instances and a few of their neighbours.
 pub(crate) fn check_places(world: &mut World, no: HostNo, service: &ServiceKey, changed: &[Place]) {
     let Some(last) = changed.last().filter(|_| world.faults.is_judged(no)) else { return };
-    // They are in order, so that the last one, if it is answered with, is the first of those from there on.
+    // `changed` is sorted. If its last entry is among the answers, it is the first of the range that starts there.
     let others = changed.iter().filter(|place| *place != last && world.answers.has(no, service, place));
     let mut places: Vec<Place> = Vec::with_capacity(changed.len() + NEIGHBOURS);
     places.extend(others.chain(world.answers.by(no, service, *last..).take(NEIGHBOURS)));
-    judge(world, no, service, &places);
+    check_answers(world, no, service, &places);
 }
 
-/// Everything that a node answers.
+/// Checks all answers of a node.
 pub(crate) fn check_all(world: &mut World, no: HostNo) {
     let services: Vec<ServiceKey> = world.answers.services(no).cloned().collect();
     check_some(world, no, &services);
     p8_answers::check(world, no);
 }
 
-/// Every node that runs answers with exactly the instances that are ready.
-pub(super) fn are_whole(world: &World) -> Result<(), Broken> {
+/// Checks that every running node answers with exactly the ready instances.
+pub(super) fn check_complete(world: &World) -> Result<(), Broken> {
     let ready = world.truth.runs.iter().flat_map(|(replica, runs)| {
         let counts = |run: &&Run| is_due(world, replica, run);
         runs.iter().filter(counts).map(move |run| (replica, world.hosts[run.host as usize].id))
     });
     let expected = answers::digest(ready);
     let differs = |host: &&Host| host.node.is_some() && world.answers.digest(host.no) != expected;
-    let Some(host) = world.judged().find(differs) else { return Ok(()) };
+    let Some(host) = world.checked_hosts().find(differs) else { return Ok(()) };
     let (about, detail) = difference(world, host);
     Err(Broken { invariant: "p8-honest-names", about, detail })
 }
 
-/// True if everybody should answer with it.
+/// True if every node should answer with this process.
 fn is_due(world: &World, replica: &ReplicaKey, run: &Run) -> bool {
     let host = &world.hosts[run.host as usize];
     let Some(node) = host.node.as_ref().filter(|_| world.faults.is_judged(run.host)) else { return false };
@@ -133,31 +132,31 @@ fn subjects(world: &World, replica: &ReplicaKey, by: HostNo, on: NodeId) -> Subj
     Subjects::of_replica(replica, [by].into_iter().chain(world.by_id.get(&on).copied()))
 }
 
-/// The host of a node; the node itself if its host was set up anew since.
+/// Names a node by its host, or by its id if the host was reinstalled since.
 fn named(world: &World, node: NodeId) -> String {
     world.by_id.get(&node).map_or_else(|| format!("{node:?}"), |no| format!("host {no}"))
 }
 
-/// Judges some answers of a host at which promises are judged.
-fn judge(world: &mut World, no: HostNo, service: &ServiceKey, places: &[Place]) {
+/// Checks the given answers of a host.
+fn check_answers(world: &mut World, no: HostNo, service: &ServiceKey, places: &[Place]) {
     let host = &world.hosts[no as usize];
     let Some(node) = host.node.as_ref().filter(|_| !places.is_empty()) else { return };
     let is_alive = |on: NodeId| on == host.id || node_view::member(node, on) == Some(MemberState::Alive);
     let beside_alive = || world.answers.by(no, service, ..).any(|(_, on)| is_alive(*on));
-    // What is held of each node lies elsewhere in memory: with nothing between them, these looks wait for it together.
+    // Each node's entry is a cache miss. Looking them all up first lets the misses overlap.
     let known: Vec<_> = places.iter().map(|(_, on)| node_view::known(node, *on)).collect();
-    let lie = places.iter().zip(known).find_map(|((slot, on), known)| {
+    let wrong_answer = places.iter().zip(known).find_map(|((slot, on), known)| {
         let state = known.and_then(|known| known.state);
         if *on != host.id && matches!(state, Some(MemberState::Down | MemberState::Left)) {
-            return Some((*slot, *on, "whose node it holds down"));
+            return Some((*slot, *on, "whose node it has declared down"));
         }
         if state == Some(MemberState::Suspect) && beside_alive() {
-            return Some((*slot, *on, "whose node it suspects, beside others"));
+            return Some((*slot, *on, "whose node it suspects, though others are alive"));
         }
         let is_ready = known.is_some_and(|known| node_view::is_ready_on(known, service, *slot));
         (!is_ready).then_some((*slot, *on, "which it knows not to be ready"))
     });
-    if let Some((slot, on, why)) = lie {
+    if let Some((slot, on, why)) = wrong_answer {
         let replica = ReplicaKey { service: service.clone(), slot };
         let about = subjects(world, &replica, no, on);
         let (on, events) = (named(world, on), world.truth.last_events(&replica));
@@ -173,28 +172,28 @@ mod tests {
     use dunlin_gossip::rng::Seed;
 
     use super::*;
-    use crate::check::answers::Told;
+    use crate::check::answers::Reported;
     use crate::operators::service_key;
     use crate::scenario::parse;
     use crate::world::queue::SECOND;
 
     #[test]
-    fn what_is_not_ready_or_on_who_is_gone_is_doubted_wherever_it_stands() -> Result<(), String> {
+    fn unready_or_down_instances_are_flagged_at_any_position() -> Result<(), String> {
         let text = "name: x\nabout: y\nhosts: 3\nstart: running\nservices: [{name: web, replicas: 3}]\ntimeline: []\n\
                     settle: 1s\nend: 20s\n";
         let mut world = World::new(Arc::new(parse("x", text)?), Seed(1));
         world.advance(10 * SECOND);
         let web = service_key("web").ok_or("a name")?;
         let ready: Vec<Place> = world.answers.by(1, &web, ..).copied().collect();
-        assert!(are_whole(&world).is_ok() && ready.len() == 3, "{ready:?}");
+        assert!(check_complete(&world).is_ok() && ready.len() == 3, "{ready:?}");
         assert!(doubtful(&world, 1, &web, &BTreeSet::new()).is_empty());
         let gone = BTreeSet::from([ready[1].1]);
         let on_it: Vec<Place> = ready.iter().filter(|(_, on)| gone.contains(on)).copied().collect();
         assert_eq!(doubtful(&world, 1, &web, &gone), on_it);
-        // Before all that is ready, beside what is ready on another host, and behind all.
+        // Wrong answers before all ready ones, for a slot that is ready on another host, and after all ready ones.
         let other = world.hosts.iter().map(|host| host.id).find(|id| *id != ready[1].1).ok_or("there are three")?;
         let wrong = [0, 2, 9].map(|slot| (Slot::Number(slot), other));
-        world.answers.change(1, &web, &[], &Told { sure: wrong.to_vec(), ..Told::default() });
+        world.answers.change(1, &web, &[], &Reported { sure: wrong.to_vec(), ..Reported::default() });
         assert_eq!(doubtful(&world, 1, &web, &BTreeSet::new()), wrong);
         Ok(())
     }

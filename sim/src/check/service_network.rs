@@ -1,7 +1,7 @@
-//! The service network: a packet reaches the container that it is meant for or nobody, and in the end it arrives.
+//! The service network: a packet reaches the intended container or none, and eventually it arrives.
 //!
-//! The checker sends imagined packets through the rules of the sender's and the receiver's host, and looks which container
-//! really has the address there. At every look:
+//! The checker traces imaginary packets through the rules of the sending and the receiving host, and finds the
+//! container that really has the address. At every check:
 //!
 //! - a packet to a virtual address reaches no container of another service;
 //! - no packet reaches a container that shares no network with the sender;
@@ -26,9 +26,9 @@ use crate::world::host_network::Rules;
 use crate::world::workload::Process;
 
 const INVARIANT: &str = "service-network";
-/// In a world of up to so many hosts every packet is tried at every look.
+/// In a world of up to this many hosts, every check traces every packet.
 const SMALL: usize = 24;
-/// In a larger world one host sends at each look, to so many addresses of each kind.
+/// In a larger world, each check traces one host's packets to this many addresses of each kind.
 const SAMPLE: usize = 4;
 
 fn rules(host: &Host) -> Option<&Rules> {
@@ -53,7 +53,7 @@ fn deliver<'a>(world: &'a World, from: &'a Host, source: Ipv4Addr, target: Ipv4A
     containers(host).find(|(address, _)| *address == target).map(|(_, process)| process)
 }
 
-/// All addresses in a small world. In a large one a few, beginning at a place that depends on `turn`.
+/// All addresses in a small world. In a large one, a few from an offset that depends on `turn`.
 fn sample(world: &World, all: Vec<Ipv4Addr>, turn: usize) -> impl Iterator<Item = Ipv4Addr> + use<> {
     let (count, most) = (all.len(), if world.hosts.len() <= SMALL { usize::MAX } else { SAMPLE });
     all.into_iter().cycle().skip(turn % count.max(1)).take(count.min(most))
@@ -65,7 +65,7 @@ fn backends(rules: &Rules, service: &ServiceKey) -> Vec<Ipv4Addr> {
     backends.map(|backends| backends.addresses.clone()).unwrap_or_default()
 }
 
-/// Judges the rules that hold at every moment.
+/// Checks the rules that must hold at every moment.
 pub(super) fn check(world: &mut World) {
     let Some(network) = &world.scenario.service_network else { return };
     let turn = world.checks.turn;
@@ -108,10 +108,10 @@ fn shared_address<'a>(hosts: impl IntoIterator<Item = &'a Host>) -> Option<Strin
     })
 }
 
-/// Judges what has to hold once the cluster has settled.
+/// Checks the rules that must hold once the cluster has settled.
 pub(super) fn is_whole(world: &World) -> Result<(), Broken> {
     let Some(network) = &world.scenario.service_network else { return Ok(()) };
-    let hosts = || world.judged().filter(|host| host.is_up() && host.network.report.is_some());
+    let hosts = || world.checked_hosts().filter(|host| host.is_up() && host.network.report.is_some());
     let mut ready: BTreeMap<&ServiceKey, BTreeSet<Ipv4Addr>> = BTreeMap::new();
     for (address, process) in hosts().flat_map(containers).filter(|(_, it)| it.is_ready(world.now) && !it.is_stopping())
     {
@@ -123,7 +123,7 @@ pub(super) fn is_whole(world: &World) -> Result<(), Broken> {
     fault.map_or(Ok(()), |(about, detail)| Err(Broken { invariant: INVARIANT, about, detail }))
 }
 
-/// Something that a container of this host should have or reach, and does not.
+/// Describes an address or a connection that a container of this host lacks.
 fn gap(
     world: &World,
     network: &ServiceNetwork,

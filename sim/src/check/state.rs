@@ -6,15 +6,15 @@ use dunlin_gossip::model::{ReplicaKey, Service, ServiceKey};
 use serde::Serialize;
 
 use crate::scenario::{Scenario, Start};
-use crate::trace::causes::Trails;
-use crate::trace::concern::Concern;
+use crate::trace::causes::CauseTracker;
+use crate::trace::scope::ViolationScope;
 use crate::world::net::HostNo;
 use crate::world::queue::{Nanos, SECOND};
 
-/// A promise that was not kept.
+/// A broken invariant.
 #[derive(Clone, PartialEq, Debug, Default, Serialize)]
 pub struct Violation {
-    /// Which.
+    /// The name of the invariant.
     pub invariant: String,
     /// When, in virtual seconds.
     pub at_s: f64,
@@ -36,31 +36,31 @@ pub struct Violation {
 #[derive(Debug)]
 pub(crate) struct Checks {
     pub(crate) violations: Vec<Violation>,
-    /// What each of these is about, if it is about anybody.
-    pub(crate) concerns: Vec<Concern>,
-    /// What is looked for, in a run that is had again for that.
-    pub(crate) trails: Option<Box<Trails>>,
+    /// The subjects of each violation that has any.
+    pub(crate) scopes: Vec<ViolationScope>,
+    /// The causes to trace, in a run that is repeated for that purpose.
+    pub(crate) tracker: Option<Box<CauseTracker>>,
     pub(super) quiet_from: Nanos,
     pub(super) calm_from: Nanos,
-    /// When it ended that hosts lost packets.
+    /// When each lossy host was healed.
     pub(super) healed: BTreeMap<HostNo, Nanos>,
     pub(super) settle_by: Nanos,
     pub(super) membership_since: Option<Nanos>,
-    /// Who saw it otherwise when that was asked last.
+    /// The host that disagreed about membership at the last check.
     pub(super) doubted: HostNo,
     pub(super) state_since: Option<Nanos>,
-    /// Whether all held at the last look before `settle_by`, or has since.
+    /// Whether all invariants held at the last check before `settle_by`, or at any check since.
     pub(super) is_settled: bool,
     pub(super) last_settled: Option<Nanos>,
     pub(super) is_late: bool,
-    /// The last look, up to which hosts count how long their links have stood.
+    /// The time of the last check. Hosts count the lifetime of their links up to it.
     pub(crate) looked: Nanos,
-    /// The next one: all others in the queue are void.
-    pub(super) look_at: Nanos,
-    /// Whose names are judged next.
+    /// The time of the next check. Other check events in the queue are ignored.
+    pub(super) next_check: Nanos,
+    /// The host whose DNS answers are checked next.
     pub(super) turn: usize,
-    /// What the last agent wanted when it ended, and no other ran.
-    pub(super) last_word: Vec<(ServiceKey, std::sync::Arc<Service>)>,
+    /// The services that the last running agent wanted when it exited.
+    pub(super) last_wanted: Vec<(ServiceKey, std::sync::Arc<Service>)>,
 }
 
 impl Checks {
@@ -72,8 +72,8 @@ impl Checks {
         };
         Self {
             violations: Vec::new(),
-            concerns: Vec::new(),
-            trails: None,
+            scopes: Vec::new(),
+            tracker: None,
             quiet_from,
             calm_from: start + 5 * SECOND,
             healed: BTreeMap::new(),
@@ -85,23 +85,23 @@ impl Checks {
             last_settled: None,
             is_late: false,
             looked: 0,
-            look_at: 0,
+            next_check: 0,
             turn: 0,
-            last_word: Vec::new(),
+            last_wanted: Vec::new(),
         }
     }
 
-    /// These hosts lost packets, and no longer do: they are soon heard, but not at once.
+    /// Records that these hosts have stopped losing packets. Their peers need a moment to hear from them again.
     pub(crate) fn healed(&mut self, hosts: impl Iterator<Item = HostNo>, now: Nanos) {
         self.healed.extend(hosts.map(|host| (host, now)));
     }
 
-    /// True if a host was not among these just now.
+    /// True unless the host was still losing packets within the last second.
     pub(crate) fn is_heard(&self, host: HostNo, now: Nanos) -> bool {
         self.healed.get(&host).is_none_or(|at| at + SECOND <= now)
     }
 
-    /// True once the start is over, so that a member held down is a misjudgement and not a greeting that is still to come.
+    /// True once startup is over. Before that, a member may be declared down only because its greeting is still due.
     pub(crate) const fn is_calm(&self, now: Nanos) -> bool {
         now >= self.calm_from
     }

@@ -1,4 +1,4 @@
-//! What really happened, kept at the moment it happens. The checkers judge by this, never by a node's opinion.
+//! The ground truth: what really happened, recorded as it happens. Checkers rely on it and not on any node's view.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Display;
@@ -15,21 +15,21 @@ use crate::world::queue::Nanos;
 /// How many events about a replica a violation can show.
 const HISTORY: usize = 12;
 
-/// One process that runs now.
+/// A running process.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Run {
     pub(crate) host: HostNo,
     pub(crate) alloc: AllocId,
     pub(crate) version: u64,
     pub(crate) reserve: Resources,
-    /// The start of its host's agent under which it came up.
+    /// The boot of the agent that started it.
     pub(crate) boot: u32,
     pub(crate) ready: bool,
-    /// One at most may run.
-    pub(crate) is_lone: bool,
+    /// At most one process may run for its replica.
+    pub(crate) is_exclusive: bool,
 }
 
-/// Everything that is measured.
+/// The measurements of a run.
 #[derive(Debug, Default)]
 pub(crate) struct Figures {
     pub(crate) membership_converge: Samples,
@@ -53,68 +53,74 @@ pub(crate) struct Figures {
     pub(crate) reruns: u64,
     pub(crate) crowded: u64,
     pub(crate) overlaps: u64,
-    /// For each limit that a scenario may set, what comes nearest to breaking it.
+    /// The worst case for each limit that a scenario can set.
     pub(crate) cases: BTreeMap<&'static str, Case>,
 }
 
-/// Of a kind of time the longest, of what is counted the last.
+/// The example that a report gives for a limit: the longest of a duration, or the latest of a count.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Case {
-    /// When it was over,
+    /// When it ended.
     pub(crate) at: Nanos,
-    /// and how long it had taken: 0 for what is counted.
+    /// How long it took; 0 for a count.
     pub(crate) time: Nanos,
-    /// To whom it happened, in words.
+    /// A description of what was affected.
     pub(crate) what: String,
     pub(crate) about: Subjects,
 }
 
 impl Figures {
-    /// A replica was ready nowhere.
-    fn failed_over(&mut self, at: Nanos, since: Nanos, replica: &ReplicaKey) {
+    /// Records how long a replica was not ready anywhere.
+    fn record_failover(&mut self, at: Nanos, since: Nanos, replica: &ReplicaKey) {
         self.failover.add(at, at - since);
-        self.took("failover", at, since, || {
+        self.record_longest("failover", at, since, || {
             (Subjects::of_replica(replica, []), format!("{replica} from {} s", seconds(since)))
         });
     }
 
-    /// No replica of a service was ready, until this one was.
-    fn was_dark(&mut self, at: Nanos, since: Nanos, service: &ServiceKey, until: Option<&ReplicaKey>) {
+    /// Records how long a service had no ready replica. `until` is the replica that ended the outage.
+    fn record_outage(&mut self, at: Nanos, since: Nanos, service: &ServiceKey, until: Option<&ReplicaKey>) {
         self.dark.add(at, at - since);
-        self.took("dark", at, since, || {
+        self.record_longest("dark", at, since, || {
             let end = until.map_or_else(String::new, |replica| format!(", until {replica} was ready"));
             let about = Subjects { replica: until.cloned(), ..Subjects::of_service(service, []) };
             (about, format!("{service} from {} s{end}", seconds(since)))
         });
     }
 
-    /// A replica ran twice.
-    fn was_double(&mut self, at: Nanos, since: Nanos, replica: &ReplicaKey) {
+    /// Records how long a replica ran twice.
+    fn record_duplicate(&mut self, at: Nanos, since: Nanos, replica: &ReplicaKey) {
         self.duplicate.add(at, at - since);
-        self.took("duplicate", at, since, || {
+        self.record_longest("duplicate", at, since, || {
             (Subjects::of_replica(replica, []), format!("{replica} from {} s", seconds(since)))
         });
     }
 
-    /// All replicas of a deploy are ready, or it is over and one is not: which was the last, in words.
-    fn was_deployed(&mut self, at: Nanos, since: Nanos, replica: &ReplicaKey, last: impl Display) {
+    /// Records how long a deploy took, until all replicas were ready or the run ended. `last` names the slowest.
+    fn record_deploy(&mut self, at: Nanos, since: Nanos, replica: &ReplicaKey, last: impl Display) {
         self.deploy.add(at, at - since);
-        self.took("deploy", at, since, || {
+        self.record_longest("deploy", at, since, || {
             (Subjects::of_replica(replica, []), format!("from {} s{last}", seconds(since)))
         });
     }
 
-    /// A node answered with an instance that was gone.
-    fn was_stale(&mut self, at: Nanos, since: Nanos, by: HostNo, service: &ServiceKey, (slot, on): Instance) {
+    /// Records how long a node answered with a dead instance.
+    fn record_stale_answer(&mut self, at: Nanos, since: Nanos, by: HostNo, service: &ServiceKey, (slot, on): Instance) {
         self.dns_stale.add(at, at - since);
-        self.took("dns-stale", at, since, || {
+        self.record_longest("dns-stale", at, since, || {
             let replica = ReplicaKey { service: service.clone(), slot };
             let what = format!("host {by} answered with {replica} on host {on} from {} s", seconds(since));
             (Subjects::of_replica(&replica, [by, on]), what)
         });
     }
 
-    fn took(&mut self, limit: &'static str, at: Nanos, since: Nanos, describe: impl FnOnce() -> (Subjects, String)) {
+    fn record_longest(
+        &mut self,
+        limit: &'static str,
+        at: Nanos,
+        since: Nanos,
+        describe: impl FnOnce() -> (Subjects, String),
+    ) {
         let time = at - since;
         if self.cases.get(limit).is_none_or(|longest| time > longest.time) {
             let (about, what) = describe();
@@ -122,8 +128,8 @@ impl Figures {
         }
     }
 
-    /// Something was counted that a scenario may limit.
-    pub(crate) fn counted(&mut self, limit: &'static str, at: Nanos, about: Subjects, what: impl Display) {
+    /// Records the latest case of a count that a scenario can limit.
+    pub(crate) fn record_case(&mut self, limit: &'static str, at: Nanos, about: Subjects, what: impl Display) {
         self.cases.insert(limit, Case { at, time: 0, what: format!("{what} at {} s", seconds(at)), about });
     }
 }
@@ -131,7 +137,7 @@ impl Figures {
 /// A replica of a service on a host.
 pub(crate) type Instance = (Slot, HostNo);
 
-/// An instance that is dead but still answered with.
+/// A dead instance that is still in some DNS answers.
 #[derive(Debug)]
 struct Stale {
     since: Nanos,
@@ -146,51 +152,51 @@ struct Deploying {
     missing: BTreeSet<ReplicaKey>,
 }
 
-/// What the flock wants to run in the end.
+/// The desired state at the end of a run.
 #[derive(Debug, Default)]
 pub(crate) struct Wanted {
-    /// Services that have replicas, and at which version.
+    /// The version of each service that has replicas.
     pub(crate) services: BTreeMap<ServiceKey, u64>,
-    /// Of the replicas that are lost.
+    /// The lost replicas that are still wanted.
     pub(crate) replicas: BTreeSet<ReplicaKey>,
 }
 
-/// The truth.
+/// The ground truth about processes, and the measurements derived from it.
 #[derive(Debug, Default)]
 pub(crate) struct Truth {
     pub(crate) runs: BTreeMap<ReplicaKey, Vec<Run>>,
     pub(crate) figures: Figures,
-    /// Hosts that came back, or take work again, and when they took what for their share.
-    pub(crate) came: BTreeMap<HostNo, Vec<Nanos>>,
+    /// Hosts that came back or accept work again, with the times at which each took a replica to rebalance.
+    pub(crate) arrivals: BTreeMap<HostNo, Vec<Nanos>>,
     used: BTreeMap<HostNo, Resources>,
     double: BTreeMap<(ReplicaKey, u64), Nanos>,
     lost: BTreeMap<ReplicaKey, Nanos>,
-    /// Services of which nothing is ready any more, and since when.
+    /// Services without a ready replica, and since when.
     dark: BTreeMap<ServiceKey, Nanos>,
-    /// Replicas whose last process ended by itself, at which version, and whether it did what it should.
-    pub(crate) fallen: BTreeMap<ReplicaKey, (u64, bool)>,
-    /// Where each replica was started last, and as what.
+    /// Replicas whose last process exited by itself, with its version and whether it succeeded.
+    pub(crate) self_exited: BTreeMap<ReplicaKey, (u64, bool)>,
+    /// The host and allocation of each replica's last start.
     pub(crate) last_run: BTreeMap<ReplicaKey, (HostNo, AllocId)>,
     history: BTreeMap<ReplicaKey, VecDeque<String>>,
     stale: BTreeMap<ServiceKey, BTreeMap<Instance, Stale>>,
     deploying: Vec<Deploying>,
-    /// Slots of jobs that did what they should, at which version, where and when.
+    /// Where and when each job slot succeeded, by slot and version.
     finished: BTreeMap<(ReplicaKey, u64), (HostNo, Nanos)>,
-    /// Jobs of which a process ended otherwise, at which version.
+    /// The jobs and versions of which a process has failed.
     pub(crate) failed: BTreeSet<(ServiceKey, u64)>,
-    /// Runs of cron services that were begun: when they were due, and when a process of them came up last.
-    pub(crate) begun: BTreeMap<(ServiceKey, u64), Nanos>,
-    /// Where everything ran, while somebody wants a report.
+    /// When a process of each cron run last started, by service and due time.
+    pub(crate) cron_starts: BTreeMap<(ServiceKey, u64), Nanos>,
+    /// Where each replica ran over time. Set only if a report was requested.
     pub(crate) stays: Option<Stays>,
 }
 
 impl Truth {
-    /// What really runs on a host reserves so much.
+    /// The total reservation of the processes on a host.
     pub(crate) fn used(&self, host: HostNo) -> Resources {
         self.used.get(&host).copied().unwrap_or_default()
     }
 
-    /// Remembers something about a replica, for the report of a violation.
+    /// Adds an event to a replica's history, which violations quote.
     pub(crate) fn note(&mut self, at: Nanos, replica: &ReplicaKey, text: &str) {
         let history = self.history.entry(replica.clone()).or_default();
         if history.len() == HISTORY {
@@ -199,28 +205,28 @@ impl Truth {
         history.push_back(format!("{:.3}s {text}", seconds(at)));
     }
 
-    /// The last events about a replica.
+    /// The most recent events of a replica, as text.
     pub(crate) fn last_events(&self, replica: &ReplicaKey) -> String {
         let events = self.history.get(replica);
         events.map_or_else(String::new, |list| list.iter().cloned().collect::<Vec<_>>().join("; "))
     }
 
-    /// A process runs; `is_due` if an order or a host's share has its replica move.
+    /// Records a process start. `is_due` is true if a node order or rebalancing requires the replica to move.
     pub(crate) fn started(&mut self, at: Nanos, replica: &ReplicaKey, run: Run, is_due: bool) {
         self.note(at, replica, &format!("host {} starts {:?} (version {})", run.host, run.alloc, run.version));
         if let Some(stays) = &mut self.stays {
             stays.started(at, replica, run.host, run.alloc);
         }
-        self.fallen.remove(replica);
+        self.self_exited.remove(replica);
         let used = self.used.entry(run.host).or_default();
         *used = used.plus(&run.reserve);
         let before = self.last_run.insert(replica.clone(), (run.host, run.alloc));
         if let Some((before, _)) = before.filter(|(before, _)| *before != run.host) {
             self.figures.moves += 1;
-            // What died had to move, but once: it may run again and not be ready yet.
+            // A lost replica has to move, but only once. It counts as lost until it is ready, even if it already runs.
             if !is_due && (!self.lost.contains_key(replica) || self.runs.contains_key(replica)) {
                 let moved = format_args!("{replica} moved from host {before} to host {}", run.host);
-                self.figures.counted("surplus-moves", at, Subjects::of_replica(replica, [before, run.host]), moved);
+                self.figures.record_case("surplus-moves", at, Subjects::of_replica(replica, [before, run.host]), moved);
             }
         }
         let runs = self.runs.entry(replica.clone()).or_default();
@@ -230,46 +236,46 @@ impl Truth {
         }
     }
 
-    /// A process that has ended did what it should.
+    /// Records that a process exited successfully.
     pub(crate) fn finished(&mut self, at: Nanos, replica: &ReplicaKey, host: HostNo, version: u64) {
-        self.fallen.get_mut(replica).into_iter().for_each(|(_, is_well)| *is_well = true);
+        self.self_exited.get_mut(replica).into_iter().for_each(|(_, is_well)| *is_well = true);
         self.finished.entry((replica.clone(), version)).or_insert((host, at));
     }
 
-    /// When and where that was, if it ever was.
+    /// Where and when a job slot succeeded at this version, if it did.
     pub(crate) fn finish(&self, replica: &ReplicaKey, version: u64) -> Option<(HostNo, Nanos)> {
         self.finished.get(&(replica.clone(), version)).copied()
     }
 
-    /// When a slot of a run did what it should, at whatever version.
+    /// When a slot of a cron run succeeded, at any version.
     pub(crate) fn run_finish(&self, replica: &ReplicaKey) -> Option<Nanos> {
         let mut all = self.finished.range((replica.clone(), 0)..=(replica.clone(), u64::MAX));
         all.next().map(|(_, (_, at))| *at)
     }
 
-    /// When a slot of a run did what it should for the last time.
+    /// When the last successful slot of a cron run finished.
     pub(crate) fn last_finish_of_run(&self, service: &ServiceKey, due: u64) -> Option<Nanos> {
         let key = |slot| (ReplicaKey { service: service.clone(), slot }, 0);
         let all = self.finished.range(key(Slot::Run(due, 0))..key(Slot::Run(due, u32::MAX)));
         all.map(|(_, (_, at))| *at).max()
     }
 
-    /// A host died: what finished there just before is perhaps known to nobody.
-    pub(crate) fn unspread(&mut self, host: HostNo, after: Nanos) {
+    /// Forgets the jobs that finished on a host just before it crashed. No other node may know of them.
+    pub(crate) fn forget_recent_finishes(&mut self, host: HostNo, after: Nanos) {
         self.finished.retain(|_, (at, when)| *at != host || *when < after);
     }
 
-    /// A process that runs.
+    /// Finds a running process.
     pub(crate) fn run(&self, replica: &ReplicaKey, alloc: AllocId) -> Option<Run> {
         self.runs.get(replica)?.iter().find(|run| run.alloc == alloc).copied()
     }
 
-    /// True if a process runs that passes its probe.
+    /// True if the process runs and passes its probe.
     pub(crate) fn is_ready(&self, replica: &ReplicaKey, alloc: AllocId) -> bool {
         self.run(replica, alloc).is_some_and(|run| run.ready)
     }
 
-    /// A process would pass its probe from now on.
+    /// Records that a process has become ready.
     pub(crate) fn ready(&mut self, at: Nanos, replica: &ReplicaKey, alloc: AllocId) {
         self.note(at, replica, &format!("{alloc:?} is ready"));
         if let Some(stays) = &mut self.stays {
@@ -280,35 +286,35 @@ impl Truth {
         run.ready = true;
         let (host, version) = (run.host, run.version);
         if let Some(since) = self.lost.remove(replica) {
-            self.figures.failed_over(at, since, replica);
+            self.figures.record_failover(at, since, replica);
         }
         if let Some(since) = self.dark.remove(&replica.service) {
-            self.figures.was_dark(at, since, &replica.service, Some(replica));
+            self.figures.record_outage(at, since, &replica.service, Some(replica));
         }
         let stale = self.stale.get_mut(&replica.service).and_then(|all| all.remove(&(replica.slot, host)));
         if let Some(stale) = stale {
-            // It is back in the same place: the answers are right again.
+            // The replica is back on the same host, so the answers are correct again.
             let instance = (replica.slot, host);
             stale.answering.iter().for_each(|by| {
-                self.figures.was_stale(at, stale.since, by, &replica.service, instance);
+                self.figures.record_stale_answer(at, stale.since, by, &replica.service, instance);
             });
         }
         for deploy in self.deploying.iter_mut().filter(|d| d.version == version) {
             if deploy.missing.remove(replica) && deploy.missing.is_empty() {
-                self.figures.was_deployed(at, deploy.since, replica, format_args!(" until {replica} was ready"));
+                self.figures.record_deploy(at, deploy.since, replica, format_args!(" until {replica} was ready"));
             }
         }
         self.deploying.retain(|d| !d.missing.is_empty());
     }
 
-    /// A process runs and passes no probe any more.
+    /// Records that a running process has stopped passing its probe.
     pub(crate) fn hung(&mut self, at: Nanos, replica: &ReplicaKey, alloc: AllocId) {
         self.note(at, replica, &format!("{alloc:?} hangs"));
         let runs = self.runs.get_mut(replica).into_iter().flatten();
         runs.filter(|run| run.alloc == alloc).for_each(|run| run.ready = false);
     }
 
-    /// A process ended, or its host died with it.
+    /// Records that a process exited or died with its host.
     pub(crate) fn ended(&mut self, at: Nanos, replica: &ReplicaKey, alloc: AllocId, why: &str) {
         self.note(at, replica, &format!("{alloc:?} ends ({why})"));
         if let Some(stays) = &mut self.stays {
@@ -317,11 +323,11 @@ impl Truth {
         let Some(runs) = self.runs.get_mut(replica) else { return };
         let Some(index) = runs.iter().position(|r| r.alloc == alloc) else { return };
         let run = runs.swap_remove(index);
-        self.fallen.insert(replica.clone(), (run.version, false));
+        self.self_exited.insert(replica.clone(), (run.version, false));
         if runs.iter().filter(|r| r.version == run.version).count() == 1
             && let Some(since) = self.double.remove(&(replica.clone(), run.version))
         {
-            self.figures.was_double(at, since, replica);
+            self.figures.record_duplicate(at, since, replica);
         }
         if runs.is_empty() {
             self.runs.remove(replica);
@@ -330,15 +336,15 @@ impl Truth {
         *used = used.minus(&run.reserve);
     }
 
-    /// A replica has lost its last process to a fault.
-    pub(crate) fn bereft(&mut self, at: Nanos, replica: &ReplicaKey) {
+    /// Starts a failover if a fault has taken the replica's last process.
+    pub(crate) fn start_failover(&mut self, at: Nanos, replica: &ReplicaKey) {
         if !self.runs.contains_key(replica) {
             self.lost.entry(replica.clone()).or_insert(at);
         }
     }
 
-    /// A service that goes on has lost a ready process to a fault: is any other ready?
-    pub(crate) fn dims(&mut self, at: Nanos, service: &ServiceKey) {
+    /// Starts an outage if a long-running service has no ready process left after a fault.
+    pub(crate) fn check_outage(&mut self, at: Nanos, service: &ServiceKey) {
         let first = ReplicaKey { service: service.clone(), slot: Slot::Number(0) };
         let of_service = self.runs.range(first..).take_while(|(replica, _)| replica.service == *service);
         if !of_service.flat_map(|(_, runs)| runs).any(|run| run.ready) {
@@ -346,55 +352,55 @@ impl Truth {
         }
     }
 
-    /// Since when a replica runs twice at a version.
+    /// Since when a replica has been running twice at a version.
     pub(crate) fn double_since(&self, replica: &ReplicaKey, version: u64) -> Option<Nanos> {
         self.double.get(&(replica.clone(), version)).copied()
     }
 
-    /// Since when a replica is lost, or runs twice.
-    pub(crate) fn amiss_since(&self, replica: &ReplicaKey) -> Option<Nanos> {
+    /// Since when a replica has been lost or running twice.
+    pub(crate) fn unhealthy_since(&self, replica: &ReplicaKey) -> Option<Nanos> {
         let mut double = self.double.range((replica.clone(), 0)..=(replica.clone(), u64::MAX));
         self.lost.get(replica).or_else(|| double.next().map(|(_, since)| since)).copied()
     }
 
-    /// The replicas of a service to which anything ever happened, those first that are not ready.
+    /// All replicas of a service that have a history. Those that are not ready come first.
     pub(crate) fn known(&self, service: &ServiceKey) -> Vec<&ReplicaKey> {
         let mut known: Vec<&ReplicaKey> = self.history.keys().filter(|replica| replica.service == *service).collect();
         known.sort_by_key(|replica| self.runs.get(*replica).into_iter().flatten().any(|run| run.ready));
         known
     }
 
-    /// Nobody waits for anything any more.
+    /// Stops timing all failovers, outages and deploys.
     pub(crate) fn forget_losses(&mut self) {
         self.lost.clear();
         self.dark.clear();
         self.deploying.clear();
     }
 
-    /// Services are written anew, with such a mode from now on; none: this one is not. Nobody waits for an earlier
-    /// deploy of them. But no write ends an outage: what was lost or dark is so until it is ready, or not wanted. The
-    /// slots of a job begin anew.
-    pub(crate) fn written(&mut self, anew: impl Fn(&ServiceKey) -> Option<Mode>) {
+    /// Records a write. `new_mode` returns the new mode of each written service, and `None` for the others. Earlier
+    /// deploys of the written services are no longer timed. A write does not end a failover or an outage, unless the
+    /// replica or service is no longer wanted. The slots of a job start over.
+    pub(crate) fn record_write(&mut self, new_mode: impl Fn(&ServiceKey) -> Option<Mode>) {
         let is_missed = |mode: Mode, slot| mode.job().is_none() && mode.has(slot);
-        self.lost.retain(|replica, _| anew(&replica.service).is_none_or(|mode| is_missed(mode, replica.slot)));
-        self.dark.retain(|service, _| anew(service).is_none_or(|mode| mode.count() != Some(0)));
-        self.deploying.iter_mut().for_each(|d| d.missing.retain(|replica| anew(&replica.service).is_none()));
+        self.lost.retain(|replica, _| new_mode(&replica.service).is_none_or(|mode| is_missed(mode, replica.slot)));
+        self.dark.retain(|service, _| new_mode(service).is_none_or(|mode| mode.count() != Some(0)));
+        self.deploying.iter_mut().for_each(|d| d.missing.retain(|replica| new_mode(&replica.service).is_none()));
         self.deploying.retain(|d| !d.missing.is_empty());
     }
 
-    /// Replicas that were lost, and are ready nowhere yet.
+    /// The lost replicas that are not ready anywhere yet.
     pub(crate) fn lost(&self) -> impl Iterator<Item = &ReplicaKey> {
         self.lost.keys()
     }
 
-    /// A deploy was submitted: these replicas shall run at this version.
+    /// Starts to time a deploy, until all `missing` replicas are ready at this version.
     pub(crate) fn deploying(&mut self, at: Nanos, version: u64, missing: BTreeSet<ReplicaKey>) {
         if !missing.is_empty() {
             self.deploying.push(Deploying { since: at, version, missing });
         }
     }
 
-    /// An instance died while these nodes answered with it.
+    /// Records that an instance died while these nodes still answered with it.
     pub(crate) fn stale_names(&mut self, at: Nanos, replica: &ReplicaKey, host: HostNo, answering: HostSet) {
         if !answering.is_empty() {
             let of_service = self.stale.entry(replica.service.clone()).or_default();
@@ -402,7 +408,7 @@ impl Truth {
         }
     }
 
-    /// A node's answer about a service changed, at some instances or at any; `answers` tells whether it has one now.
+    /// Records a change of a node's answers at the instances `changed` (`None`: any). `answers` tests the new answers.
     pub(crate) fn names_changed(
         &mut self,
         at: Nanos,
@@ -419,7 +425,7 @@ impl Truth {
         for instance in changed {
             let Some(entry) = of_service.get_mut(&instance).filter(|_| !answers(instance)) else { continue };
             if entry.answering.remove(by) {
-                self.figures.was_stale(at, entry.since, by, service, instance);
+                self.figures.record_stale_answer(at, entry.since, by, service, instance);
             }
             if entry.answering.is_empty() {
                 of_service.remove(&instance);
@@ -430,7 +436,7 @@ impl Truth {
         }
     }
 
-    /// A node answers nobody any more.
+    /// Records that a node has stopped serving DNS.
     pub(crate) fn stops_answering(&mut self, host: HostNo) {
         self.stale.retain(|_, of_service| {
             of_service.retain(|_, entry| {
@@ -441,22 +447,22 @@ impl Truth {
         });
     }
 
-    /// Duplicates, outages, failovers and deploys that never ended count up to the end: all but the first of what is
-    /// wanted still.
+    /// Counts unfinished duplicates, outages, failovers and deploys up to the end of the run. Except for duplicates,
+    /// they count only if the replica or service is still wanted.
     pub(crate) fn close(&mut self, at: Nanos, wanted: &Wanted) {
         let lost = self.lost.iter().filter(|(replica, _)| wanted.replicas.contains(replica));
-        lost.for_each(|(replica, since)| self.figures.failed_over(at, *since, replica));
+        lost.for_each(|(replica, since)| self.figures.record_failover(at, *since, replica));
         let dark =
             std::mem::take(&mut self.dark).into_iter().filter(|(service, _)| wanted.services.contains_key(service));
-        dark.for_each(|(service, since)| self.figures.was_dark(at, since, &service, None));
+        dark.for_each(|(service, since)| self.figures.record_outage(at, since, &service, None));
         for deploy in std::mem::take(&mut self.deploying) {
             let is_wanted = |replica: &&ReplicaKey| wanted.services.get(&replica.service) == Some(&deploy.version);
             if let Some(replica) = deploy.missing.iter().find(is_wanted) {
-                self.figures.was_deployed(at, deploy.since, replica, format_args!(", and {replica} never was ready"));
+                self.figures.record_deploy(at, deploy.since, replica, format_args!(", and {replica} never was ready"));
             }
         }
         for ((replica, _), since) in std::mem::take(&mut self.double) {
-            self.figures.was_double(at, since, &replica);
+            self.figures.record_duplicate(at, since, &replica);
         }
     }
 }
@@ -473,15 +479,15 @@ mod tests {
 
     fn run(host: HostNo, alloc: u64) -> Run {
         let reserve = Resources { cpu_milli: 5, memory_bytes: 5 };
-        Run { host, alloc: AllocId(alloc), version: 1, reserve, boot: 1, ready: false, is_lone: false }
+        Run { host, alloc: AllocId(alloc), version: 1, reserve, boot: 1, ready: false, is_exclusive: false }
     }
 
     #[test]
-    fn a_move_is_surplus_unless_it_is_due_or_the_first_after_a_death() -> Result<(), Box<dyn std::error::Error>> {
+    fn move_is_surplus_unless_required_or_first_after_crash() -> Result<(), Box<dyn std::error::Error>> {
         let (replica, mut truth) = (replica()?, Truth::default());
         truth.started(10, &replica, run(0, 1), false);
         truth.ended(20, &replica, AllocId(1), "its host dies");
-        truth.bereft(20, &replica);
+        truth.start_failover(20, &replica);
         for (at, host, is_due, last) in [(30, 1, false, None), (40, 2, false, Some(40)), (50, 3, true, Some(40))] {
             truth.started(at, &replica, run(host, at), is_due);
             assert_eq!(truth.figures.cases.get("surplus-moves").map(|case| case.at), last, "at {at}");
@@ -490,7 +496,7 @@ mod tests {
     }
 
     #[test]
-    fn duplicates_moves_and_failovers_are_measured_from_what_ran() -> Result<(), Box<dyn std::error::Error>> {
+    fn duplicates_moves_and_failovers_are_measured_from_process_events() -> Result<(), Box<dyn std::error::Error>> {
         let replica = replica()?;
         let mut truth = Truth::default();
         truth.started(10, &replica, run(0, 1), false);
@@ -499,7 +505,7 @@ mod tests {
         truth.ended(50, &replica, AllocId(1), "killed");
         assert_eq!(truth.figures.duplicate.quantile(1, 1), Some(30));
         truth.ended(60, &replica, AllocId(2), "killed");
-        truth.bereft(60, &replica);
+        truth.start_failover(60, &replica);
         truth.started(70, &replica, run(1, 3), false);
         truth.ready(75, &replica, AllocId(3));
         assert_eq!(truth.figures.failover.quantile(1, 1), Some(15));

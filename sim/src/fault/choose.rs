@@ -1,4 +1,4 @@
-//! Which hosts a fault hits. Choices look at the world, never into a node.
+//! Chooses the hosts that a fault hits. The choice depends on the world and never on a node's state.
 
 use dunlin_gossip::rng::Rng;
 
@@ -7,7 +7,7 @@ use crate::world::World;
 use crate::world::net::HostNo;
 
 impl World {
-    /// Those of `from` that a target means; the first so many of them if it is a number.
+    /// The hosts of `from` that match a target. For a count, that many are picked at random.
     pub(super) fn among(&self, target: &Target, mut from: Vec<HostNo>, rng: &mut Rng) -> Vec<HostNo> {
         match target {
             Target::Hosts(hosts) => hosts.iter().copied().filter(|no| from.contains(no)).collect(),
@@ -23,7 +23,7 @@ impl World {
         }
     }
 
-    /// Hosts whose agent runs: first those whose disks were saved, then any.
+    /// Resolves a target. For a count it picks hosts with a running agent, first those whose disks were saved.
     pub(super) fn choose(&self, target: &Target, rng: &mut Rng) -> Vec<HostNo> {
         let Target::Count(count) = target else {
             return self.among(target, (0..self.host_count()).collect(), rng);
@@ -38,7 +38,7 @@ impl World {
         chosen
     }
 
-    /// Like `choose`, but hosts on which something runs come first: the death of an idle host shows little.
+    /// Like `choose`, but prefers hosts that run a process, because the crash of an idle host tests little.
     pub(super) fn choose_busy(&self, target: &Target, rng: &mut Rng) -> Vec<HostNo> {
         let Target::Count(count) = target else { return self.choose(target, rng) };
         let saved = &self.faults.saved;
@@ -49,14 +49,14 @@ impl World {
         all
     }
 
-    /// Where operators say something: at agents that answer, unless the scenario says where.
-    pub(super) fn who_answers(&self, target: &Target, rng: &mut Rng) -> Vec<HostNo> {
+    /// Resolves a target among the responsive agents, to which operators send their requests.
+    pub(super) fn choose_responsive(&self, target: &Target, rng: &mut Rng) -> Vec<HostNo> {
         let up: Vec<HostNo> = self.hosts.iter().filter(|host| host.answers(self.now)).map(|host| host.no).collect();
         self.among(target, up, rng)
     }
 
-    /// Of which nodes something is ordered: what is taken back was ordered before, and what runs something is drained first.
-    pub(super) fn who_is_ordered(&self, how: &Order, target: &Target, rng: &mut Rng) -> Vec<HostNo> {
+    /// Resolves the target of a node order. An undo picks hosts that had orders, and a drain prefers busy hosts.
+    pub(super) fn choose_for_order(&self, how: &Order, target: &Target, rng: &mut Rng) -> Vec<HostNo> {
         match how {
             Order::Drain(_) | Order::Remove | Order::Taint(_) | Order::Label(_) => self.choose_busy(target, rng),
             Order::Cordon => self.choose(target, rng),
@@ -66,13 +66,13 @@ impl World {
         }
     }
 
-    /// Pairs, one after the other in one list.
+    /// Chooses pairs of hosts, flattened into one list.
     pub(super) fn pairs(&self, target: &Target, rng: &mut Rng) -> Vec<HostNo> {
         let Target::Count(count) = target else { return self.choose(target, rng) };
         let hosts = u64::from(self.host_count());
         let mut draw = || u32::try_from(rng.below(hosts)).unwrap_or(0);
         let drawn = (0..count.among(self.host_count())).map(|_| [draw(), draw()]);
-        // Nobody has a link with himself: the next one will do.
+        // A host cannot pair with itself, so the next host is taken.
         let apart = drawn.map(|[a, b]| if a == b { [a, (b + 1) % self.host_count().max(1)] } else { [a, b] });
         apart.filter(|[a, b]| a != b).flatten().collect()
     }

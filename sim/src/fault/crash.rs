@@ -1,4 +1,4 @@
-//! Deaths and returns, and the calm in which a core must come to terms without the rest.
+//! Crashes and restarts, and the calm phase, in which a core of hosts must converge without the rest.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,7 +9,7 @@ use dunlin_gossip::rng::Rng;
 use dunlin_gossip::wire::WireVersion;
 
 use crate::check::p5_jobs;
-use crate::scenario::{Action, Crash, Cut, DiskFate, Target};
+use crate::scenario::{Action, Crash, Cut, DiskState, Target};
 use crate::trace::failover::Loss;
 use crate::world::World;
 use crate::world::event::Event;
@@ -17,58 +17,58 @@ use crate::world::net::HostNo;
 use crate::world::queue::{MS, Nanos};
 use crate::world::workload::{Process, ProcessStep};
 
-/// How far a clock is behind after `restart: old-disk-and-clock`. More than the time since the disk was saved, so that the
-/// next boot's generation is one that the flock has seen already.
+/// How far `restart: old-disk-and-clock` sets a clock back. It exceeds the age of the saved disk, so the next boot gets
+/// a generation that the cluster has already seen.
 const SET_BACK_MS: i64 = 120_000;
 
 impl World {
-    pub(super) fn host_dies(&mut self, no: HostNo) {
+    pub(super) fn crash_host(&mut self, no: HostNo) {
         if !self.hosts[no as usize].is_on {
             return;
         }
-        self.faults.bite("crash-hosts");
+        self.faults.count_effect("crash-hosts");
         self.faults.dead.insert(no, (self.now, BTreeSet::new()));
-        self.truth.unspread(no, self.now.saturating_sub(p5_jobs::SPREADS));
+        self.truth.forget_recent_finishes(no, self.now.saturating_sub(p5_jobs::SPREAD_TIME));
         let now = self.now;
-        self.chronicle.iter_mut().for_each(|chronicle| chronicle.failovers.host_died(now, no));
+        self.run_log.iter_mut().for_each(|run_log| run_log.failovers.record_crash(now, no));
         let host = &mut self.hosts[no as usize];
         host.is_on = false;
         host.power += 1;
-        self.agent_ends(no);
+        self.stop_agent(no);
         let host = &mut self.hosts[no as usize];
         let processes = std::mem::take(&mut host.processes.all);
         for (alloc, Process { replica, behaviour, .. }) in processes.into_iter().filter(|(_, p)| p.runs()) {
             self.process_lost(no, &replica, alloc, behaviour, "its host dies");
-            self.truth.fallen.remove(&replica);
-            // What is on each host has nowhere else to go.
+            self.truth.self_exited.remove(&replica);
+            // A replica of a global service cannot move to another host.
             if !matches!(replica.slot, Slot::Node(_)) {
-                self.truth.bereft(self.now, &replica);
-                let chronicle = self.chronicle.iter_mut();
-                chronicle.for_each(|chronicle| chronicle.failovers.lost(now, &replica, no, Loss::Death));
+                self.truth.start_failover(self.now, &replica);
+                let run_log = self.run_log.iter_mut();
+                run_log.for_each(|run_log| run_log.failovers.record_loss(now, &replica, no, Loss::Death));
                 self.truth.figures.moves_minimum += 1;
             }
         }
     }
 
-    /// One agent after the other ends and is started again, as by an upgrade of the package all over the flock.
+    /// Restarts the agents one after another, as in a rolling upgrade of the cluster.
     pub(super) fn roll(&mut self, hosts: &[HostNo], within: Nanos, down: Nanos, version: Option<WireVersion>) {
         let count = hosts.len() as u64;
         for (turn, host) in (0..).zip(hosts) {
             let (at, hosts) = (within * turn / count, Target::Hosts(vec![*host]));
             self.later(at, Action::Crash { what: Crash::Agents, hosts: hosts.clone() });
-            self.later(at + down, Action::Restart { hosts: Some(hosts), disk: DiskFate::Kept, version });
+            self.later(at + down, Action::Restart { hosts: Some(hosts), disk: DiskState::Kept, version });
         }
     }
 
-    pub(super) fn restart(&mut self, hosts: Vec<HostNo>, fate: DiskFate, version: Option<WireVersion>) {
+    pub(super) fn restart(&mut self, hosts: Vec<HostNo>, fate: DiskState, version: Option<WireVersion>) {
         for no in hosts {
             self.faults.dead.remove(&no);
             if self.hosts[no as usize].is_up() {
                 continue;
             }
-            self.faults.bite("restart");
-            if !self.hosts[no as usize].is_on || fate == DiskFate::Lost {
-                self.truth.came.entry(no).or_default();
+            self.faults.count_effect("restart");
+            if !self.hosts[no as usize].is_on || fate == DiskState::Lost {
+                self.truth.arrivals.entry(no).or_default();
             }
             self.disk_after(no, fate);
             let host = &mut self.hosts[no as usize];
@@ -78,49 +78,49 @@ impl World {
             let at = self.now + host.rng.range(10 * MS..100 * MS);
             self.queue.push(at, Event::AgentStarts { host: no, power: host.power });
             match changed {
-                Ordering::Greater => self.faults.bite("upgrade"),
-                Ordering::Less => self.faults.bite("downgrade"),
+                Ordering::Greater => self.faults.count_effect("upgrade"),
+                Ordering::Less => self.faults.count_effect("downgrade"),
                 Ordering::Equal => {}
             }
         }
     }
 
-    fn disk_after(&mut self, no: HostNo, fate: DiskFate) {
+    fn disk_after(&mut self, no: HostNo, fate: DiskState) {
         let host = &mut self.hosts[no as usize];
         match fate {
-            DiskFate::Kept => {}
-            DiskFate::Old | DiskFate::OldAndSlow => {
-                if fate == DiskFate::OldAndSlow {
+            DiskState::Kept => {}
+            DiskState::Old | DiskState::OldAndSlow => {
+                if fate == DiskState::OldAndSlow {
                     host.clock.skew_ms -= SET_BACK_MS;
                 }
                 let Some(mut image) = host.disk.saved.take() else { return };
                 let differs = host.disk.image.differs(&mut image);
                 host.disk.image = image;
                 if differs {
-                    self.faults.bite("old-disk");
+                    self.faults.count_effect("old-disk");
                     self.disk_replaced(no);
                 }
             }
-            DiskFate::Lost => {
+            DiskState::Lost => {
                 host.power += 1;
                 let processes = std::mem::take(&mut host.processes.all);
                 for (alloc, Process { replica, behaviour, .. }) in processes.into_iter().filter(|(_, p)| p.runs()) {
-                    self.process_lost(no, &replica, alloc, behaviour, "its host is set up anew");
-                    self.truth.fallen.remove(&replica);
+                    self.process_lost(no, &replica, alloc, behaviour, "its host is reinstalled");
+                    self.truth.self_exited.remove(&replica);
                 }
                 let host = &mut self.hosts[no as usize];
                 let before = host.id;
-                host.set_up_anew(self.seed);
+                host.reinstall(self.seed);
                 self.faults.keys += 1;
                 host.key = self.faults.keys;
                 self.by_id.replace(&before, host.id, no);
-                self.faults.bite("lost-disk");
+                self.faults.count_effect("lost-disk");
                 self.disk_replaced(no);
             }
         }
     }
 
-    /// Something happens to running processes.
+    /// Applies a step, such as a kill or a hang, to the running processes that the target selects.
     pub(super) fn strike_processes(&mut self, target: &Target, word: &'static str, step: ProcessStep, rng: &mut Rng) {
         let mut running: Vec<(HostNo, ReplicaKey, AllocId)> = self
             .truth
@@ -137,7 +137,7 @@ impl World {
             Target::Zone(zone) => running.retain(|(host, _, _)| self.net.zone_of(*host) == *zone),
         }
         for (host, replica, alloc) in running {
-            self.faults.bite(word);
+            self.faults.count_effect(word);
             self.truth.note(self.now, &replica, &format!("{word} hits {alloc:?}"));
             let Some(process) = self.hosts[host as usize].processes.all.get(&alloc) else { continue };
             let (power, attempt) = (self.hosts[host as usize].power, process.attempt);
@@ -145,8 +145,8 @@ impl World {
         }
     }
 
-    /// Of these hosts the largest part that can come to know of each other: one's disk must say that the other belongs. An
-    /// admission that was on no other disk than those that were lost is not known to anybody but who was admitted.
+    /// The largest group of these hosts that can discover each other. Two hosts are connected if either one's disk
+    /// lists the other as a member. If all other disks with an admission were lost, only the admitted host knows of it.
     fn acquainted(&mut self, mut hosts: BTreeSet<HostNo>) -> BTreeSet<HostNo> {
         let newcomers: BTreeSet<HostNo> =
             hosts.iter().copied().filter(|no| !self.hosts[*no as usize].is_admitted).collect();
@@ -172,23 +172,23 @@ impl World {
         largest
     }
 
-    /// Faults end among the core; all others stand still out of its reach, from now on and for good (TigerBeetle's liveness
-    /// mode: what is left must come to terms, and nobody else may help).
+    /// Starts the calm phase. All faults in the core end, and all other hosts are cut off and paused forever. The core
+    /// must then converge without help, as in TigerBeetle's liveness mode.
     pub(super) fn calm(&mut self, core: Vec<HostNo>) {
         let core = self.acquainted(core.into_iter().collect());
         let rest: Vec<HostNo> = self.hosts.iter().map(|host| host.no).filter(|no| !core.contains(no)).collect();
         self.net.heal();
         self.net.conditions = crate::world::net::Conditions::default();
         self.net.cut(Cut::Apart, &rest);
-        self.strikes(&rest, Loss::Cut);
+        self.record_unreachable(&rest, Loss::Cut);
         self.cuts_changed();
         for no in rest {
             self.hosts[no as usize].paused_until = Nanos::MAX;
             self.truth.stops_answering(no);
         }
-        self.faults.bite("calm");
+        self.faults.count_effect("calm");
         for no in &core {
-            if self.hosts[*no as usize].clock.stands_until > self.now {
+            if self.hosts[*no as usize].clock.suspended_until > self.now {
                 self.suspend(*no, self.now);
             }
             let host = &mut self.hosts[*no as usize];

@@ -1,8 +1,8 @@
-//! Faults: what the timeline does to the world, and the proof that each of them did something.
+//! Applies the timeline's faults to the world, and checks that each of them had an effect.
 //!
-//! Whatever is drawn for a line of the timeline (which hosts, when they are clogged) is drawn from a generator of that line,
-//! so that leaving out another line changes nothing of it. What was drawn goes into the script: the same run with every
-//! choice made. Faults act on hosts and network alone; they never touch a node.
+//! Each step of the timeline has its own generator for its random choices (which hosts, when they are clogged), so
+//! removing one step does not change the others. The choices are recorded in the script, which describes the same run
+//! with nothing left to chance. Faults act only on hosts and the network, never inside a node.
 
 mod choose;
 mod crash;
@@ -17,7 +17,7 @@ use dunlin_gossip::limits::MAX_CLOCK_AHEAD;
 use dunlin_gossip::rng::Rng;
 use dunlin_gossip::wire::WireVersion;
 
-use crate::scenario::{Action, Crash, Cut, DiskFate, ServiceLine, Spoil, Start, Step, Target};
+use crate::scenario::{Action, Crash, Cut, DiskState, ServiceLine, Spoil, Start, Step, Target};
 use crate::trace::measure::seconds;
 use crate::world::World;
 use crate::world::event::Event;
@@ -27,13 +27,14 @@ use crate::world::queue::Nanos;
 use crate::world::workload::ProcessStep;
 
 impl World {
-    /// Does the next line of the timeline. In the calm, what cuts that take turns had still in store is void.
+    /// Runs a step of the timeline. Steps that are still queued in the calm phase, such as periodic cuts, are skipped.
     pub(crate) fn step(&mut self, index: usize) {
         let Some(step) = self.timeline.get(index).filter(|_| self.faults.core.is_none()) else { return };
         let mut rng = self.seed.split("step").nth(index as u64).rng();
         let (word, mut wanted) = (step.action.word(), step.action.clone());
         let mut action = self.decide(wanted.clone(), &mut rng);
-        // What a line leads to may be overtaken by the next one, and a smaller world goes without those about hosts that it lacks.
+        // Only the scenario's own steps must hit a host: a later step can preempt a generated one. Steps about hosts
+        // that a smaller world lacks are exempt too.
         let lacks = |hosts: &[HostNo]| !hosts.is_empty() && hosts.iter().all(|no| *no >= self.host_count());
         let is_meant = index < self.scenario.timeline.len()
             && !matches!(wanted.target(), Some(Target::Hosts(hosts)) if lacks(hosts));
@@ -51,7 +52,7 @@ impl World {
         self.act(action, &mut rng);
     }
 
-    /// Makes the choices that an action leaves open.
+    /// Makes the random choices of an action.
     fn decide(&mut self, mut action: Action, rng: &mut Rng) -> Action {
         let is_about_busy = matches!(
             action,
@@ -62,18 +63,18 @@ impl World {
                 }
         );
         match &mut action {
-            // How many processes is not which hosts.
-            Action::Crash { what: Crash::Processes | Crash::Wits, hosts: Target::Count(_) } => {}
+            // This count is a number of processes, so there are no hosts to choose.
+            Action::Crash { what: Crash::Processes | Crash::HungProcesses, hosts: Target::Count(_) } => {}
             Action::Deploy { at, .. }
             | Action::Scale { at, .. }
             | Action::Rollout { at, .. }
             | Action::Remove { at }
             | Action::WriteLoop { at, .. }
             | Action::Poison { at, .. } => {
-                *at = Target::Hosts(self.who_answers(at, rng));
+                *at = Target::Hosts(self.choose_responsive(at, rng));
             }
             Action::Restart { hosts, .. } => {
-                // Who has power and is not admitted yet stands at a door.
+                // A host that is on but not admitted yet is joining, and does not count as dead.
                 let is_dead = |host: &&Host| !host.is_up() && (host.is_admitted || !host.is_on);
                 let dead = self.hosts.iter().filter(is_dead).map(|host| host.no).collect();
                 *hosts = Some(Target::Hosts(match hosts {
@@ -81,7 +82,7 @@ impl World {
                     Some(target) => self.among(target, dead, rng),
                 }));
             }
-            Action::Order { how, hosts } => *hosts = Target::Hosts(self.who_is_ordered(how, hosts, rng)),
+            Action::Order { how, hosts } => *hosts = Target::Hosts(self.choose_for_order(how, hosts, rng)),
             Action::Cut { how: Cut::Pairs | Cut::HalfPairs, hosts } => *hosts = Target::Hosts(self.pairs(hosts, rng)),
             action => {
                 if let Some(target) = action.target() {
@@ -102,7 +103,7 @@ impl World {
         match action {
             Action::Deploy { at, files } => self.deploy(&named(at), files),
             Action::Scale { service, replicas, at } => self.scale(&service, replicas, &named(at)),
-            Action::Rollout { service, order, at } => self.say_rollout(&service, order, &named(at)),
+            Action::Rollout { service, order, at } => self.order_rollout(&service, order, &named(at)),
             Action::Remove { at } => self.remove(&named(at)),
             Action::Order { how, hosts } => named(hosts).into_iter().for_each(|host| self.order(&how, host)),
             Action::Poison { at, place, first } => {
@@ -117,28 +118,30 @@ impl World {
             Action::Crash { what: Crash::Processes, hosts } => {
                 self.strike_processes(&hosts, word, ProcessStep::End(Exit::Signal(9)), rng);
             }
-            Action::Crash { what: Crash::Wits, hosts } => self.strike_processes(&hosts, word, ProcessStep::Hang, rng),
+            Action::Crash { what: Crash::HungProcesses, hosts } => {
+                self.strike_processes(&hosts, word, ProcessStep::Hang, rng)
+            }
             Action::Crash { what: Crash::Agents, hosts } => {
                 for no in named(hosts) {
-                    self.faults.bite(word);
-                    self.agent_ends(no);
+                    self.faults.count_effect(word);
+                    self.stop_agent(no);
                 }
             }
             Action::Crash { what: Crash::InTurn { within, down, version }, hosts } => {
                 self.roll(&named(hosts), within, down, version);
             }
-            Action::Crash { what: Crash::Hosts, hosts } => named(hosts).into_iter().for_each(|no| self.host_dies(no)),
+            Action::Crash { what: Crash::Hosts, hosts } => named(hosts).into_iter().for_each(|no| self.crash_host(no)),
             Action::Restart { hosts, disk, version } => {
                 self.restart(hosts.map_or_else(Vec::new, named), disk, version);
             }
             Action::Cut { how, hosts } => self.cut(how, named(hosts), rng),
             Action::Heal(None) => {
-                self.losses_end();
+                self.record_losses_healed();
                 self.net.heal();
                 self.cuts_changed();
             }
             Action::Heal(Some(hosts)) => {
-                self.losses_end();
+                self.record_losses_healed();
                 self.net.heal_around(&named(hosts));
                 self.cuts_changed();
             }
@@ -148,27 +151,27 @@ impl World {
         }
     }
 
-    /// What the timeline asked for and did not happen: a fault that does not bite proves nothing, nor does a line that meets nobody
-    /// where another one of its kind does.
-    pub(crate) fn toothless(&self) -> Vec<(&'static str, String)> {
+    /// Lists the faults that had no effect, and the steps that hit no host even if others of their kind did. Such a
+    /// scenario proves nothing about them.
+    pub(crate) fn ineffective_faults(&self) -> Vec<(&'static str, String)> {
         if self.scenario.may_miss {
             return Vec::new();
         }
         let mut words: BTreeSet<&'static str> = BTreeSet::new();
         for step in &self.timeline {
             match &step.action {
-                Action::Restart { disk: DiskFate::Kept | DiskFate::Lost, .. } => drop(words.insert("restart")),
-                Action::Restart { disk: DiskFate::Old, .. } => drop(words.insert("old-disk")),
-                Action::Restart { disk: DiskFate::OldAndSlow, .. } => words.extend(["old-disk", "old-disk-noticed"]),
+                Action::Restart { disk: DiskState::Kept | DiskState::Lost, .. } => drop(words.insert("restart")),
+                Action::Restart { disk: DiskState::Old, .. } => drop(words.insert("old-disk")),
+                Action::Restart { disk: DiskState::OldAndSlow, .. } => words.extend(["old-disk", "old-disk-noticed"]),
                 Action::Spoil { how: Spoil::SaveDisk | Spoil::FreeDisk, .. } | Action::Heal(_) | Action::Network(_) => {
                 }
-                // Whose clock is so far off must have refused a write, and said why.
+                // A node whose clock is this far off must have refused a write because of it.
                 Action::Spoil { how: Spoil::JumpClock(ms), .. }
                     if u128::from(ms.unsigned_abs()) > MAX_CLOCK_AHEAD.as_millis() =>
                 {
                     words.extend(["jump-clocks", "clocks-refused"]);
                 }
-                // This is made of single deaths and returns, and those after it of cloggings.
+                // A rolling restart consists of single crashes and restarts. The periodic cuts below consist of clogs.
                 Action::Crash { what: Crash::InTurn { version, .. }, .. } => {
                     words.extend(["crash-agents", "restart"]);
                     words.extend(version.map(|to| if to == WireVersion::NEXT { "upgrade" } else { "downgrade" }));
@@ -191,10 +194,10 @@ impl World {
         let bites = self.bites();
         let missed = words.into_iter().filter(|word| !bites.contains_key(word));
         let without_effect =
-            missed.map(|word| (word, format!("`{word}` has had no effect; the scenario proves nothing of it")));
+            missed.map(|word| (word, format!("`{word}` has had no effect, so the scenario does not test it")));
         let missed_lines = self.faults.missed.iter().map(|(at, word)| {
-            let remedy = "let it be about hosts that are there then, or leave it out";
-            (*word, format!("`{word}` at {} s has met nobody; {remedy}", seconds(*at)))
+            let remedy = "choose hosts that it can apply to at that time, or remove the line";
+            (*word, format!("`{word}` at {} s matched no host; {remedy}", seconds(*at)))
         });
         let idle = self.is_never_deployed().then(|| {
             (
@@ -205,7 +208,7 @@ impl World {
         idle.into_iter().chain(without_effect).chain(missed_lines).collect()
     }
 
-    /// True if something should run, and nobody ever says so.
+    /// True if the scenario has services with replicas but never deploys them.
     fn is_never_deployed(&self) -> bool {
         let is_deploy = |step: &Step| matches!(step.action, Action::Deploy { .. });
         let is_wanted = |line: &ServiceLine| {
@@ -218,12 +221,13 @@ impl World {
             && !scenario.timeline.iter().any(is_deploy)
     }
 
-    /// What has had an effect, and how often; the network's own counters included.
+    /// How often each kind of fault had an effect, including the network's counters.
     pub(crate) fn bites(&self) -> BTreeMap<&'static str, u64> {
         let net = &self.net.counters;
         let mut bites = self.faults.bites.clone();
         bites.extend(self.net.bites.iter().map(|(word, count)| (*word, *count)));
-        let rehearsed = self.hosts.iter().filter_map(|host| host.node.as_ref()).map(|n| n.gossip().rehearsed()).sum();
+        let rehearsed =
+            self.hosts.iter().filter_map(|host| host.node.as_ref()).map(|n| n.gossip().rehearsal_frames()).sum();
         let of_net = [
             ("next-frames", rehearsed),
             ("loss", net.lost),
@@ -247,7 +251,7 @@ impl World {
         bites
     }
 
-    /// Appends a line to the timeline while it runs.
+    /// Appends a step to the timeline during the run.
     fn later(&mut self, after: Nanos, action: Action) {
         let at = self.now + after;
         self.timeline.push(Step { at, action });
@@ -255,7 +259,7 @@ impl World {
     }
 }
 
-/// The hosts of a target after the choice.
+/// The hosts of a target whose random choices have been made.
 fn named(target: Target) -> Vec<HostNo> {
     match target {
         Target::Hosts(hosts) => hosts,
@@ -273,7 +277,7 @@ mod tests {
     use crate::scenario::parse;
     use crate::world::queue::{MS, SECOND};
 
-    /// Forty hosts that all start within a millisecond, until so many are up.
+    /// Starts forty hosts within a millisecond, and runs until `up` of them are up.
     fn crowd(up: usize) -> Result<World, String> {
         let text = "name: x\nabout: y\nhosts: 40\nstart: {cold: {within: 1ms}}\nnetwork: {latency: [2ms, 4ms]}\n\
                     timeline: []\nsettle: 10s\nend: 60s\n";
@@ -283,13 +287,13 @@ mod tests {
     }
 
     #[test]
-    fn who_loses_power_at_a_door_is_among_those_that_are_restarted() -> Result<(), String> {
-        // After its turn came and went; and as somebody else, while the answer to who it was is under way.
-        for (disk, down) in [(DiskFate::Kept, 10 * SECOND), (DiskFate::Lost, 0)] {
+    fn restart_includes_hosts_that_crashed_while_joining() -> Result<(), String> {
+        // First case: the host returns after its turn. Second: it is a new node while the old one's reply is in flight.
+        for (disk, down) in [(DiskState::Kept, 10 * SECOND), (DiskState::Lost, 0)] {
             let mut world = crowd(2)?;
             let newcomers: Vec<_> = world.hosts.iter().filter(|host| !host.is_admitted).map(|host| host.no).collect();
-            assert!(!newcomers.is_empty(), "all are in");
-            newcomers.into_iter().for_each(|no| world.host_dies(no));
+            assert!(!newcomers.is_empty(), "all hosts have joined already");
+            newcomers.into_iter().for_each(|no| world.crash_host(no));
             world.advance(down);
             let mut rng = Seed(1).rng();
             let restart = world.decide(Action::Restart { hosts: None, disk, version: None }, &mut rng);
@@ -302,34 +306,38 @@ mod tests {
     }
 
     #[test]
-    fn whoever_stands_at_the_door_of_an_agent_that_stalls_finds_another() -> Result<(), String> {
+    fn newcomers_find_another_seed_when_theirs_is_paused() -> Result<(), String> {
         let mut world = crowd(2)?;
         assert!(world.hosts.iter().any(|host| !host.is_admitted), "nobody waits");
         world.spoil("pause", Spoil::Pause(30 * SECOND), 0);
         world.advance(10 * SECOND);
-        assert!(world.hosts.iter().all(Host::is_up), "some wait for it to wake");
+        assert!(world.hosts.iter().all(Host::is_up), "some newcomers still wait for the paused seed");
         Ok(())
     }
 
     #[test]
-    fn a_line_that_meets_nobody_is_told_though_another_of_its_kind_had_an_effect() -> Result<(), String> {
+    fn step_without_hosts_is_reported_even_if_its_kind_had_effect() -> Result<(), String> {
         let text = "name: x\nabout: y\nhosts: 3\nstart: joined\ntimeline:\n  - {at: 1s, crash-agents: [1]}\n  \
                     - {at: 2s, restart: kept-disk}\n  - {at: 3s, restart: kept-disk}\n  \
                     - {at: 4s, crash-agents: [7]}\nsettle: 10s\nend: 20s\n";
-        let told = |text: &str| {
+        let problems = |text: &str| {
             let mut world = World::new(Arc::new(parse("x", text)?), Seed(1));
             world.run();
-            Ok::<_, String>(world.toothless().into_iter().map(|(_, text)| text).collect::<Vec<_>>())
+            Ok::<_, String>(world.ineffective_faults().into_iter().map(|(_, text)| text).collect::<Vec<_>>())
         };
-        assert!(matches!(told(text)?.as_slice(), [one] if one.contains("`restart` at 3 s")), "{:?}", told(text));
-        assert!(told(&format!("{text}faults-may-miss: true\n"))?.is_empty());
+        assert!(
+            matches!(problems(text)?.as_slice(), [one] if one.contains("`restart` at 3 s")),
+            "{:?}",
+            problems(text)
+        );
+        assert!(problems(&format!("{text}faults-may-miss: true\n"))?.is_empty());
         Ok(())
     }
 
     #[test]
-    fn services_that_nobody_deploys_prove_nothing() -> Result<(), String> {
+    fn services_that_are_never_deployed_are_reported() -> Result<(), String> {
         let (web, deploy) = ("{name: web, replicas: 2}", "{at: 1s, deploy: }");
-        for (start, service, timeline, is_told) in [
+        for (start, service, timeline, is_reported) in [
             ("joined", web, "", true),
             ("{cold: {within: 1s}}", "{name: log, spec: {\"mode\": \"Global\"}}", "", true),
             ("joined", web, deploy, false),
@@ -341,9 +349,9 @@ mod tests {
                 "name: x\nabout: y\nhosts: 2\nstart: {start}\nservices: [{service}]\ntimeline: [{timeline}]\n\
                  settle: 1s\nend: 5s\n"
             );
-            let told = World::new(Arc::new(parse("x", &text)?), Seed(1)).toothless();
-            let told: Vec<String> = told.into_iter().map(|(_, text)| text).collect();
-            assert_eq!(told.iter().any(|text| text.contains("never deployed")), is_told, "{text}{told:?}");
+            let problems = World::new(Arc::new(parse("x", &text)?), Seed(1)).ineffective_faults();
+            let problems: Vec<String> = problems.into_iter().map(|(_, text)| text).collect();
+            assert_eq!(problems.iter().any(|text| text.contains("never deployed")), is_reported, "{text}{problems:?}");
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Cuts: they begin, take turns and end, and links notice.
+//! Starts and ends network cuts, including periodic ones, and applies them to links.
 
 use dunlin_gossip::rng::Rng;
 
@@ -22,19 +22,19 @@ impl World {
             Cut::Swizzle { within } => self.swizzle(hosts, within, rng),
             how => {
                 self.net.cut(how, &hosts);
-                self.strikes(&hosts, Loss::Cut);
+                self.record_unreachable(&hosts, Loss::Cut);
                 self.cuts_changed();
             }
         }
     }
 
-    /// Whoever wants a report is told since when these hosts are out of reach.
-    pub(super) fn strikes(&mut self, hosts: &[HostNo], loss: Loss) {
+    /// Records for the report that these hosts are unreachable from now on.
+    pub(super) fn record_unreachable(&mut self, hosts: &[HostNo], loss: Loss) {
         let now = self.now;
-        self.chronicle.iter_mut().for_each(|chronicle| chronicle.failovers.struck(now, hosts, loss));
+        self.run_log.iter_mut().for_each(|run_log| run_log.failovers.record_fault(now, hosts, loss));
     }
 
-    /// Each host is clogged at a moment of its own in the first half and freed at one in the second, in another order
+    /// Clogs each host at a random time in the first half of `within`, and heals it at a random time in the second
     /// (Zhou et al., "FoundationDB", SIGMOD 2021, section 6.1, and the talks on its simulator).
     fn swizzle(&mut self, mut hosts: Vec<HostNo>, within: Nanos, rng: &mut Rng) {
         rng.shuffle(&mut hosts);
@@ -45,15 +45,15 @@ impl World {
         }
     }
 
-    /// What hosts were losing gets through from now on.
-    pub(super) fn losses_end(&mut self) {
+    /// Records that the lossy hosts are being healed.
+    pub(super) fn record_losses_healed(&mut self) {
         let Self { hosts, net, checks, now, .. } = self;
         let lossy = hosts.iter().map(|host| host.no).filter(|no| net.is_lossy(*no, *no));
         checks.healed(lossy, *now);
     }
 
-    /// Who reaches whom has changed. A link that is cut ends after the idle time-out; one that is whole again delivers what
-    /// waited behind the cut with the next retransmission, in order: what arrives before that waits as well.
+    /// Updates all links after a cut or a heal. A cut link closes after the idle timeout. A healed link delivers its
+    /// held frames in order at the next retransmission, and frames that arrive before then queue behind them.
     pub(super) fn cuts_changed(&mut self) {
         self.membership_changed();
         self.state_changed();
@@ -100,7 +100,7 @@ mod tests {
     use crate::world::queue::SECOND;
 
     #[test]
-    fn what_was_under_way_at_a_heal_does_not_overtake_what_waited_behind_the_cut() -> Result<(), String> {
+    fn frame_in_flight_at_heal_does_not_overtake_held_frames() -> Result<(), String> {
         let text = "name: x\nabout: y\nhosts: 2\nstart: joined\ntimeline: []\nsettle: 1s\nend: 60s\n";
         let mut world = World::new(Arc::new(parse("x", text)?), Seed(1));
         world.advance(5 * SECOND);
@@ -111,7 +111,7 @@ mod tests {
         world.net.heal();
         world.cuts_changed();
         world.frame_arrives(link, 1, Frame::from(vec![2]));
-        // What arrives now waits for its agent, where it can be seen.
+        // The pause keeps arriving frames in the backlog, where the test can read their order.
         world.hosts[1].paused_until = world.now + 5 * SECOND;
         world.advance(2 * SECOND);
         let of_test = |event: &Event| match event {

@@ -1,9 +1,9 @@
-//! Single hosts get worse: their disks, clocks, processors and drivers.
+//! Faults of a single host's disk, clock, CPU and drivers.
 
 use crate::scenario::Spoil;
 use crate::trace::failover::Loss;
 use crate::world::World;
-use crate::world::join_queue::TURN;
+use crate::world::join_queue::JOIN_TIMEOUT;
 use crate::world::net::HostNo;
 use crate::world::queue::{MS, Nanos};
 
@@ -15,58 +15,58 @@ impl World {
             Spoil::SaveDisk => {
                 host.disk.saved = Some(host.disk.image.clone());
                 self.faults.saved.push(no);
-                self.faults.bite(word);
+                self.faults.count_effect(word);
             }
-            // These bite when the disk is written to.
+            // These count as effective at the next write to the disk.
             Spoil::FailSync => host.disk.fails = true,
             Spoil::FillDisk => host.disk.full = true,
             Spoil::SlowDisk(by) => host.disk.slower = by,
             Spoil::FreeDisk => host.disk.full = false,
-            // The standstill shows in the events that it holds up.
+            // A pause counts as effective when it delays an event.
             Spoil::Pause(time) | Spoil::Suspend(time) => {
                 host.pause(now, time);
                 if matches!(how, Spoil::Suspend(_)) {
                     host.suspended = Some(host.clock.local(now));
-                    let until = host.clock.stands_until.max(now + time);
+                    let until = host.clock.suspended_until.max(now + time);
                     self.suspend(no, until);
                 }
-                self.strikes(&[no], Loss::Stall);
-                if time > TURN {
-                    self.close_door(no);
+                self.record_unreachable(&[no], Loss::Stall);
+                if time > JOIN_TIMEOUT {
+                    self.close_join_queue(no);
                 }
             }
             Spoil::Slow(times) => {
                 host.slow = times.max(1);
-                self.faults.bite(word);
+                self.faults.count_effect(word);
             }
             Spoil::HangDrivers(time) => host.hung_until = host.hung_until.max(now + time),
-            Spoil::LoseCommands(time) => host.careless_until = host.careless_until.max(now + time),
+            Spoil::LoseCommands(time) => host.drops_commands_until = host.drops_commands_until.max(now + time),
             Spoil::JumpClock(ms) => {
                 host.clock.skew_ms += ms;
-                self.faults.bite(word);
+                self.faults.count_effect(word);
             }
             Spoil::DriftClock(ppm) => {
                 host.clock.drift(now, ppm);
-                // What the host waits for comes at another moment now.
+                // The agent's next deadline falls on another world time after this.
                 let due = host.node.as_ref().and_then(|node| node.next_deadline());
                 if let Some(due) = due {
                     let at: Nanos = host.clock.world(due).max(now + MS / 1_000);
                     host.armed = Some(at);
                     self.queue.push(at, crate::world::event::Event::Deadline { host: no });
                 }
-                self.faults.bite(word);
+                self.faults.count_effect(word);
             }
         }
     }
 
-    /// A host stands still until then, with its clocks and everything on it: what was to happen there happens so much later. One
-    /// that already does may be let go on earlier.
+    /// Suspends a host until `until`, with its clocks and processes, and delays its events accordingly. For a host that
+    /// is already suspended, an earlier `until` resumes it early.
     pub(super) fn suspend(&mut self, no: HostNo, until: Nanos) {
         let now = self.now;
         let host = &mut self.hosts[no as usize];
-        let later = until.cast_signed() - host.clock.stands_until.max(now).cast_signed();
-        host.clock.stand(now, until);
-        host.processes.put_off(now, later);
-        self.queue.put_off(now, later, |event| event.machine() == Some(no));
+        let later = until.cast_signed() - host.clock.suspended_until.max(now).cast_signed();
+        host.clock.suspend(now, until);
+        host.processes.postpone(now, later);
+        self.queue.postpone(now, later, |event| event.machine() == Some(no));
     }
 }

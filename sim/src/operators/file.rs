@@ -21,11 +21,11 @@ pub(crate) fn service_key(name: &str) -> Option<ServiceKey> {
     Some(ServiceKey { stack: stack(), service: ServiceName::new(name).ok()? })
 }
 
-/// A service of a line at a version.
+/// The service that a scenario line describes, at a version.
 pub(crate) fn service(line: &ServiceLine, version: u64, replicas: u32) -> Service {
     let behaviour = Behaviour { version, ..line.behaviour };
     if let Some(model) = &line.model {
-        return modelled(model, &behaviour, replicas);
+        return service_from_model(model, &behaviour, replicas);
     }
     let is_job = behaviour.finish_ms > 0;
     let job = Job { completions: replicas, parallelism: line.parallelism, backoff_limit: u32::MAX, ..Job::default() };
@@ -63,8 +63,8 @@ pub(crate) fn service(line: &ServiceLine, version: u64, replicas: u32) -> Servic
     }
 }
 
-/// A service as its author has it, but for what it runs.
-fn modelled(model: &Service, behaviour: &Behaviour, replicas: u32) -> Service {
+/// A service with the scenario's full specification, but with a simulated workload.
+fn service_from_model(model: &Service, behaviour: &Behaviour, replicas: u32) -> Service {
     let mut service = model.clone();
     service.spec.workload = behaviour.workload();
     match &mut service.mode {
@@ -75,7 +75,7 @@ fn modelled(model: &Service, behaviour: &Behaviour, replicas: u32) -> Service {
     service
 }
 
-/// What the file of the stack says at this version and moment, and how many replicas of each service.
+/// The stack's services at this version and time, and the replica count of each.
 pub(crate) fn file(
     scenario: &Scenario,
     (version, at): (u64, Nanos),
@@ -92,7 +92,7 @@ pub(crate) fn file(
     (services, counts)
 }
 
-/// How services go over to a new version, where their lines say so.
+/// The rollout policies of the services that do not use the default.
 pub(crate) fn policies(lines: &[ServiceLine], hosts: u32) -> BTreeMap<ServiceName, RolloutPolicy> {
     let policies = lines.iter().map(|line| (line, line.rollout_among(hosts)));
     let stated = policies.filter(|(_, policy)| *policy != RolloutPolicy::default());

@@ -1,7 +1,7 @@
-//! The operators: people and programs that write at nodes of their choice, and remember what they were promised.
+//! Simulated operators: people and programs that send writes to nodes and remember which ones were acknowledged.
 
+pub(crate) mod acked_writes;
 mod file;
-pub(crate) mod promise;
 pub(crate) mod temporary_services;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,8 +10,8 @@ use dunlin_core::contract::{Ack, Input, OrderEdit, Problem, ProblemKind, Reply, 
 use dunlin_gossip::canary::COMPILED_IN;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    AllocId, Asker, Mode, ReplicaKey, Service, ServiceKey, ServiceName, Share, Slot, StackName, Taint, TaintEffect,
-    Waves,
+    AllocId, Mode, ReplicaKey, Requester, Service, ServiceKey, ServiceName, Slot, StackName, Taint, TaintEffect,
+    WaveSize, Waves,
 };
 use dunlin_gossip::time::Duration;
 use dunlin_gossip::wire::RecordId;
@@ -20,21 +20,21 @@ pub(crate) use self::file::{file, policies, service, service_key, stack};
 use crate::check::node_view::{rollout_order, taints};
 use crate::check::subjects::Subjects;
 use crate::check::{p2_unknown_kinds, p2_versions};
-use crate::operators::promise::{About, Promise};
-use crate::scenario::{Count, Files, Order, RolloutWord, ServiceLine, Swallowed, WaveLine};
+use crate::operators::acked_writes::{AckedWrite, WriteScope};
+use crate::scenario::{Count, Files, Order, PoisonStage, RolloutCommand, ServiceLine, WaveLine};
 use crate::world::World;
 use crate::world::event::{Event, Loop};
 use crate::world::host::Host;
-use crate::world::join_queue::door::Door;
+use crate::world::join_queue::state::JoinQueue;
 use crate::world::net::HostNo;
 use crate::world::queue::{Nanos, SECOND};
 
-/// An operator gives a node so long to answer.
-const PATIENCE: Duration = Duration::from_secs(10);
-/// Less than that by any of their clocks: a node that lacks acknowledgements has not given up waiting for them yet.
-const SURELY_WAITS: Nanos = 9 * SECOND;
-/// After this time whoever was asked to remove a node has answered, or never will: another one is asked.
-pub(crate) const ASKED_AGAIN: Nanos = 11 * SECOND;
+/// The timeout of an operator's request.
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// Shorter than the timeout on any node's clock. Until then a node must keep waiting for missing acknowledgements.
+const MIN_ACK_WAIT: Nanos = 9 * SECOND;
+/// After this time a node has replied to a request or never will, so the operator tries another node.
+pub(crate) const RETRY_DELAY: Nanos = 11 * SECOND;
 /// The key of the taints that operators give nodes.
 const TAINT: &str = "simulated";
 
@@ -43,7 +43,7 @@ enum Pending {
     Write {
         host: HostNo,
         word: &'static str,
-        about: About,
+        about: WriteScope,
         asked: Nanos,
     },
     Admit {
@@ -54,32 +54,32 @@ enum Pending {
         host: HostNo,
         about: HostNo,
     },
-    /// A write whose author minds no answer: a program in a loop, a poison.
+    /// A write whose reply does not matter: a write loop or a poison record.
     Loop {
         host: HostNo,
     },
 }
 
-/// All operators together.
+/// The shared state of all operators.
 #[derive(Debug, Default)]
 pub(crate) struct Operator {
     requests: u64,
     pub(crate) versions: u64,
     pending: BTreeMap<u64, Pending>,
-    /// Who wants to belong, by the host that was asked.
-    pub(crate) doors: BTreeMap<HostNo, Door>,
-    /// The nodes of which anything was ever ordered.
+    /// The join queue of each seed.
+    pub(crate) join_queues: BTreeMap<HostNo, JoinQueue>,
+    /// The hosts that have ever had a node order.
     pub(crate) ordered: BTreeSet<HostNo>,
-    /// What goes elsewhere because somebody wanted it so.
+    /// The allocations that have to move because of an operator's order.
     displaced: BTreeSet<AllocId>,
     /// Acknowledged writes, in order of acknowledgement.
-    pub(crate) promises: Vec<Promise>,
-    /// Writes that were refused or ended in a time-out.
+    pub(crate) acked_writes: Vec<AckedWrite>,
+    /// Writes that were refused or timed out.
     pub(crate) refused: Vec<Problem>,
 }
 
 impl Operator {
-    /// A node is gone: what it was asked will not be answered.
+    /// Drops the pending requests of a host whose agent has exited.
     pub(crate) fn forget(&mut self, host: HostNo) {
         self.pending.retain(|_, pending| match pending {
             Pending::Write { host: asked, .. }
@@ -89,13 +89,13 @@ impl Operator {
         });
     }
 
-    /// A version of the stack that was not written before.
+    /// Allocates the next version of the stack.
     pub(crate) const fn next_version(&mut self) -> u64 {
         self.versions += 1;
         self.versions
     }
 
-    /// True once anybody has deployed the stack.
+    /// True once the stack has been deployed.
     pub(crate) const fn has_deployed(&self) -> bool {
         self.versions > 0
     }
@@ -112,7 +112,7 @@ impl World {
         u32::try_from(self.hosts.len()).unwrap_or(u32::MAX)
     }
 
-    /// Operators deploy the whole stack at these nodes at this moment.
+    /// Deploys the whole stack at each of these hosts at the same time.
     pub(crate) fn deploy(&mut self, at: &[HostNo], files: Files) {
         let hosts = self.host_count();
         let scenario = std::sync::Arc::clone(&self.scenario);
@@ -128,20 +128,20 @@ impl World {
             let version = self.operator.versions;
             let (services, counts) = file(&scenario, (version, self.now), hosts);
             let mode = |key: &ServiceKey| services.get(&key.service).map(|service| service.mode);
-            self.truth.written(mode);
+            self.truth.record_write(mode);
             if at.len() == 1 {
                 let slots = |(key, replicas): (&ServiceKey, &u32)| {
                     let service = key.clone();
                     (1..=*replicas).map(move |n| ReplicaKey { service: service.clone(), slot: Slot::Number(n) })
                 };
-                // What goes after others takes as long as these.
+                // Services with dependencies are not timed, because they wait for those.
                 let is_first = |key: &ServiceKey| services[&key.service].spec.depends_on.is_empty();
                 let is_timed = |key: &ServiceKey| matches!(mode(key), Some(Mode::Replicated(_))) && is_first(key);
                 let counts = counts.iter().filter(|(key, _)| is_timed(key));
                 self.truth.deploying(self.now, version, counts.flat_map(slots).collect());
             }
             let (stack, policies) = (stack(), policies(&scenario.services, hosts));
-            let (waves, ack) = (scenario.waves.map(WaveLine::asked), Ack::Default);
+            let (waves, ack) = (scenario.waves.map(WaveLine::to_request), Ack::Default);
             let request = Request::Deploy {
                 stack,
                 services,
@@ -149,44 +149,46 @@ impl World {
                 waves,
                 options: Default::default(),
                 ack,
-                timeout: PATIENCE,
+                timeout: TIMEOUT,
             };
-            let about = About::services(counts.into_keys().collect());
+            let about = WriteScope::services(counts.into_keys().collect());
             let replaces = p2_versions::held(self, *host, &about.services);
-            self.write(*host, word, About { replaces, ..about }, request);
+            self.write(*host, word, WriteScope { replaces, ..about }, request);
         }
     }
 
     pub(crate) fn scale(&mut self, name: &str, replicas: Count, at: &[HostNo]) {
         let replicas = replicas.among(self.host_count());
         let Some(service) = service_key(name) else { return };
-        self.truth.written(|written| (*written == service).then_some(Mode::Replicated(replicas)));
+        self.truth.record_write(|written| (*written == service).then_some(Mode::Replicated(replicas)));
         for host in at {
             let drops = p2_unknown_kinds::would_drop(self, *host, &RecordId::service(&service));
-            let about = About { drops, ..About::services(vec![service.clone()]) };
-            let request = Request::Scale { service: service.clone(), replicas, ack: Ack::Default, timeout: PATIENCE };
+            let about = WriteScope { drops, ..WriteScope::services(vec![service.clone()]) };
+            let request = Request::Scale { service: service.clone(), replicas, ack: Ack::Default, timeout: TIMEOUT };
             self.write(*host, "scale", about, request);
         }
     }
 
-    pub(crate) fn say_rollout(&mut self, name: &str, word: RolloutWord, at: &[HostNo]) {
+    pub(crate) fn order_rollout(&mut self, name: &str, word: RolloutCommand, at: &[HostNo]) {
         let Some(service) = service_key(name) else { return };
-        // It has as many replicas as before.
-        self.truth.written(|written| (*written == service).then_some(Mode::Replicated(u32::MAX)));
+        // The replica count does not change.
+        self.truth.record_write(|written| (*written == service).then_some(Mode::Replicated(u32::MAX)));
         for host in at {
             let node = self.hosts.get(*host as usize).and_then(|host| host.node.as_ref());
-            // Nobody asks for a version that is not listed there.
+            // An undo is skipped if the node's history does not list its version.
             let Some(order) = node.and_then(|node| rollout_order(node, &service, word)) else { continue };
-            let request = Request::Rollout { service: service.clone(), order, ack: Ack::Default, timeout: PATIENCE };
+            let request = Request::Rollout { service: service.clone(), order, ack: Ack::Default, timeout: TIMEOUT };
             let about = match word {
-                RolloutWord::Undo { .. } => About::services(vec![service.clone()]),
-                RolloutWord::Pause | RolloutWord::Resume | RolloutWord::Promote => About::rollout(service.clone()),
+                RolloutCommand::Undo { .. } => WriteScope::services(vec![service.clone()]),
+                RolloutCommand::Pause | RolloutCommand::Resume | RolloutCommand::Promote => {
+                    WriteScope::rollout(service.clone())
+                }
             };
             self.write(*host, "rollout", about, request);
         }
     }
 
-    /// The next host after this one whose node answers and shall stay.
+    /// The next host after `after` that is responsive and not removed.
     fn next_to_ask(&self, after: HostNo) -> Option<HostNo> {
         let hosts = self.host_count();
         let answers = |no: &HostNo| {
@@ -196,7 +198,7 @@ impl World {
         (1..=hosts).map(|n| (after + n) % hosts).find(answers)
     }
 
-    /// Something is ordered of a node, at the next one that answers.
+    /// Sends an order about a node to the next responsive host.
     pub(crate) fn order(&mut self, how: &Order, about: HostNo) {
         let Some(at) = self.next_to_ask(about) else { return };
         let node = self.hosts[about as usize].id;
@@ -213,7 +215,7 @@ impl World {
             Order::Untaint => {
                 let mut keys =
                     self.hosts[at as usize].node.as_ref().map_or_else(BTreeSet::new, |asked| taints(asked, node));
-                // Where none is known yet, it is the one that operators give here.
+                // If the host knows no taint yet, remove the one that simulated operators use.
                 keys.extend(keys.is_empty().then(|| TAINT.to_owned()));
                 OrderEdit::Taint { set: Vec::new(), remove: keys.into_iter().map(|key| (key, None)).collect() }
             }
@@ -224,107 +226,108 @@ impl World {
         };
         if matches!(how, Order::Drain(_) | Order::Taint(TaintEffect::NoExecute)) {
             let runs = self.movable_on(about);
-            self.have_to_move(runs);
+            self.require_moves(runs);
         }
         if matches!(how, Order::Undrain | Order::Uncordon | Order::Untaint) {
-            self.truth.came.entry(about).or_default();
+            self.truth.arrivals.entry(about).or_default();
         }
         self.operator.ordered.insert(about);
         let drops = p2_unknown_kinds::would_drop(self, at, &RecordId::node_orders(node));
-        let about = About { orders: Some(node), drops, ..About::services(Vec::new()) };
-        let request = Request::Order { node, edit, ack: Ack::Default, timeout: PATIENCE };
+        let about = WriteScope { orders: Some(node), drops, ..WriteScope::services(Vec::new()) };
+        let request = Request::Order { node, edit, ack: Ack::Default, timeout: TIMEOUT };
         self.write(at, how.word(), about, request);
     }
 
-    /// What runs on a host and could elsewhere. What is on each host has nowhere else to go.
+    /// The allocations on a host that could move. Replicas of global services cannot.
     pub(crate) fn movable_on(&self, no: HostNo) -> BTreeSet<AllocId> {
         let movable = self.truth.runs.iter().filter(|(replica, _)| !matches!(replica.slot, Slot::Node(_)));
         movable.flat_map(|(_, runs)| runs).filter(|run| run.host == no).map(|run| run.alloc).collect()
     }
 
-    /// These go elsewhere because somebody wants it so. What was drained before it is removed moves once.
-    pub(crate) fn have_to_move(&mut self, runs: BTreeSet<AllocId>) {
+    /// Counts these allocations as required moves, each only once, even if their host is drained and then removed.
+    pub(crate) fn require_moves(&mut self, runs: BTreeSet<AllocId>) {
         let before = self.operator.displaced.len();
         self.operator.displaced.extend(runs);
         self.truth.figures.moves_minimum += (self.operator.displaced.len() - before) as u64;
     }
 
-    /// True if a replica goes from where it was started last because somebody wants it so, or has asked for it.
-    pub(crate) fn is_sent_away(&self, replica: &ReplicaKey) -> bool {
+    /// True if an order or a pending removal evicts a replica from the host of its last start.
+    pub(crate) fn is_evicted(&self, replica: &ReplicaKey) -> bool {
         let Some((host, alloc)) = self.truth.last_run.get(replica) else { return false };
         let asked = self.hosts[*host as usize].unconfirmed.as_ref();
         self.operator.displaced.contains(alloc) || asked.is_some_and(|runs| runs.contains(alloc))
     }
 
-    /// The flock gets rid of a node, by the word of another.
+    /// Requests the removal of host `about` at host `at`.
     fn remove_node(&mut self, at: HostNo, about: HostNo) {
         let runs = self.movable_on(about);
         let host = &mut self.hosts[about as usize];
         host.is_removed = true;
         host.unconfirmed.get_or_insert_default().extend(runs);
-        self.queue.push(self.now + ASKED_AGAIN, Event::RemoveAgain { host: about, asked: at });
-        let request = Request::RemoveNode { node: host.id, ack: Ack::Default, timeout: PATIENCE };
+        self.queue.push(self.now + RETRY_DELAY, Event::RemoveAgain { host: about, asked: at });
+        let request = Request::RemoveNode { node: host.id, ack: Ack::Default, timeout: TIMEOUT };
         self.membership_changed();
         self.state_changed();
         let id = self.operator.ask(Pending::Removal { host: at, about });
-        self.feed(at, Input::Request(id, Asker::new("operator"), Box::new(request)));
+        self.feed(at, Input::Request(id, Requester::new("operator"), Box::new(request)));
     }
 
-    /// Whoever was asked to remove a node may have died over it, or his disk is slow. It may be removed all the same: to ask for it
-    /// again does no harm.
+    /// Retries an unconfirmed removal at the next host. The previous one may have crashed or have a slow disk. The
+    /// removal may have succeeded anyway, but repeating it is harmless.
     pub(crate) fn remove_again(&mut self, about: HostNo, asked: HostNo) {
         if self.hosts[about as usize].unconfirmed.is_none() {
             return;
         }
         match self.next_to_ask(asked) {
             Some(at) => self.remove_node(at, about),
-            None => self.queue.push(self.now + ASKED_AGAIN, Event::RemoveAgain { host: about, asked }),
+            None => self.queue.push(self.now + RETRY_DELAY, Event::RemoveAgain { host: about, asked }),
         }
     }
 
-    /// These nodes keep the fact that one was removed. Who is removed as well may have told nobody.
+    /// Confirms a removal if a remaining node has it on disk. A node that is also removed may never spread it.
     fn removal_written(&mut self, about: HostNo, keepers: &[NodeId]) {
         let stays = |node: &NodeId| self.by_id.get(node).is_some_and(|no| !self.hosts[*no as usize].is_removed);
         if keepers.iter().any(stays) {
-            self.faults.bite("remove-nodes");
+            self.faults.count_effect("remove-nodes");
             let runs = self.hosts[about as usize].unconfirmed.take();
-            self.have_to_move(runs.unwrap_or_default());
+            self.require_moves(runs.unwrap_or_default());
         }
     }
 
     pub(crate) fn remove(&mut self, at: &[HostNo]) {
         self.truth.forget_losses();
         for host in at {
-            let request = Request::Remove { stack: stack(), ack: Ack::Default, timeout: PATIENCE };
-            let about = About::services(Vec::new());
+            let request = Request::Remove { stack: stack(), ack: Ack::Default, timeout: TIMEOUT };
+            let about = WriteScope::services(Vec::new());
             self.write(*host, "remove", about, request);
         }
     }
 
-    fn write(&mut self, host: HostNo, word: &'static str, about: About, request: Request) {
-        // An operator sees at once that nobody answers there, and writes nothing.
+    fn write(&mut self, host: HostNo, word: &'static str, about: WriteScope, request: Request) {
+        // If no agent runs there, the operator's connection fails at once and nothing is written.
         if !self.hosts.get(host as usize).is_some_and(Host::is_up) {
             return;
         }
         self.state_changed();
         let id = self.operator.ask(Pending::Write { host, word, about, asked: self.now });
-        self.feed(host, Input::Request(id, Asker::new("operator"), Box::new(request)));
+        self.feed(host, Input::Request(id, Requester::new("operator"), Box::new(request)));
     }
 
-    /// Somebody deploys a stack of his own, of three replicas, over which handlers panic.
-    pub(crate) fn poison(&mut self, host: HostNo, place: Swallowed, first: Option<u32>) {
-        // In a build that cannot swallow it, it would be a stack like any.
+    /// Deploys a separate stack of three replicas whose record makes handlers panic.
+    pub(crate) fn poison(&mut self, host: HostNo, place: PoisonStage, first: Option<u32>) {
+        // A build without planted bugs would treat it as an ordinary stack.
         if !COMPILED_IN {
             return;
         }
         let line = ServiceLine::plain("poison", 3);
         let mut poison = service(&line, 0, 3);
         poison.spec.environment.insert("POISON_FOR_TESTS".to_owned(), place.word().to_owned());
-        let waves = first.map(|first| Waves { first: Share::Nodes(first), wait: Duration::from_secs(5) });
-        self.mind_no_answer(host, "poison", poison, waves);
+        let waves = first.map(|first| Waves { first: WaveSize::Nodes(first), wait: Duration::from_secs(5) });
+        self.deploy_unchecked(host, "poison", poison, waves);
     }
 
-    /// A program writes one service without replicas, in a stack of its own, and will write it again.
+    /// Does one write of a write loop and schedules the next. It writes a separate stack with one service and no
+    /// replicas.
     pub(crate) fn write_again(&mut self, host: HostNo, again: Loop) {
         if self.now >= again.until {
             return;
@@ -335,10 +338,10 @@ impl World {
         let mut looping = service(&line, version, 0);
         let size = usize::try_from(again.kib).unwrap_or(0) * 1_024;
         looping.spec.environment.insert("BALLAST".to_owned(), "x".repeat(size));
-        self.mind_no_answer(host, "loop", looping, None);
+        self.deploy_unchecked(host, "loop", looping, None);
     }
 
-    fn mind_no_answer(&mut self, host: HostNo, stack: &str, service: Service, waves: Option<Waves>) {
+    fn deploy_unchecked(&mut self, host: HostNo, stack: &str, service: Service, waves: Option<Waves>) {
         let (Ok(stack), Ok(name)) = (StackName::new(stack), ServiceName::new("only")) else { return };
         if !self.hosts.get(host as usize).is_some_and(|host| host.answers(self.now)) {
             return;
@@ -348,31 +351,31 @@ impl World {
         let services = BTreeMap::from([(name, service)]);
         let (policies, ack) = (BTreeMap::new(), Ack::Nodes(1));
         let request =
-            Request::Deploy { stack, services, policies, waves, options: Default::default(), ack, timeout: PATIENCE };
-        self.feed(host, Input::Request(id, Asker::new("nobody"), Box::new(request)));
+            Request::Deploy { stack, services, policies, waves, options: Default::default(), ack, timeout: TIMEOUT };
+        self.feed(host, Input::Request(id, Requester::new("nobody"), Box::new(request)));
     }
 
-    /// A host that is not yet admitted asks the first one that answers; it starts once that has.
+    /// Requests admission for a host at the first responsive member. The host starts after the reply.
     pub(crate) fn admit(&mut self, newcomer: HostNo) {
         let answers = |host: &&Host| host.no != newcomer && host.answers(self.now) && host.is_admitted;
         let seed =
             self.hosts.iter().find(|host| answers(host) && !self.net.is_parted(newcomer, host.no)).map(|host| host.no);
         let Some(seed) = seed else {
-            self.ask_again(newcomer);
+            self.retry_join(newcomer);
             return;
         };
-        if !self.enters(seed, newcomer) {
+        if !self.try_join(seed, newcomer) {
             return;
         }
         let asked = &self.hosts[seed as usize];
         let (by, wall) = (asked.id, asked.clock.wall(self.now));
         let entry = self.hosts[newcomer as usize].roster_entry(Some(by), wall);
         let id = self.operator.ask(Pending::Admit { seed, newcomer });
-        self.feed(seed, Input::Request(id, Asker::default(), Box::new(Request::Admit(entry))));
+        self.feed(seed, Input::Request(id, Requester::default(), Box::new(Request::Admit(entry))));
     }
 
-    /// A node answers.
-    pub(crate) fn replied(&mut self, from: HostNo, id: RequestId, reply: Reply) {
+    /// Handles a node's reply to a request.
+    pub(crate) fn handle_reply(&mut self, from: HostNo, id: RequestId, reply: Reply) {
         let Some(pending) = self.operator.pending.remove(&id.0) else {
             self.violation(
                 "reply",
@@ -383,28 +386,28 @@ impl World {
         };
         match (pending, reply) {
             (Pending::Write { word, about, asked, .. }, Reply::Written(written)) => {
-                self.faults.bite(word);
+                self.faults.count_effect(word);
                 if about.drops {
-                    let detail = format!("host {from} edits a service of which it does not know all fields");
+                    let detail = format!("host {from} edits a service that has fields it does not know");
                     self.violation("p2-unknown-kinds", Subjects::of_hosts([from]), detail);
                 }
                 let kept = written.durable_on.len() as u64;
-                if kept < u64::from(written.wanted) && self.now < asked + SURELY_WAITS {
+                if kept < u64::from(written.wanted) && self.now < asked + MIN_ACK_WAIT {
                     let wanted = written.wanted;
-                    let detail = format!("host {from} acknowledges at once a write that {kept} of {wanted} nodes keep");
+                    let detail = format!("host {from} acknowledges a write early, on {kept} of {wanted} nodes");
                     self.violation("p2-durability", Subjects::of_hosts([from]), detail);
                 }
-                self.acknowledged(from, written.hlc, about, &written.durable_on);
+                self.record_ack(from, written.hlc, about, &written.durable_on);
             }
-            (Pending::Loop { .. }, Reply::Written(_) | Reply::Problem(_)) => self.faults.bite("write-loop"),
+            (Pending::Loop { .. }, Reply::Written(_) | Reply::Problem(_)) => self.faults.count_effect("write-loop"),
             (Pending::Admit { newcomer, .. }, Reply::Admitted(admission)) => {
-                self.admitted(from, newcomer, &admission.records);
+                self.complete_join(from, newcomer, &admission.records);
             }
             (Pending::Removal { about, .. }, Reply::Written(written)) => {
                 self.removal_written(about, &written.durable_on);
             }
             (Pending::Removal { about, .. }, Reply::Problem(problem)) => {
-                // After any other answer it may still come true.
+                // After any other error the removal may still take effect.
                 if matches!(problem.kind(), ProblemKind::BadRequest | ProblemKind::NotFound | ProblemKind::Denied) {
                     let host = &mut self.hosts[about as usize];
                     (host.is_removed, host.unconfirmed) = (false, None);
@@ -412,7 +415,7 @@ impl World {
                 self.operator.refused.push(problem);
             }
             (Pending::Write { .. }, Reply::Problem(problem)) => self.operator.refused.push(problem),
-            (Pending::Admit { newcomer, .. }, Reply::Problem(_)) => self.turned_away(from, newcomer),
+            (Pending::Admit { newcomer, .. }, Reply::Problem(_)) => self.reject_join(from, newcomer),
             (_, reply) => self.violation("reply", Subjects::of_hosts([from]), format!("host {from} answers {reply:?}")),
         }
     }
@@ -428,7 +431,7 @@ mod tests {
     use crate::check::truth::Run;
     use crate::scenario::parse;
 
-    /// How many replicas run on the first host that could elsewhere, and how many have to move by what happens after ten seconds.
+    /// The movable replicas on host 0 before the timeline starts, and the required moves at the end.
     fn moves(timeline: &str) -> Result<(usize, u64), String> {
         let text = format!(
             "name: x\nabout: y\nhosts: 3\nstart: running\nservices:\n  - {{name: web, replicas: 6, ready: 5s}}\n  \
@@ -449,19 +452,19 @@ mod tests {
     }
 
     #[test]
-    fn what_a_removal_moves_counts_once_and_only_if_it_comes_to_that() -> Result<(), String> {
+    fn removal_counts_moves_once_and_only_if_confirmed() -> Result<(), String> {
         for timeline in ["{at: 10s, remove-nodes: [0]}", "{at: 10s, drain: [0]}, {at: 11s, remove-nodes: [0]}"] {
             let (runs, moves) = moves(timeline)?;
             assert!(runs > 0 && moves == runs as u64, "{timeline}: {moves} of {runs}");
         }
-        // No other node is left that could be asked, and none removes itself.
+        // No other agent is left to take the request, and a node does not remove itself.
         let (runs, moves) = moves("{at: 10s, crash-agents: [1, 2]}, {at: 10s, remove-nodes: [0]}")?;
         assert!(runs > 0 && moves == 0, "{moves} of {runs}");
         Ok(())
     }
 
     #[test]
-    fn a_program_in_a_loop_waits_for_an_agent_that_stands_still() -> Result<(), String> {
+    fn write_loop_waits_while_agent_is_paused() -> Result<(), String> {
         for stalls in ["pause", "suspend"] {
             let text = format!(
                 "name: x\nabout: y\nhosts: 3\nstart: joined\ntimeline:\n  \

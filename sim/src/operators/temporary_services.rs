@@ -1,31 +1,31 @@
-//! Services that are wanted for some time only, such as the tasks of a recorded list: somebody says so when they come, and when they
-//! go, and asks again where that was lost. Whatever is deployed meanwhile has as many replicas of them as are wanted at that moment.
+//! Services that run only for some time, such as the tasks of a recorded task list. An operator scales them up and down
+//! when they are due, and retries if the write is lost. A deploy in between uses their replica count at that time.
 
 use std::sync::Arc;
 
 use crate::check::node_view;
 use crate::check::subjects::Subjects;
-use crate::operators::{ASKED_AGAIN, service_key};
+use crate::operators::{RETRY_DELAY, service_key};
 use crate::scenario::Count;
 use crate::world::World;
 use crate::world::event::Event;
 use crate::world::host::Host;
 use crate::world::queue::SECOND;
 
-/// A write that does not come true is made so often, each time at another node; after that the scenario is not what it says.
+/// A scaling without effect is tried this often, each time at another node. After that the scenario has failed.
 const TRIES: u32 = 3;
 
 impl World {
-    /// Puts all comings and goings into the queue.
-    pub(crate) fn expect_visits(&mut self) {
+    /// Queues the start and the end of every temporary service.
+    pub(crate) fn schedule_temporaries(&mut self) {
         for (line, service) in self.scenario.services.iter().enumerate() {
-            service.when.moments().for_each(|at| self.queue.push(at, Event::Visit { line, tries: 0 }));
+            service.when.moments().for_each(|at| self.queue.push(at, Event::ScaleTemporary { line, tries: 0 }));
         }
     }
 
-    /// A service comes or goes: a node is told how many replicas it has now.
-    pub(crate) fn visit(&mut self, line: usize, tries: u32) {
-        // What was never deployed comes with its deploy, and in the calm nobody writes.
+    /// Scales a temporary service to its current replica count.
+    pub(crate) fn scale_temporary(&mut self, line: usize, tries: u32) {
+        // Before the first deploy there is nothing to scale, and in the calm phase there are no writes.
         if !self.operator.has_deployed() || self.faults.is_calm() {
             return;
         }
@@ -33,30 +33,30 @@ impl World {
         let Some(service) = scenario.services.get(line) else { return };
         let Some(key) = service_key(&service.name) else { return };
         let wanted = service.replicas_at(self.now, self.host_count());
-        // At first the same node for all, as long as it can: each write is about the list of services as well, and of concurrent
-        // ones only some are kept. It may be one that takes no writes: at each further try it is the next one, if there is any.
+        // All first tries go to the same node, because each write also edits the service list and only some concurrent
+        // edits are kept. That node may refuse writes, so each retry goes to the next node, if there is one.
         let Self { hosts, net, now, .. } = self;
         let is_open = |host: &&Host| host.answers(*now) && !host.is_removed && net.is_connected(host.no);
         let open = hosts.iter().filter(is_open).take(tries as usize + 1);
         let asked = open.last().and_then(|host| Some((host.no, host.node.as_ref()?)));
         let known = asked.and_then(|(no, node)| Some((no, node_view::service(node, &key)?.1.mode.count()?)));
         match known {
-            // Once it is there it is for others to say how many there are.
+            // Once the service has replicas, other steps may change their number.
             Some((_, replicas)) if replicas == wanted || (tries > 0 && replicas.min(wanted) > 0) => {}
             Some((no, _)) if tries < TRIES => {
                 self.scale(&service.name, Count::Fixed(wanted), &[no]);
-                self.queue.push(self.now + ASKED_AGAIN, Event::Visit { line, tries: tries + 1 });
+                self.queue.push(self.now + RETRY_DELAY, Event::ScaleTemporary { line, tries: tries + 1 });
             }
             Some((no, replicas)) => {
-                let said = format!("{key} has {replicas} replicas by the word of host {no}");
+                let found = format!("{key} has {replicas} replicas according to host {no}");
                 self.violation(
                     "fault",
                     Subjects::of_service(&key, [no]).with_topic(key.to_string()),
-                    format!("{said}, though {wanted} were asked for {TRIES} times"),
+                    format!("{found}, though {wanted} were requested {TRIES} times"),
                 );
             }
-            // Nobody answers, or the deploy is still on its way.
-            None => self.queue.push(self.now + SECOND, Event::Visit { line, tries }),
+            // No node is responsive, or the deploy has not arrived yet.
+            None => self.queue.push(self.now + SECOND, Event::ScaleTemporary { line, tries }),
         }
     }
 }
@@ -68,7 +68,7 @@ mod tests {
     use super::*;
     use crate::scenario::parse;
 
-    /// A flock with a service that comes and goes.
+    /// A cluster with a temporary service.
     fn world(start: &str, timeline: &str) -> Result<World, String> {
         let text = format!(
             "name: x\nabout: y\nhosts: 4\nstart: {start}\nservices:\n  - {{name: web, replicas: 2}}\n  \
@@ -77,7 +77,7 @@ mod tests {
         Ok(World::new(Arc::new(parse("x", &text)?), Seed(1)))
     }
 
-    /// How many processes of that service run at these seconds.
+    /// How many processes of the temporary service run at these times.
     fn runs(start: &str, timeline: &str, seconds: &[u64]) -> Result<Vec<usize>, String> {
         let (mut world, mut found) = (world(start, timeline)?, Vec::new());
         for second in seconds {
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_runs_while_it_is_wanted_whatever_is_deployed_meanwhile() -> Result<(), String> {
+    fn temporary_service_runs_in_its_window_despite_deploys() -> Result<(), String> {
         assert_eq!(runs("running", "", &[19, 40, 70])?, [0, 3, 0]);
         assert_eq!(runs("joined", "{at: 5s, deploy: }", &[19, 40, 70])?, [0, 3, 0]);
         assert_eq!(runs("joined", "{at: 25s, deploy: }", &[24, 45, 70])?, [0, 3, 0]);
@@ -100,23 +100,23 @@ mod tests {
     }
 
     #[test]
-    fn who_takes_no_writes_keeps_nobody_from_coming_and_going() -> Result<(), String> {
+    fn scaling_is_retried_at_next_node_if_first_refuses_writes() -> Result<(), String> {
         let clock = "{at: 5s, jump-clocks: {hosts: [0], by: 10m}}, {at: 55s, jump-clocks: {hosts: [0], by: -10m}}";
         assert_eq!(runs("running", clock, &[30, 45, 80])?, [0, 3, 0]);
         Ok(())
     }
 
     #[test]
-    fn who_never_comes_is_told() -> Result<(), String> {
+    fn scaling_that_never_takes_effect_is_violation() -> Result<(), String> {
         let mut world = world("running", "")?;
         world.advance(40 * SECOND);
-        world.visit(1, TRIES);
+        world.scale_temporary(1, TRIES);
         assert_eq!(world.checks.violations, []);
         world.scale("task", Count::Fixed(0), &[0]);
         world.advance(2 * SECOND);
-        world.visit(1, TRIES);
-        let told = world.checks.violations.first().map(|broken| broken.detail.as_str()).unwrap_or_default();
-        assert!(told.contains("sim/task has 0 replicas"), "{told}");
+        world.scale_temporary(1, TRIES);
+        let message = world.checks.violations.first().map(|broken| broken.detail.as_str()).unwrap_or_default();
+        assert!(message.contains("sim/task has 0 replicas"), "{message}");
         Ok(())
     }
 }

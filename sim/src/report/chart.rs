@@ -1,73 +1,73 @@
-//! Lines over time: one chart, its legend, its scale, and what whoever points at it is told.
+//! Draws one line chart over time, with its legend, scale and tooltips.
 
 use super::markup::{Markup, px};
-use super::paper::{Axis, LEFT, RIGHT, TOP, width};
 use super::scale::{Scale, label, round_step};
+use super::time_axis::{Axis, LEFT, RIGHT, TOP, width};
 
 /// Height of a plot.
 const HEIGHT: f64 = 110.0;
-/// The plot is divided into so many columns that tell their values.
+/// The number of tooltip columns across the plot.
 const COLUMNS: usize = 100;
-/// Values that reach further than this are drawn by decades where that is allowed, so that one of a thousand is seen.
-const FLAT: f64 = 20.0;
+/// A chart that allows it switches to a log scale above this value, so that one outlier in a thousand stays visible.
+const MAX_LINEAR: f64 = 20.0;
 
-/// A line.
+/// One data series of a chart.
 pub(super) struct Line<'a> {
     pub(super) name: &'a str,
     pub(super) class: &'static str,
     pub(super) values: Vec<f64>,
 }
 
-/// A chart.
+/// The content of a line chart.
 pub(super) struct Chart<'a> {
     pub(super) title: &'a str,
-    /// In which unit its values are.
+    /// The unit of the values.
     pub(super) unit: String,
-    /// One sentence: what it shows.
+    /// A one-sentence description.
     pub(super) about: &'a str,
-    /// By decades if values reach far: 1, 10 and 100 lie at equal distances.
-    pub(super) may_be_decades: bool,
+    /// True if large values may switch the chart to a log scale.
+    pub(super) allows_log_scale: bool,
     pub(super) lines: Vec<Line<'a>>,
 }
 
-/// Where values lie, upwards.
-struct Height {
+/// The vertical axis.
+struct YAxis {
     scale: Scale,
-    by_decades: bool,
+    is_log: bool,
     ticks: Vec<(f64, String)>,
 }
 
-impl Height {
+impl YAxis {
     fn of(chart: &Chart<'_>) -> Self {
         let values = || chart.lines.iter().flat_map(|line| line.values.iter().copied());
         let (low, high) = (values().fold(0.0, f64::min), values().fold(0.0, f64::max));
-        let by_decades = chart.may_be_decades && (high > FLAT || low < -FLAT);
-        let (from, to) = (decades(low, by_decades), decades(high, by_decades).max(1.0));
+        let is_log = chart.allows_log_scale && (high > MAX_LINEAR || low < -MAX_LINEAR);
+        let (from, to) = (log_scale(low, is_log), log_scale(high, is_log).max(1.0));
         let (start, end) = (TOP + HEIGHT, TOP + 6.0);
-        if by_decades {
+        if is_log {
             let (from, to) = (from.floor(), to.ceil());
             let powers = (0..=12).map(|n| (f64::from(n + 1), 10_f64.powi(n)));
             let all = powers.flat_map(|(at, value)| [(at, value), (-at, -value)]).chain([(0.0, 0.0)]);
             let inside = all.filter(|(at, _)| *at >= from && *at <= to);
             let ticks = inside.map(|(at, value)| (at, label(value, 1.0))).collect();
-            return Self { scale: Scale { from, to, start, end }, by_decades, ticks };
+            return Self { scale: Scale { from, to, start, end }, is_log, ticks };
         }
         let step = round_step((to - from) / 4.0).max(1.0);
         let to = (to / step).ceil() * step;
         let from = (from / step).floor() * step;
         let scale = Scale { from, to, start, end };
-        Self { scale, by_decades, ticks: scale.ticks(step) }
+        Self { scale, is_log, ticks: scale.ticks(step) }
     }
 
     fn at(&self, value: f64) -> f64 {
-        self.scale.at(decades(value, self.by_decades))
+        self.scale.at(log_scale(value, self.is_log))
     }
 }
 
-/// How many decades a value is from nought, straight within each: 1 is at 1, 10 at 2, 55 at 2.5, 100 at 3.
-fn decades(value: f64, by_decades: bool) -> f64 {
+/// Maps a value to a log scale that is linear within each decade: 1 maps to 1, 10 to 2, 55 to 2.5 and 100 to 3.
+fn log_scale(value: f64, is_log: bool) -> f64 {
     let size = value.abs();
-    if !by_decades || size <= 1.0 {
+    if !is_log || size <= 1.0 {
         return value;
     }
     let (mut at, mut power) = (1.0, 1.0);
@@ -78,11 +78,11 @@ fn decades(value: f64, by_decades: bool) -> f64 {
     (at + (size / power - 1.0) / 9.0).copysign(value)
 }
 
-/// Draws a chart of values at these moments.
+/// Draws a chart. `at` holds the time of each sample.
 pub(super) fn draw(page: &mut Markup, axis: &Axis, at: &[f64], chart: &Chart<'_>) {
     axis.begin(page, chart.title, chart.about, HEIGHT);
-    let height = Height::of(chart);
-    legend(page, chart, height.by_decades);
+    let height = YAxis::of(chart);
+    legend(page, chart, height.is_log);
     for (tick, text) in &height.ticks {
         let y = px(height.scale.at(*tick));
         let (left, right) = (px(LEFT), px(RIGHT));
@@ -103,9 +103,9 @@ pub(super) fn draw(page: &mut Markup, axis: &Axis, at: &[f64], chart: &Chart<'_>
     page.close();
 }
 
-fn legend(page: &mut Markup, chart: &Chart<'_>, by_decades: bool) {
+fn legend(page: &mut Markup, chart: &Chart<'_>, is_log: bool) {
     let mut x = width(chart.title) * 1.4 + 10.0;
-    let unit = if by_decades { format!("{}, by decades", chart.unit) } else { chart.unit.clone() };
+    let unit = if is_log { format!("{}, log scale", chart.unit) } else { chart.unit.clone() };
     page.leaf("text", &[("x", &px(x)), ("y", &14), ("class", &"tick")], &unit);
     x = RIGHT - chart.lines.iter().map(|line| width(line.name) + 36.0).sum::<f64>();
     for line in &chart.lines {
@@ -116,8 +116,8 @@ fn legend(page: &mut Markup, chart: &Chart<'_>, by_decades: bool) {
     }
 }
 
-/// A line that holds each value until the next one. What does not change takes no room.
-fn path(axis: &Axis, height: &Height, at: &[f64], values: &[f64]) -> String {
+/// Returns the SVG path of a step line. Repeated values add nothing to the path.
+fn path(axis: &Axis, height: &YAxis, at: &[f64], values: &[f64]) -> String {
     let mut path = String::new();
     let (mut last_y, mut last_x) = (String::new(), LEFT);
     for (at, value) in at.iter().zip(values) {
@@ -133,7 +133,7 @@ fn path(axis: &Axis, height: &Height, at: &[f64], values: &[f64]) -> String {
     path
 }
 
-/// Columns without colour that tell what lies in them.
+/// Draws invisible columns whose tooltips list the values in them.
 fn columns(page: &mut Markup, axis: &Axis, at: &[f64], chart: &Chart<'_>) {
     let size = at.len().div_ceil(COLUMNS).max(1);
     page.open("g", &[("class", &"columns")]);
@@ -151,7 +151,7 @@ fn columns(page: &mut Markup, axis: &Axis, at: &[f64], chart: &Chart<'_>) {
         let width = px((axis.x.at(*next) - x).max(1.0));
         let place: [(&'static str, &dyn std::fmt::Display); 4] =
             [("x", &px(x)), ("y", &px(TOP)), ("width", &width), ("height", &px(HEIGHT))];
-        page.hint("rect", &place, text);
+        page.tooltip("rect", &place, text);
     }
     page.close();
 }
@@ -161,8 +161,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn decades_lie_at_equal_distances() {
-        let at = |value| decades(value, true);
+    fn log_scale_spaces_decades_evenly() {
+        let at = |value| log_scale(value, true);
         for (value, place) in
             [(0.0, 0.0), (0.5, 0.5), (1.0, 1.0), (10.0, 2.0), (55.0, 2.5), (1_000.0, 4.0), (-10.0, -2.0)]
         {

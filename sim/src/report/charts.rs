@@ -1,10 +1,10 @@
-//! Which charts there are, and how the series becomes their lines.
+//! Defines the report's line charts and builds their lines from the recorded series.
 
 use super::chart::{Chart, Line};
 use super::scale::byte_unit;
 use crate::trace::recording::Series;
 
-/// All of them, from the workloads down to the wire.
+/// Returns all charts, ordered from workloads down to network traffic.
 pub(super) fn of(series: &Series) -> Vec<Chart<'static>> {
     replicas(series).into_iter().chain(agreement(series)).chain([names(series), traffic(series)]).collect()
 }
@@ -16,7 +16,7 @@ fn replicas(series: &Series) -> [Chart<'static>; 2] {
             title: "Replicas",
             unit: "number".to_owned(),
             about: "Replicas that should run, that run and that are ready.",
-            may_be_decades: false,
+            allows_log_scale: false,
             lines: vec![
                 line("wanted", "wide grey", wanted),
                 line("running", "blue", &series.running),
@@ -24,14 +24,14 @@ fn replicas(series: &Series) -> [Chart<'static>; 2] {
             ],
         },
         Chart {
-            title: "Replicas amiss",
+            title: "Missing and surplus replicas",
             unit: "replicas".to_owned(),
-            about: "What is missing or too many.",
-            may_be_decades: true,
+            about: "Replicas that are not ready, not running or surplus.",
+            allows_log_scale: true,
             lines: vec![
-                less("not ready", "wide orange", wanted, &series.ready),
-                less("not running", "red", wanted, &series.running),
-                line("too many", "purple", &series.surplus),
+                difference("not ready", "wide orange", wanted, &series.ready),
+                difference("not running", "red", wanted, &series.running),
+                line("surplus", "purple", &series.surplus),
             ],
         },
     ]
@@ -44,22 +44,22 @@ fn agreement(series: &Series) -> [Chart<'static>; 2] {
             title: "Convergence",
             unit: "nodes".to_owned(),
             about: "How many nodes run and how many of them hold the same state.",
-            may_be_decades: false,
+            allows_log_scale: false,
             lines: vec![
                 line("running", "wide grey", up),
-                line("hold the commonest state", "blue", &series.agree),
+                line("hold the most common state", "blue", &series.agree),
                 line("different states", "red", &series.states),
             ],
         },
         Chart {
             title: "Membership",
-            unit: "held alive less running".to_owned(),
-            about: "Above nought the dead are held alive, below it the living are not.",
-            may_be_decades: true,
+            unit: "seen alive minus running".to_owned(),
+            about: "Above zero, dead nodes are seen as alive. Below zero, live nodes are not.",
+            allows_log_scale: true,
             lines: vec![
-                less("node that holds the most", "wide orange", &series.alive_max, up),
-                less("the fewest", "wide red", &series.alive_min, up),
-                less("the middle", "blue", &series.alive_median, up),
+                difference("maximum", "wide orange", &series.alive_max, up),
+                difference("minimum", "wide red", &series.alive_min, up),
+                difference("median", "blue", &series.alive_median, up),
             ],
         },
     ]
@@ -67,15 +67,15 @@ fn agreement(series: &Series) -> [Chart<'static>; 2] {
 
 fn names(series: &Series) -> Chart<'static> {
     Chart {
-        title: "Names amiss",
+        title: "Wrong DNS answers",
         unit: "answers over all nodes".to_owned(),
-        about: "Answers with what is not ready, and without what is.",
-        may_be_decades: true,
+        about: "Answers that include an unready instance or omit a ready one.",
+        allows_log_scale: true,
         lines: vec![line("stale", "wide red", &series.stale), line("missing", "orange", &series.missing)],
     }
 }
 
-/// Means of a second or more: at the distance of the samples single packets would be all that is seen.
+/// Builds the traffic chart from means over at least a second. Raw samples would show only the noise of single packets.
 fn traffic(series: &Series) -> Chart<'static> {
     let (unit, size) = byte_unit(series.bytes_per_s.iter().copied().max().unwrap_or(0));
     let step = series.at_s.first().copied().unwrap_or(1.0).max(1e-3);
@@ -87,8 +87,8 @@ fn traffic(series: &Series) -> Chart<'static> {
     Chart {
         title: "Traffic",
         unit: format!("{unit}/s, means of {:.1} s", f64::from(group) * step),
-        about: "What all nodes send, headers included, and what it is for.",
-        may_be_decades: true,
+        about: "Bytes sent by all nodes, headers included, by purpose.",
+        allows_log_scale: true,
         lines: vec![
             of("all", "wide grey", &series.bytes_per_s),
             of("probes", "blue", &series.probe_bytes_per_s),
@@ -106,11 +106,11 @@ fn line(name: &'static str, class: &'static str, values: &[u64]) -> Line<'static
 }
 
 #[allow(clippy::cast_precision_loss, reason = "for display")]
-fn less(name: &'static str, class: &'static str, from: &[u64], what: &[u64]) -> Line<'static> {
+fn difference(name: &'static str, class: &'static str, from: &[u64], what: &[u64]) -> Line<'static> {
     Line { name, class, values: from.iter().zip(what).map(|(from, what)| *from as f64 - *what as f64).collect() }
 }
 
-/// Each value replaced by the mean of its group.
+/// Replaces each value by the mean of its group.
 #[allow(clippy::cast_precision_loss, reason = "for display")]
 fn means(values: &[u64], group: usize) -> Vec<f64> {
     let mean = |group: &[u64]| vec![group.iter().sum::<u64>() as f64 / group.len() as f64; group.len()];

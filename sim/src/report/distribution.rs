@@ -1,4 +1,4 @@
-//! How a time is distributed: a histogram, and below it the share of samples that are at most so long.
+//! Draws the distribution of a duration: a histogram, and the cumulative distribution below it.
 
 use super::markup::{Markup, px};
 use super::scale::{Scale, count, grouped, round_step, time};
@@ -6,15 +6,15 @@ use super::scale::{Scale, count, grouped, round_step, time};
 const WIDTH: f64 = 460.0;
 const LEFT: f64 = 46.0;
 const RIGHT: f64 = 440.0;
-/// The histogram,
+/// The bottom and top coordinates of the histogram.
 const BARS: (f64, f64) = (110.0, 30.0);
-/// and the shares.
+/// The bottom and top coordinates of the cumulative distribution.
 const SHARES: (f64, f64) = (216.0, 136.0);
 const BINS: u32 = 32;
 
 /// A figure and all its samples, ascending.
 pub(super) struct Distribution {
-    /// Its name in JSON.
+    /// The figure's JSON field name.
     pub(super) field: &'static str,
     pub(super) title: &'static str,
     pub(super) about: &'static str,
@@ -22,7 +22,7 @@ pub(super) struct Distribution {
 }
 
 impl Distribution {
-    /// The smallest sample that is not less than so many in a hundred of all.
+    /// Returns a percentile by the nearest-rank method.
     pub(super) fn quantile(&self, percent: usize) -> Option<f64> {
         let rank = (self.sorted.len() * percent).div_ceil(100).max(1);
         self.sorted.get(rank - 1).copied()
@@ -37,7 +37,7 @@ impl Distribution {
     }
 }
 
-/// Draws it in a card of its own.
+/// Draws a distribution as one card.
 pub(super) fn draw(page: &mut Markup, of: &Distribution) {
     page.open("div", &[("class", &"card")]);
     page.leaf("h3", &[], of.title);
@@ -65,7 +65,7 @@ pub(super) fn draw(page: &mut Markup, of: &Distribution) {
         axis(page, &x, step);
         page.close();
     } else {
-        page.leaf("p", &[("class", &"quiet")], "Nothing was measured: the scenario does not bring it about.");
+        page.leaf("p", &[("class", &"quiet")], "No samples: this did not occur in the scenario.");
     }
     page.close();
 }
@@ -74,7 +74,7 @@ fn line(page: &mut Markup, (x1, y1): (f64, f64), (x2, y2): (f64, f64), class: &s
     page.shape("line", &[("x1", &px(x1)), ("y1", &px(y1)), ("x2", &px(x2)), ("y2", &px(y2)), ("class", &class)]);
 }
 
-fn words(page: &mut Markup, (x, y): (f64, f64), anchor: &str, text: impl std::fmt::Display) {
+fn draw_label(page: &mut Markup, (x, y): (f64, f64), anchor: &str, text: impl std::fmt::Display) {
     page.leaf("text", &[("x", &px(x)), ("y", &px(y)), ("text-anchor", &anchor), ("class", &"tick")], text);
 }
 
@@ -91,10 +91,10 @@ fn histogram(page: &mut Markup, of: &Distribution, x: &Scale) {
     let most = bins.iter().copied().max().unwrap_or(1).max(1);
     let step = round_step(most as f64 / 3.0).max(1.0);
     let y = Scale { from: 0.0, to: (most as f64 / step).ceil() * step, start: BARS.0, end: BARS.1 };
-    words(page, (0.0, BARS.1 - 14.0), "start", "samples");
+    draw_label(page, (0.0, BARS.1 - 14.0), "start", "samples");
     for (tick, text) in y.ticks(step) {
         line(page, (LEFT, y.at(tick)), (RIGHT, y.at(tick)), "grid");
-        words(page, (LEFT - 5.0, y.at(tick) + 4.0), "end", text);
+        draw_label(page, (LEFT - 5.0, y.at(tick) + 4.0), "end", text);
     }
     for (from, bin) in (0..BINS).map(|bin| x.from + f64::from(bin) * width).zip(bins).filter(|(_, bin)| *bin > 0) {
         let (left, right) = (x.at(from), x.at(from + width));
@@ -106,22 +106,22 @@ fn histogram(page: &mut Markup, of: &Distribution, x: &Scale) {
             ("height", &px(BARS.0 - top)),
             ("class", &"bar"),
         ];
-        page.hint("rect", &place, format!("{} to {}: {}", time(from), time(from + width), grouped(bin)));
+        page.tooltip("rect", &place, format!("{} to {}: {}", time(from), time(from + width), grouped(bin)));
     }
 }
 
-/// At most so many points of the line are drawn; between them it differs by less than is seen.
+/// The maximum number of points on the cumulative line. More would make no visible difference.
 const POINTS: usize = 400;
 
 #[allow(clippy::cast_precision_loss, reason = "for display")]
 fn shares(page: &mut Markup, of: &Distribution, x: &Scale) {
     let y = Scale { from: 0.0, to: 100.0, start: SHARES.0, end: SHARES.1 };
-    words(page, (0.0, SHARES.1 - 10.0), "start", "share that took at most so long");
+    draw_label(page, (0.0, SHARES.1 - 10.0), "start", "cumulative share");
     for tick in [0.0, 50.0, 90.0, 100.0] {
         line(page, (LEFT, y.at(tick)), (RIGHT, y.at(tick)), "grid");
     }
     for tick in [0.0, 50.0, 100.0] {
-        words(page, (LEFT - 5.0, y.at(tick) + 4.0), "end", format!("{tick:.0} %"));
+        draw_label(page, (LEFT - 5.0, y.at(tick) + 4.0), "end", format!("{tick:.0} %"));
     }
     let all = of.sorted.len();
     let mut path = format!("M{} {}", px(x.start), px(y.start));
@@ -136,7 +136,7 @@ fn shares(page: &mut Markup, of: &Distribution, x: &Scale) {
         let at = y.at(f64::from(u32::try_from(percent).unwrap_or(100)));
         let place: [(&'static str, &dyn std::fmt::Display); 4] =
             [("cx", &px(x.at(value))), ("cy", &px(at)), ("r", &3.5), ("class", &"point")];
-        page.hint("circle", &place, format!("{percent} of 100 took at most {}", time(value)));
+        page.tooltip("circle", &place, format!("{percent} of 100 took at most {}", time(value)));
     }
 }
 
@@ -148,9 +148,9 @@ fn axis(page: &mut Markup, x: &Scale, step: f64) {
     let shown = Scale { from: x.from * times, to: x.to * times, ..*x };
     for (tick, text) in shown.ticks(step * times) {
         line(page, (shown.at(tick), SHARES.0), (shown.at(tick), SHARES.0 + 4.0), "axis");
-        words(page, (shown.at(tick), SHARES.0 + 16.0), "middle", text);
+        draw_label(page, (shown.at(tick), SHARES.0 + 16.0), "middle", text);
     }
-    words(page, (RIGHT, SHARES.0 + 32.0), "end", format!("time in {unit}"));
+    draw_label(page, (RIGHT, SHARES.0 + 32.0), "end", format!("time in {unit}"));
 }
 
 #[cfg(test)]
@@ -158,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_axis_holds_every_sample_and_no_more_than_it_needs() {
+    fn axis_covers_all_samples_with_at_most_one_spare_step() {
         for sorted in [vec![0.0], vec![2.71, 3.05], vec![0.000_164, 3.05], vec![5.0, 5.0, 5.0], vec![100.0]] {
             let of = Distribution { field: "", title: "", about: "", sorted };
             let (x, step) = of.axis().expect("there are samples");

@@ -1,17 +1,17 @@
-//! Who held the state that most held, and when: a row a node, its colour by the moment.
+//! Draws the convergence heat map: one row per node, coloured by whether the node held the most common state.
 
-use super::marks::shortened;
+use super::marks::ellipsize;
 use super::markup::{Markup, px};
-use super::paper::{Axis, LEFT, RIGHT, TOP, width};
-use crate::trace::recording::{Heat, Recording};
+use super::time_axis::{Axis, LEFT, RIGHT, TOP, width};
+use crate::trace::recording::{HeatMap, Recording};
 
-/// Height of all rows together, and of one at most.
+/// The maximum height of all rows together, and of one row.
 const HEIGHT: f64 = 400.0;
 const MOST: f64 = 12.0;
-/// The longest name of a node.
+/// Node names are truncated to this length.
 const NAME: usize = 14;
 
-/// Draws it under the axis of all drawings over time.
+/// Draws the heat map on the shared time axis.
 pub(super) fn draw(page: &mut Markup, axis: &Axis, recording: &Recording) {
     let (at, heat) = (&recording.series.at_s, &recording.heat);
     if heat.hosts.is_empty() {
@@ -22,32 +22,33 @@ pub(super) fn draw(page: &mut Markup, axis: &Axis, recording: &Recording) {
     let size = (HEIGHT / rows).min(MOST);
     let (all, shown) = (recording.names.count(), heat.hosts.len());
     let which = if all > shown { format!(": of {all}, the {shown} that differed longest") } else { String::new() };
-    let about = "A row a node: whether it holds the state that most nodes hold, another one, or does not run.";
+    let about = "One row per node: it holds the most common state, holds another state, or is down.";
     axis.begin(page, &format!("Convergence by node{which}"), about, size * rows);
     legend(page);
-    let coarse = coarse(heat);
+    let merge_factor = merge_factor(heat);
     for (index, (host, letters)) in heat.hosts.iter().zip(&heat.letters).enumerate() {
         #[allow(clippy::cast_precision_loss, reason = "at most some dozens")]
         let y = TOP + index as f64 * size;
         let name = recording.names.of(*host);
         let place: [(&'static str, &dyn std::fmt::Display); 4] =
             [("x", &px(LEFT - 6.0)), ("y", &px(y + size / 2.0 + 4.0)), ("text-anchor", &"end"), ("class", &"tick")];
-        page.hint_text(&place, shortened(&name, NAME), &name);
-        row(page, axis, at, (&name, letters), coarse, (y, size));
+        page.tooltip_text(&place, ellipsize(&name, NAME), &name);
+        row(page, axis, at, (&name, letters), merge_factor, (y, size));
     }
     page.close();
 }
 
-/// Pieces of all rows together; beyond, neighbouring moments become one.
+/// The maximum number of segments in all rows. Beyond it, adjacent samples are merged.
 const MAX_PIECES: usize = 1_500;
 
-/// So many moments become one, so that all rows have no more pieces than can be drawn.
-fn coarse(heat: &Heat) -> usize {
+/// Returns how many adjacent samples must be merged to stay within the segment limit.
+fn merge_factor(heat: &HeatMap) -> usize {
     let pieces = |size: usize| heat.letters.iter().map(|letters| pieces(letters, size).len()).sum::<usize>();
     (0..16).map(|n| 1 << n).find(|size| pieces(*size) <= MAX_PIECES).unwrap_or(usize::MAX)
 }
 
-/// What is not as it should be: from which moment, up to which, and what. Of moments that became one the worst counts.
+/// Returns the spans in which a node diverged or was down, as (start, end, character). Each group of `size` samples
+/// counts as its worst sample.
 fn pieces(letters: &str, size: usize) -> Vec<(usize, usize, char)> {
     let letters: Vec<char> = letters.chars().collect();
     let worst = |part: &[char]| ['x', ' ', '.'].into_iter().find(|letter| part.contains(letter)).unwrap_or('.');
@@ -63,7 +64,7 @@ fn pieces(letters: &str, size: usize) -> Vec<(usize, usize, char)> {
     all
 }
 
-/// A row: how it should be, and over it what was not so.
+/// Draws one row: a converged background, overlaid with the spans in which the node diverged or was down.
 fn row(page: &mut Markup, axis: &Axis, at: &[f64], (host, letters): (&str, &str), size: usize, (y, high): (f64, f64)) {
     let moment = |index: usize| index.checked_sub(1).and_then(|before| at.get(before)).copied().unwrap_or(0.0);
     let end = at.last().copied().unwrap_or(0.0);
@@ -76,9 +77,9 @@ fn row(page: &mut Markup, axis: &Axis, at: &[f64], (host, letters): (&str, &str)
             ("height", &px(high - 1.0)),
             ("class", &class),
         ];
-        page.hint("rect", &place, format!("{host} {what}, {from:.2} to {to:.2} s"));
+        page.tooltip("rect", &place, format!("{host} {what}, {from:.2} to {to:.2} s"));
     };
-    piece(0.0, end, "agrees", "holds the commonest state");
+    piece(0.0, end, "agrees", "holds the most common state");
     for (from, to, letter) in pieces(letters, size) {
         let (class, what) = if letter == 'x' { ("differs", "holds another state") } else { ("absent", "does not run") };
         piece(moment(from), moment(to), class, what);
@@ -86,7 +87,7 @@ fn row(page: &mut Markup, axis: &Axis, at: &[f64], (host, letters): (&str, &str)
 }
 
 fn legend(page: &mut Markup) {
-    let entries = [("agrees", "the commonest state"), ("differs", "another"), ("absent", "does not run")];
+    let entries = [("agrees", "most common state"), ("differs", "another"), ("absent", "does not run")];
     let mut x = RIGHT - entries.iter().map(|(_, text)| width(text) + 34.0).sum::<f64>();
     for (class, text) in entries {
         page.shape("rect", &[("x", &px(x)), ("y", &5), ("width", &14), ("height", &9), ("class", &class)]);
@@ -100,11 +101,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_amiss_is_drawn_and_never_too_much_of_it() {
+    fn divergence_segments_are_merged_to_stay_within_the_limit() {
         assert_eq!(pieces("..xx. x", 1), [(2, 4, 'x'), (5, 6, ' '), (6, 7, 'x')]);
-        assert_eq!(pieces("..xx. x", 4), [(0, 7, 'x')], "of moments that became one the worst counts");
-        let heat = Heat { hosts: (0..60).collect(), letters: vec![".x".repeat(300); 60], left_out: 0 };
-        let size = coarse(&heat);
+        assert_eq!(pieces("..xx. x", 4), [(0, 7, 'x')], "merged samples count as their worst");
+        let heat = HeatMap { hosts: (0..60).collect(), letters: vec![".x".repeat(300); 60], left_out: 0 };
+        let size = merge_factor(&heat);
         assert!(
             size > 1 && heat.letters.iter().map(|letters| pieces(letters, size).len()).sum::<usize>() <= MAX_PIECES
         );

@@ -1,54 +1,55 @@
-//! The page: one file with everything inside it, no script, nothing from a network, light and dark, readable on a phone.
+//! Renders the report as one HTML file without scripts or external resources. It has a light and a dark theme and is
+//! readable on a phone.
 
-use super::marks::shortened;
+use super::marks::ellipsize;
 use super::markup::Markup;
-use super::paper::Axis;
 use super::scale::count;
-use super::{Material, band, chart, charts, distribution, failovers, heat, lamport, tables, timeline};
+use super::time_axis::Axis;
+use super::{ReportInput, chart, charts, distribution, failovers, heat, lamport, placements, tables, timeline};
 use crate::check::state::Violation;
 
 const STYLE: &str = include_str!("style.css");
-/// So many broken promises are seen at once.
+/// The number of broken promises shown without expanding the list.
 const AT_ONCE: usize = 4;
-/// More broken promises are not told one by one; all are in `report.json`.
+/// The maximum number of broken promises on the page. `report.json` has all of them.
 const MAX_VIOLATIONS: usize = 40;
-/// The longest account of one.
+/// The description of a broken promise is truncated to this length.
 const MAX_DETAIL: usize = 2_000;
 
-pub(super) fn text(material: &Material<'_>) -> String {
+pub(super) fn text(input: &ReportInput<'_>) -> String {
     let mut page = Markup::default();
-    let shown = material.shown;
-    page.own("<!doctype html>\n");
+    let shown = input.shown;
+    page.write_raw("<!doctype html>\n");
     page.open("html", &[("lang", &"en")]);
     page.open("head", &[]);
     page.void("meta", &[("charset", &"utf-8")]);
     page.void("meta", &[("name", &"viewport"), ("content", &"width=device-width, initial-scale=1")]);
-    // Whatever it holds, it asks nobody for anything and runs nothing.
+    // The policy blocks all requests and scripts, whatever the page contains.
     let policy = "default-src 'none'; style-src 'unsafe-inline'";
     page.void("meta", &[("http-equiv", &"Content-Security-Policy"), ("content", &policy)]);
     page.leaf("title", &[], format!("{}: dunlin sim", shown.scenario));
     page.open("style", &[]);
-    page.own(STYLE);
+    page.write_raw(STYLE);
     page.close();
     page.close();
     page.open("body", &[]);
     page.open("main", &[]);
-    head(&mut page, material);
-    verdict(&mut page, material);
-    figures(&mut page, material);
-    over_time(&mut page, material);
-    failovers::draw(&mut page, material);
-    distributions(&mut page, material);
-    lists(&mut page, material);
+    head(&mut page, input);
+    verdict(&mut page, input);
+    figures(&mut page, input);
+    over_time(&mut page, input);
+    failovers::draw(&mut page, input);
+    distributions(&mut page, input);
+    lists(&mut page, input);
     page.leaf("footer", &[("class", &"quiet")], concat!("dunlin ", env!("CARGO_PKG_VERSION")));
     page.end()
 }
 
-fn head(page: &mut Markup, material: &Material<'_>) {
-    let shown = material.shown;
+fn head(page: &mut Markup, input: &ReportInput<'_>) {
+    let shown = input.shown;
     page.leaf("h1", &[], &shown.scenario);
-    page.leaf("p", &[], &material.recording.about);
-    let seeds = match material.outcomes {
+    page.leaf("p", &[], &input.recording.about);
+    let seeds = match input.outcomes {
         [one] => format!("seed {}", one.seed),
         many => count(many.len() as u64, "seed", "seeds"),
     };
@@ -62,9 +63,9 @@ fn head(page: &mut Markup, material: &Material<'_>) {
     page.leaf("p", &[("class", &"quiet")], text);
 }
 
-fn verdict(page: &mut Markup, material: &Material<'_>) {
-    let broken: Vec<_> = material.outcomes.iter().filter(|outcome| !outcome.violations.is_empty()).collect();
-    let all = material.outcomes.len() as u64;
+fn verdict(page: &mut Markup, input: &ReportInput<'_>) {
+    let broken: Vec<_> = input.outcomes.iter().filter(|outcome| !outcome.violations.is_empty()).collect();
+    let all = input.outcomes.len() as u64;
     let class = if broken.is_empty() { "verdict good" } else { "verdict bad" };
     page.open("section", &[("class", &class)]);
     if broken.is_empty() {
@@ -72,7 +73,7 @@ fn verdict(page: &mut Markup, material: &Material<'_>) {
         page.leaf(
             "p",
             &[],
-            format!("P1 to P8, as far as they are about what runs here, on {}.", count(all, "seed", "seeds")),
+            format!("P1 to P8, as far as they apply to this scenario, on {}.", count(all, "seed", "seeds")),
         );
         page.close();
         return;
@@ -84,12 +85,12 @@ fn verdict(page: &mut Markup, material: &Material<'_>) {
         numbered.map(|(number, violation)| (outcome.seed, (number, violation)))
     });
     let total = each.clone().count();
-    each.clone().take(AT_ONCE).for_each(|(seed, violation)| broken_promise(page, material, seed, violation));
+    each.clone().take(AT_ONCE).for_each(|(seed, violation)| broken_promise(page, input, seed, violation));
     if total > AT_ONCE {
         page.open("details", &[]);
         page.leaf("summary", &[], format!("{} more", total.min(MAX_VIOLATIONS) - AT_ONCE));
         let more = each.take(MAX_VIOLATIONS).skip(AT_ONCE);
-        more.for_each(|(seed, violation)| broken_promise(page, material, seed, violation));
+        more.for_each(|(seed, violation)| broken_promise(page, input, seed, violation));
         page.close();
     }
     if total > MAX_VIOLATIONS {
@@ -98,91 +99,91 @@ fn verdict(page: &mut Markup, material: &Material<'_>) {
     page.close();
 }
 
-fn broken_promise(page: &mut Markup, material: &Material<'_>, seed: u64, (number, violation): (usize, &Violation)) {
+fn broken_promise(page: &mut Markup, input: &ReportInput<'_>, seed: u64, (number, violation): (usize, &Violation)) {
     page.open("article", &[]);
     page.leaf("h3", &[], format!("{} at {:.3} s, seed {seed}", violation.invariant, violation.at_s));
-    page.leaf("p", &[], shortened(&violation.what, MAX_DETAIL));
-    page.leaf("pre", &[], material.command(seed));
-    let pasts = material.recording.chronicle.pasts.iter();
-    let past = pasts.filter(|past| seed == material.shown.seed && past.violation == number);
-    past.for_each(|past| lamport::draw(page, past, &material.recording.names));
+    page.leaf("p", &[], ellipsize(&violation.what, MAX_DETAIL));
+    page.leaf("pre", &[], input.command(seed));
+    let pasts = input.recording.run_log.pasts.iter();
+    let causes = pasts.filter(|causes| seed == input.shown.seed && causes.violation == number);
+    causes.for_each(|causes| lamport::draw(page, causes, &input.recording.names));
     page.close();
 }
 
-fn figures(page: &mut Markup, material: &Material<'_>) {
+fn figures(page: &mut Markup, input: &ReportInput<'_>) {
     page.open("section", &[]);
     page.leaf("h2", &[], "Figures");
     page.open("div", &[("class", &"cards")]);
     for table in [tables::times, tables::counts] {
         page.open("div", &[("class", &"card")]);
-        table(page, material);
+        table(page, input);
         page.close();
     }
     page.close();
     page.close();
 }
 
-fn over_time(page: &mut Markup, material: &Material<'_>) {
-    let recording = material.recording;
+fn over_time(page: &mut Markup, input: &ReportInput<'_>) {
+    let recording = input.recording;
     page.open("section", &[]);
-    page.leaf("h2", &[], format!("Seed {} over time", material.shown.seed));
-    if material.outcomes.len() > 1 {
-        let why = if material.shown.violations.is_empty() {
+    page.leaf("h2", &[], format!("Seed {} over time", input.shown.seed));
+    if input.outcomes.len() > 1 {
+        let why = if input.shown.violations.is_empty() {
             "The slowest seed."
         } else {
             "The first seed that broke a promise."
         };
-        let slowest = material.slowest.map_or_else(String::new, |(outcome, _)| {
+        let slowest = input.slowest.map_or_else(String::new, |(outcome, _)| {
             format!(" Seed {} had the slowest failover; it is explained below.", outcome.seed)
         });
         page.leaf("p", &[("class", &"quiet")], format!("{why}{slowest}"));
     }
-    let help = "All drawings share one axis of virtual time. The shaded part is the time in which everything must settle. \
+    let help = "All charts share one axis of virtual time. The cluster must settle within the shaded span. \
                 Point at anything to read its values.";
     page.leaf("p", &[("class", &"quiet")], help);
-    page.leaf("pre", &[], material.command(material.shown.seed));
-    let axis = Axis::new(recording, &material.marks);
+    page.leaf("pre", &[], input.command(input.shown.seed));
+    let axis = Axis::new(recording, &input.marks);
     page.open("div", &[("class", &"scroll time")]);
-    timeline::draw(page, &axis, &material.marks, &material.shown.violations);
+    timeline::draw(page, &axis, &input.marks, &input.shown.violations);
     for chart in charts::of(&recording.series) {
         chart::draw(page, &axis, &recording.series.at_s, &chart);
     }
     heat::draw(page, &axis, recording);
-    band::draw(page, &axis, recording, &material.rows);
+    placements::draw(page, &axis, recording, &input.rows);
     page.close();
-    let left_out = recording.stays.of.len() - material.rows.len();
+    let left_out = recording.stays.of.len() - input.rows.len();
     if left_out > 0 {
         let text =
             format!("{} are not shown; those that moved come first.", count(left_out as u64, "replica", "replicas"));
         page.leaf("p", &[("class", &"quiet")], text);
     }
     page.open("details", &[]);
-    page.leaf("summary", &[], format!("All {}", count(material.marks.len() as u64, "event", "events")));
-    tables::events(page, material);
+    page.leaf("summary", &[], format!("All {}", count(input.marks.len() as u64, "event", "events")));
+    tables::events(page, input);
     page.close();
-    tables::moves(page, material);
-    tables::accusations(page, material);
+    tables::moves(page, input);
+    tables::accusations(page, input);
     page.close();
 }
 
-fn distributions(page: &mut Markup, material: &Material<'_>) {
+fn distributions(page: &mut Markup, input: &ReportInput<'_>) {
     page.open("section", &[]);
     page.leaf("h2", &[], "Distributions");
     page.open("div", &[("class", &"cards")]);
-    material.distributions.iter().for_each(|of| distribution::draw(page, of));
+    input.distributions.iter().for_each(|of| distribution::draw(page, of));
     page.close();
     page.close();
 }
 
-fn lists(page: &mut Markup, material: &Material<'_>) {
-    if material.outcomes.len() > 1 {
+fn lists(page: &mut Markup, input: &ReportInput<'_>) {
+    if input.outcomes.len() > 1 {
         page.open("section", &[]);
         page.leaf("h2", &[], "Seeds");
-        tables::seeds(page, material);
+        tables::seeds(page, input);
         page.close();
     }
     page.open("section", &[]);
-    page.leaf("h2", &[], "What had an effect");
-    tables::faults(page, material);
+    page.leaf("h2", &[], "Faults and writes that had an effect");
+    tables::faults(page, input);
     page.close();
 }

@@ -14,92 +14,92 @@ use crate::world::World;
 /// The outcome of one run.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct Outcome {
-    /// Which scenario.
+    /// The scenario's name.
     pub scenario: String,
-    /// How many hosts.
+    /// The number of hosts.
     pub nodes: u32,
-    /// How many replicas the last writes asked for.
+    /// The number of replicas that the last writes requested.
     pub replicas: u32,
-    /// How many of these, jobs aside, were ready nowhere at the end: nothing had room for them, no host suited, or they crash.
+    /// The replicas, excluding jobs, that were ready nowhere at the end: no host had room or matched, or they crash.
     pub unready: u32,
     /// The seed.
     pub seed: u64,
-    /// Virtual time.
+    /// The simulated time.
     pub simulated_s: f64,
-    /// Real time; not part of what a seed decides.
+    /// The real time. It is not determined by the seed.
     pub wall_s: f64,
-    /// Events that happened.
+    /// The number of simulator events.
     pub events: u64,
-    /// Events in a real second.
+    /// Simulator events per real second.
     pub events_per_s: u64,
-    /// The largest memory that this process has held, in bytes.
+    /// The peak resident memory of this process, in bytes.
     pub peak_rss_bytes: u64,
-    /// The hash of everything that happened; equal for equal seeds everywhere.
+    /// The hash of all events. Equal seeds give equal hashes on any machine.
     pub trace_hash: String,
     /// Broken promises.
     pub violations: Vec<Violation>,
-    /// From a change of who is there to everyone knowing it.
+    /// The time from a membership change until every node knows of it.
     pub membership_converge_s: Quantiles,
-    /// From a host's death to an observer holding it down, for each observer.
+    /// The time from a host's crash until an observer marks it down, with one sample per observer.
     pub detect_s: Quantiles,
-    /// From a host's death to each of its replicas being ready elsewhere.
+    /// The time from a host's crash until a replica is ready elsewhere, with one sample per replica.
     pub failover_s: Quantiles,
-    /// From a write or a heal to all states being equal.
+    /// The time from a write or a heal until all nodes hold the same state.
     pub state_converge_s: Quantiles,
-    /// From a deploy to all its replicas being ready.
+    /// The time from a deploy until all its replicas are ready.
     pub deploy_s: Quantiles,
-    /// From an instance's end to its going from a node's answers, for each node that answered with it.
+    /// The time from an instance's exit until a node drops it from DNS, with one sample per node that had it.
     pub dns_stale_s: Quantiles,
-    /// How long a service had nothing ready after a fault took the last of it.
+    /// The time for which a service had no ready replica after a fault took its last one.
     pub dark_s: Quantiles,
-    /// How long a replica ran twice at one version.
+    /// The time for which a replica ran twice at the same version.
     pub duplicate_s: Quantiles,
-    /// How often a node held one down that was alive and in reach.
+    /// Times that a node marked a live, reachable node down.
     pub false_positives: u64,
-    /// How often nodes renewed their identity, since others held them for dead; as the agents count that run at the end.
+    /// Times that a node renewed its identity after others marked it down. Only agents that run at the end count.
     pub renewals: u64,
-    /// What faults did, by the word that scenario files use for them, and how often.
+    /// How often each fault had an effect, by its keyword in scenario files.
     pub faults: BTreeMap<&'static str, u64>,
-    /// Replicas that came to run on another node.
+    /// Replicas that moved to another node.
     pub moves: u64,
     /// Replicas that faults displaced.
     pub moves_minimum: u64,
-    /// Bytes that a node sent in a second, headers included.
+    /// Bytes sent per node and second, headers included.
     pub bytes_per_node_s: Spread,
-    /// Bytes that a node received in a second, headers included.
+    /// Bytes received per node and second, headers included.
     pub bytes_received_per_node_s: Spread,
-    /// Packets and frames that a node sent in a second.
+    /// Packets and frames sent per node and second.
     pub messages_per_node_s: f64,
-    /// What all nodes put out together, over all their boots: `packets`, `frames`, `syncs`, `driver_commands`.
+    /// Output totals over all nodes and boots: `packets`, `frames`, `syncs` and `driver_commands`.
     #[serde(flatten)]
     pub counts: Counts,
-    /// Every sample of the figures above, for whoever holds several runs together; not part of the document.
+    /// The raw samples of the durations above, for callers that merge several runs. They are not serialized.
     #[serde(skip)]
-    pub samples: Timed,
+    pub samples: DurationSamples,
 }
 
-/// Samples of one run, figure by figure.
+/// The raw samples of each duration figure of one run.
 #[derive(Clone, PartialEq, Debug, Default)]
-pub struct Timed {
-    /// Of `membership_converge_s`.
+pub struct DurationSamples {
+    /// The samples of `membership_converge_s`.
     pub membership_converge: Vec<Sample>,
-    /// Of `detect_s`.
+    /// The samples of `detect_s`.
     pub detect: Vec<Sample>,
-    /// Of `failover_s`.
+    /// The samples of `failover_s`.
     pub failover: Vec<Sample>,
-    /// Of `state_converge_s`.
+    /// The samples of `state_converge_s`.
     pub state_converge: Vec<Sample>,
-    /// Of `deploy_s`.
+    /// The samples of `deploy_s`.
     pub deploy: Vec<Sample>,
-    /// Of `dns_stale_s`.
+    /// The samples of `dns_stale_s`.
     pub dns_stale: Vec<Sample>,
-    /// Of `dark_s`.
+    /// The samples of `dark_s`.
     pub dark: Vec<Sample>,
-    /// Of `duplicate_s`.
+    /// The samples of `duplicate_s`.
     pub duplicate: Vec<Sample>,
 }
 
-impl Timed {
+impl DurationSamples {
     fn of(figures: &Figures) -> Self {
         Self {
             membership_converge: figures.membership_converge.timed(),
@@ -115,7 +115,7 @@ impl Timed {
 }
 
 impl Outcome {
-    /// Judges a world that has come to its end.
+    /// Collects the outcome of a finished run.
     #[allow(clippy::cast_precision_loss, clippy::cast_possible_truncation, clippy::cast_sign_loss)]
     pub(crate) fn of(world: World, wall_s: f64) -> Self {
         let hosts = u32::try_from(world.hosts.len()).unwrap_or(u32::MAX);
@@ -133,7 +133,7 @@ impl Outcome {
         let unready = p3_progress::unready(&world);
         let (faults, renewals) = (world.bites(), world.renewals());
         let mut figures = world.truth.figures;
-        let samples = Timed::of(&figures);
+        let samples = DurationSamples::of(&figures);
         Self {
             scenario: world.scenario.name.clone(),
             nodes: hosts,
@@ -169,7 +169,7 @@ impl Outcome {
     }
 }
 
-/// The kernel's high-water mark of this process; 0 where it cannot be read.
+/// Returns this process's peak resident memory, or 0 if it cannot be read.
 fn peak_rss() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));

@@ -1,11 +1,12 @@
-//! What led to a broken promise, as Lamport draws it: a line a host, time downwards, an arrow a message. Moments are at equal
-//! distances in their order, so that what happened within a microsecond can be read; the real times stand beside them.
+//! Draws the causes of a broken promise as a Lamport diagram: one line per host, one arrow per message, time downwards.
+//! Events are evenly spaced in their order, so that events within a microsecond stay readable. The real times are
+//! printed beside them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::markup::{Markup, px};
-use crate::trace::chronicle::{Message, Past};
 use crate::trace::measure::seconds;
+use crate::trace::run_log::{Causes, Message};
 use crate::world::host_names::HostNames;
 use crate::world::net::HostNo;
 use crate::world::queue::Nanos;
@@ -13,14 +14,14 @@ use crate::world::queue::Nanos;
 const LEFT: f64 = 84.0;
 const RIGHT: f64 = 900.0;
 const TOP: f64 = 34.0;
-/// The distance of two moments.
+/// The vertical distance between two events.
 const STEP: f64 = 15.0;
-/// The longest text beside a line.
+/// Notes are truncated to this length.
 const NOTE: usize = 34;
-/// The longest name over one.
+/// Host names are truncated to this length.
 const NAME: usize = 15;
 
-/// Places on paper: of hosts across, of moments downwards.
+/// Maps hosts to x coordinates and times to y coordinates.
 struct Places<'a> {
     hosts: &'a [HostNo],
     names: &'a HostNames,
@@ -41,26 +42,26 @@ impl Places<'_> {
     }
 }
 
-/// Draws it.
-pub(super) fn draw(page: &mut Markup, past: &Past, names: &HostNames) {
-    if past.hosts.is_empty() || (past.messages.is_empty() && past.notes.is_empty()) {
+/// Draws the diagram, unless it would be empty.
+pub(super) fn draw(page: &mut Markup, causes: &Causes, names: &HostNames) {
+    if causes.hosts.is_empty() || (causes.messages.is_empty() && causes.notes.is_empty()) {
         return;
     }
-    let arrivals = past.messages.iter().filter_map(|message| message.arrives).filter(|at| *at <= past.at);
-    let moments: BTreeSet<Nanos> = past
+    let arrivals = causes.messages.iter().filter_map(|message| message.arrives).filter(|at| *at <= causes.at);
+    let moments: BTreeSet<Nanos> = causes
         .messages
         .iter()
         .map(|m| m.sent)
         .chain(arrivals)
-        .chain(past.notes.iter().map(|n| n.at))
-        .chain([past.at])
+        .chain(causes.notes.iter().map(|n| n.at))
+        .chain([causes.at])
         .collect();
-    let places = Places { hosts: &past.hosts, names, moments: moments.into_iter().collect() };
-    let height = places.y(past.at) + 26.0;
+    let places = Places { hosts: &causes.hosts, names, moments: moments.into_iter().collect() };
+    let height = places.y(causes.at) + 26.0;
     page.open("details", &[("open", &"")]);
     page.leaf("summary", &[], "What led to it");
-    let about = "A line a host, time downwards in the order of moments, an arrow a message that told somebody of it, or that nobody answered. \
-                 A dotted arrow was taken by nobody: it was lost, its host was off, or it was not there yet.";
+    let about = "Each line is a host, and time runs downwards. An arrow is a message that spread the news or got no reply. \
+                 A dotted arrow was not received: it was lost, its receiver was down, or it was still in flight.";
     page.leaf("p", &[("class", &"quiet")], about);
     page.open("div", &[("class", &"scroll time")]);
     page.open(
@@ -71,33 +72,33 @@ pub(super) fn draw(page: &mut Markup, past: &Past, names: &HostNames) {
             ("aria-label", &"The messages that led to the broken promise."),
         ],
     );
-    lanes(page, &places, past, height);
-    past.messages.iter().for_each(|message| arrow(page, &places, message, past.at));
-    // What a host said in one moment has one place.
+    lanes(page, &places, causes, height);
+    causes.messages.iter().for_each(|message| arrow(page, &places, message, causes.at));
+    // Notes of one host at the same time share one point.
     let mut said: BTreeMap<(HostNo, Nanos), Vec<&str>> = BTreeMap::new();
-    past.notes.iter().for_each(|note| said.entry((note.host, note.at)).or_default().push(&note.text));
+    causes.notes.iter().for_each(|note| said.entry((note.host, note.at)).or_default().push(&note.text));
     for ((host, at), texts) in said {
         let Some(x) = places.x(host) else { continue };
         let y = places.y(at);
         page.shape("circle", &[("cx", &px(x)), ("cy", &px(y)), ("r", &3.2), ("class", &"point")]);
-        // Beside the last line there is no room on the right.
-        let (left, anchor) = if past.hosts.last() == Some(&host) { (x - 7.0, "end") } else { (x + 7.0, "start") };
+        // The last host has no room for text on its right.
+        let (left, anchor) = if causes.hosts.last() == Some(&host) { (x - 7.0, "end") } else { (x + 7.0, "start") };
         let place: [(&'static str, &dyn std::fmt::Display); 4] =
             [("x", &px(left)), ("y", &px(y + 4.0)), ("text-anchor", &anchor), ("class", &"said")];
         let more = if texts.len() > 1 { format!(" (+{})", texts.len() - 1) } else { String::new() };
-        let first = super::marks::shortened(texts.first().copied().unwrap_or_default(), NOTE - more.len());
+        let first = super::marks::ellipsize(texts.first().copied().unwrap_or_default(), NOTE - more.len());
         let full = format!("{:.6} s: {}\n{}", seconds(at), names.of(host), texts.join("\n"));
-        page.hint_text(&place, format!("{first}{more}"), full);
+        page.tooltip_text(&place, format!("{first}{more}"), full);
     }
-    let (y, right) = (px(places.y(past.at)), px(RIGHT + 40.0));
+    let (y, right) = (px(places.y(causes.at)), px(RIGHT + 40.0));
     page.shape("line", &[("x1", &px(LEFT - 10.0)), ("x2", &right), ("y1", &y), ("y2", &y), ("class", &"end")]);
     page.close();
     page.close();
     page.close();
 }
 
-fn lanes(page: &mut Markup, places: &Places<'_>, past: &Past, height: f64) {
-    for host in &past.hosts {
+fn lanes(page: &mut Markup, places: &Places<'_>, causes: &Causes, height: f64) {
+    for host in &causes.hosts {
         let Some(x) = places.x(*host) else { continue };
         page.shape(
             "line",
@@ -106,11 +107,11 @@ fn lanes(page: &mut Markup, places: &Places<'_>, past: &Past, height: f64) {
         let place: [(&'static str, &dyn std::fmt::Display); 3] =
             [("x", &px(x)), ("y", &px(TOP - 10.0)), ("text-anchor", &"middle")];
         let name = places.names.of(*host);
-        page.hint_text(&place, super::marks::shortened(&name, NAME), &name);
+        page.tooltip_text(&place, super::marks::ellipsize(&name, NAME), &name);
     }
-    // Not each moment's time: beside each other they could not be read.
+    // Label only some of the times, so that the labels stay readable.
     let mut free = 0.0;
-    for moment in places.moments.iter().chain([&past.at]) {
+    for moment in places.moments.iter().chain([&causes.at]) {
         let y = places.y(*moment);
         if y < free {
             continue;
@@ -126,12 +127,12 @@ fn arrow(page: &mut Markup, places: &Places<'_>, message: &Message, end: Nanos) 
     let (Some(from), Some(to)) = (places.x(message.from), places.x(message.to)) else { return };
     let arrives = message.arrives.filter(|at| *at <= end);
     let (y, until) = (places.y(message.sent), places.y(arrives.unwrap_or(end)));
-    // What is lost ends half way.
+    // The arrow of a lost message ends halfway.
     let (to, until) = if arrives.is_some() { (to, until) } else { (f64::midpoint(from, to), f64::midpoint(y, until)) };
     let class = format!("arrow {}{}", message.kind.word(), if arrives.is_some() { "" } else { " lost" });
     page.open("g", &[("class", &class)]);
     let came =
-        message.arrives.map_or_else(|| "nobody took it".to_owned(), |at| format!("came at {:.6} s", seconds(at)));
+        message.arrives.map_or_else(|| "not received".to_owned(), |at| format!("received at {:.6} s", seconds(at)));
     page.leaf(
         "title",
         &[],

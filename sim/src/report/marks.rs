@@ -1,4 +1,4 @@
-//! The script of a run as marks on its timeline: what happened, to whom, and until when it went on.
+//! Converts the script of a run into timeline marks: each action, its hosts and its duration.
 
 use std::collections::BTreeSet;
 
@@ -10,18 +10,18 @@ use crate::world::host_names::HostNames;
 use crate::world::net::{Conditions, HostNo};
 use crate::world::queue::Nanos;
 
-/// What kind of thing happens: decides the colour.
+/// The category of an action, which determines its colour.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Kind {
-    /// An operator writes.
+    /// An operator's request.
     Write,
-    /// Something dies or stands still.
+    /// A crash, pause or suspension.
     Death,
-    /// The network gets worse.
+    /// A network fault.
     Cut,
-    /// A disk, a clock, a driver gets worse.
+    /// A disk, clock or driver fault.
     Spoil,
-    /// Something gets well again.
+    /// A recovery from a fault.
     Relief,
 }
 
@@ -37,37 +37,37 @@ impl Kind {
     }
 }
 
-/// A line of the timeline as it happened.
+/// A timeline step as it ran.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub(super) struct Mark {
-    /// When, in virtual seconds.
+    /// The start, in virtual seconds.
     pub(super) at_s: f64,
-    /// Until when it went on, if it did.
+    /// The end, if the action has a duration or a later step undid it.
     pub(super) until_s: Option<f64>,
-    /// The word that scenario files use for it.
+    /// The action's keyword in scenario files.
     pub(super) action: &'static str,
-    /// What stands after that word in a scenario file, with every choice made: which hosts, which pairs.
+    /// The action's value in a scenario file, with all random choices of hosts and pairs resolved.
     pub(super) argument: String,
-    /// The same with the names of hosts, for people.
+    /// `argument` with host names instead of numbers, for display.
     pub(super) told: String,
     #[serde(skip)]
     pub(super) kind: Kind,
 }
 
 impl Mark {
-    /// For people, in at most so many characters.
+    /// Formats the mark for display, in at most `most` characters.
     pub(super) fn text(&self, most: usize) -> String {
         let text = if self.told.is_empty() {
             self.action.to_owned()
         } else {
             format!("{} {}", self.action, self.told.replace(['{', '}', '"'], ""))
         };
-        shortened(&text, most)
+        ellipsize(&text, most)
     }
 }
 
-/// The beginning, and a sign that there is more.
-pub(super) fn shortened(text: &str, most: usize) -> String {
+/// Truncates a text to `most` characters, including an ellipsis.
+pub(super) fn ellipsize(text: &str, most: usize) -> String {
     if text.chars().count() <= most {
         return text.to_owned();
     }
@@ -75,7 +75,7 @@ pub(super) fn shortened(text: &str, most: usize) -> String {
     format!("{}…", kept.trim_end_matches([',', ' ', '[']))
 }
 
-/// Marks of a script.
+/// Returns one mark for each step of a script.
 pub(super) fn marks(script: &[Step], network: &Conditions, names: &HostNames) -> Vec<Mark> {
     let mark = |(index, step): (usize, &Step)| {
         let argument = step.action.argument(network);
@@ -105,7 +105,8 @@ const fn kind(action: &Action) -> Kind {
     }
 }
 
-/// When what a step did came to its end: by itself, or by the first later step that undoes it for any of its hosts.
+/// Returns when a step's effect ended: after its own duration, or at the first later step that undoes it for any of its
+/// hosts.
 fn until(step: &Step, later: &[Step]) -> Option<Nanos> {
     if step.action.lasts() > 0 {
         return Some(step.at + step.action.lasts());
@@ -119,19 +120,19 @@ fn undoes(next: &Action, action: &Action) -> bool {
     }
     match (action, next) {
         (Action::Cut { .. }, Action::Heal(None)) => true,
-        (Action::Cut { hosts, .. }, Action::Heal(Some(healed))) => share(hosts, healed),
+        (Action::Cut { hosts, .. }, Action::Heal(Some(healed))) => share_a_host(hosts, healed),
         (Action::Crash { what: Crash::Agents | Crash::Hosts, hosts }, Action::Restart { hosts: Some(back), .. }) => {
-            share(hosts, back)
+            share_a_host(hosts, back)
         }
         (Action::Spoil { how: Spoil::FillDisk, hosts }, Action::Spoil { how: Spoil::FreeDisk, hosts: freed }) => {
-            share(hosts, freed)
+            share_a_host(hosts, freed)
         }
         (Action::Network(_), Action::Network(_)) => true,
         _ => false,
     }
 }
 
-fn share(some: &Target, others: &Target) -> bool {
+fn share_a_host(some: &Target, others: &Target) -> bool {
     let named = |target: &Target| -> BTreeSet<HostNo> {
         match target {
             Target::Hosts(hosts) => hosts.iter().copied().collect(),
@@ -144,7 +145,7 @@ fn share(some: &Target, others: &Target) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::scenario::{Cut, DiskFate};
+    use crate::scenario::{Cut, DiskState};
     use crate::world::queue::SECOND;
 
     fn step(at: u64, action: Action) -> Step {
@@ -152,13 +153,13 @@ mod tests {
     }
 
     #[test]
-    fn a_fault_goes_on_until_it_is_undone_for_one_of_its_hosts() {
+    fn fault_lasts_until_it_is_undone_for_one_of_its_hosts() {
         let hosts = |list: &[HostNo]| Target::Hosts(list.to_vec());
         let script = [
             step(1, Action::Crash { what: Crash::Hosts, hosts: hosts(&[1, 2]) }),
             step(2, Action::Cut { how: Cut::Mute, hosts: hosts(&[5]) }),
-            step(3, Action::Restart { hosts: Some(hosts(&[7])), disk: DiskFate::Kept, version: None }),
-            step(4, Action::Restart { hosts: Some(hosts(&[2])), disk: DiskFate::Kept, version: None }),
+            step(3, Action::Restart { hosts: Some(hosts(&[7])), disk: DiskState::Kept, version: None }),
+            step(4, Action::Restart { hosts: Some(hosts(&[2])), disk: DiskState::Kept, version: None }),
             step(5, Action::Heal(None)),
             step(6, Action::Spoil { how: Spoil::Pause(2 * SECOND), hosts: hosts(&[1]) }),
         ];
@@ -168,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_are_shortened_at_a_host() {
+    fn mark_text_is_truncated_after_a_host() {
         let script = [step(1, Action::Crash { what: Crash::Hosts, hosts: Target::Hosts((10..60).collect()) })];
         assert_eq!(
             marks(&script, &Conditions::default(), &HostNames::default()).first().map(|mark| mark.text(24)),

@@ -1,5 +1,4 @@
-//! Writes HTML and SVG. Whatever is text goes through here and is escaped; tags close in the order in which they were opened.
-//! It knows nothing of what a page says.
+//! A writer for HTML and SVG. It escapes all text and keeps tags properly nested. It knows nothing about reports.
 
 use std::fmt::{Display, Write as _};
 
@@ -14,14 +13,14 @@ pub(super) struct Markup {
 pub(super) type Attributes<'a> = [(&'static str, &'a dyn Display)];
 
 impl Markup {
-    /// A tag whose content comes next.
+    /// Opens an element.
     pub(super) fn open(&mut self, tag: &'static str, attributes: &Attributes<'_>) {
         self.tag(tag, attributes);
         self.text.push('>');
         self.open.push(tag);
     }
 
-    /// The end of the tag that was opened last.
+    /// Closes the innermost open element.
     pub(super) fn close(&mut self) {
         if let Some(tag) = self.open.pop() {
             let _infallible = write!(self.text, "</{tag}>");
@@ -31,51 +30,51 @@ impl Markup {
         }
     }
 
-    /// Text, escaped.
-    pub(super) fn say(&mut self, text: impl Display) {
+    /// Writes escaped text.
+    pub(super) fn write_text(&mut self, text: impl Display) {
         escape(&mut self.text, &text.to_string());
     }
 
-    /// An element that holds text and nothing else.
+    /// Writes an element that contains only text.
     pub(super) fn leaf(&mut self, tag: &'static str, attributes: &Attributes<'_>, text: impl Display) {
         self.open(tag, attributes);
-        self.say(text);
+        self.write_text(text);
         self.close();
     }
 
-    /// An element of SVG without content.
+    /// Writes a self-closing SVG element.
     pub(super) fn shape(&mut self, tag: &'static str, attributes: &Attributes<'_>) {
         self.tag(tag, attributes);
         self.text.push_str("/>");
     }
 
-    /// An element of HTML that has no content and no end.
+    /// Writes a void HTML element, which has no closing tag.
     pub(super) fn void(&mut self, tag: &'static str, attributes: &Attributes<'_>) {
         self.tag(tag, attributes);
         self.text.push('>');
     }
 
-    /// An element of SVG that tells more to whoever points at it.
-    pub(super) fn hint(&mut self, tag: &'static str, attributes: &Attributes<'_>, title: impl Display) {
+    /// Writes an SVG element with a tooltip.
+    pub(super) fn tooltip(&mut self, tag: &'static str, attributes: &Attributes<'_>, title: impl Display) {
         self.open(tag, attributes);
         self.leaf("title", &[], title);
         self.close();
     }
 
-    /// A text that tells more to whoever points at it.
-    pub(super) fn hint_text(&mut self, attributes: &Attributes<'_>, text: impl Display, title: impl Display) {
+    /// Writes an SVG text with a tooltip.
+    pub(super) fn tooltip_text(&mut self, attributes: &Attributes<'_>, text: impl Display, title: impl Display) {
         self.open("text", attributes);
         self.leaf("title", &[], title);
-        self.say(text);
+        self.write_text(text);
         self.close();
     }
 
-    /// What is written by this program itself and holds no text of others: the style sheet, the document's type.
-    pub(super) fn own(&mut self, text: &'static str) {
+    /// Writes constant markup without escaping, such as the style sheet or the doctype.
+    pub(super) fn write_raw(&mut self, text: &'static str) {
         self.text.push_str(text);
     }
 
-    /// The whole, with everything closed.
+    /// Closes all open elements and returns the document.
     pub(super) fn end(mut self) -> String {
         while !self.open.is_empty() {
             self.close();
@@ -93,7 +92,7 @@ impl Markup {
     }
 }
 
-/// Characters that HTML does not know stay out of it, as well as those that would end a text or an attribute.
+/// Escapes the characters that could end a text or an attribute, and replaces control characters.
 fn escape(to: &mut String, text: &str) {
     for c in text.chars() {
         match c {
@@ -108,7 +107,7 @@ fn escape(to: &mut String, text: &str) {
     }
 }
 
-/// A coordinate, to a tenth.
+/// Formats a coordinate with at most one decimal.
 pub(super) fn px(at: f64) -> String {
     let text = format!("{at:.1}");
     text.strip_suffix(".0").map_or_else(|| text.clone(), str::to_owned)
@@ -122,7 +121,7 @@ mod tests {
     fn text_and_attributes_cannot_become_markup() {
         let mut page = Markup::default();
         page.open("p", &[("title", &"\"><script>")]);
-        page.say("<b>'&\u{1}\n");
+        page.write_text("<b>'&\u{1}\n");
         assert_eq!(page.end(), "<p title=\"&quot;&gt;&lt;script&gt;\">&lt;b&gt;&#39;&amp;\u{fffd}\n</p>\n");
     }
 

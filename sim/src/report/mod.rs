@@ -1,6 +1,5 @@
-//! What runs have shown: as JSON, and as one page that a browser shows without a network. It makes texts and writes no files.
+//! Renders the results of runs as JSON and as one self-contained HTML page. This module writes no files.
 
-mod band;
 mod chart;
 mod charts;
 mod distribution;
@@ -12,41 +11,42 @@ pub(crate) mod json;
 mod lamport;
 mod marks;
 mod markup;
-mod paper;
+mod placements;
 mod scale;
 pub(crate) mod sweep;
 mod tables;
+mod time_axis;
 mod timeline;
 
 use crate::cli::RunOptions;
 use crate::trace::recording::Recording;
 use distribution::Distribution;
-use json::{Outcome, Timed};
+use json::{DurationSamples, Outcome};
 
 /// A report of one run or many.
 #[derive(Clone, Debug)]
 pub struct Report {
-    /// The page, with everything it needs inside.
+    /// The self-contained HTML page.
     pub html: String,
-    /// The same for programs.
+    /// The content of `report.json`.
     pub json: String,
 }
 
-/// A run and what was recorded of it.
+/// The outcome of a run and its recording.
 pub(crate) type Shown<'a> = (&'a Outcome, &'a Recording);
 
-/// All that a report is made of.
-struct Material<'a> {
+/// The input for rendering a report.
+struct ReportInput<'a> {
     options: &'a RunOptions,
     outcomes: &'a [Outcome],
-    /// The run that is shown over time,
+    /// The run that the time charts show.
     shown: &'a Outcome,
-    /// and what was recorded of it.
+    /// The recording of that run.
     recording: &'a Recording,
-    /// The run with the slowest failover, if it is another one.
+    /// The run with the slowest failover, unless that is `shown`.
     slowest: Option<Shown<'a>>,
     marks: Vec<marks::Mark>,
-    rows: Vec<band::Row<'a>>,
+    rows: Vec<placements::Row<'a>>,
     distributions: Vec<Distribution>,
 }
 
@@ -58,30 +58,30 @@ impl Report {
         slowest: Option<Shown<'_>>,
     ) -> Result<Self, String> {
         let suspects: Vec<_> = shown.violations.iter().filter_map(|violation| violation.replica.as_ref()).collect();
-        let material = Material {
+        let input = ReportInput {
             options,
             outcomes,
             shown,
             recording,
             slowest,
             marks: marks::marks(&recording.script, &recording.network, &recording.names),
-            rows: band::rows(recording, &suspects),
+            rows: placements::rows(recording, &suspects),
             distributions: distributions(outcomes),
         };
-        let json = document::text(&material).map_err(|e| format!("the report cannot be written as JSON: {e}"))?;
-        Ok(Self { html: html::text(&material), json })
+        let json = document::text(&input).map_err(|e| format!("the report cannot be written as JSON: {e}"))?;
+        Ok(Self { html: html::text(&input), json })
     }
 }
 
-impl Material<'_> {
-    /// What shows a seed again.
+impl ReportInput<'_> {
+    /// Returns the command that reproduces a seed.
     fn command(&self, seed: u64) -> String {
         let nodes = self.options.nodes.map(|nodes| format!(" --nodes {nodes}")).unwrap_or_default();
         format!("dunlin sim run {}{nodes} --seed {seed}", quoted(&self.options.scenario))
     }
 }
 
-/// As a shell takes it.
+/// Quotes a word for a shell, if necessary.
 fn quoted(word: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./".contains(c);
     if !word.is_empty() && word.chars().all(is_plain) {
@@ -90,18 +90,18 @@ fn quoted(word: &str) -> String {
     format!("'{}'", word.replace('\'', "'\\''"))
 }
 
-/// The run that is worth looking at: the first that broke a promise, or the slowest.
+/// Returns the run to show in detail: the first that broke a promise, or else the slowest.
 pub(crate) fn worst(outcomes: &[Outcome]) -> Option<&Outcome> {
     outcomes.iter().find(|outcome| !outcome.violations.is_empty()).or_else(|| slowest(outcomes))
 }
 
-/// The run whose failovers are explained besides, since they took longer than those of the one that is shown.
+/// Returns the run with the slowest failover if it is slower than that of `shown`. The report explains it too.
 pub(crate) fn slower<'a>(outcomes: &'a [Outcome], shown: &Outcome) -> Option<&'a Outcome> {
     let longest = |outcome: &Outcome| outcome.failover_s.max.unwrap_or(0.0);
     slowest(outcomes).filter(|outcome| longest(outcome) > longest(shown))
 }
 
-/// The run with the longest failover; of equals the one with the stalest names, then the one with the longest deploy.
+/// Returns the run with the longest failover. Ties go to the longest stale DNS answer, then to the longest deploy.
 fn slowest(outcomes: &[Outcome]) -> Option<&Outcome> {
     let slow = |outcome: &Outcome| {
         [outcome.failover_s, outcome.dns_stale_s, outcome.deploy_s].map(|figure| figure.max.unwrap_or(0.0))
@@ -113,24 +113,24 @@ fn slowest(outcomes: &[Outcome]) -> Option<&Outcome> {
     })
 }
 
-/// The figures that are times, over all runs.
+/// Merges the samples of each duration figure over all runs.
 fn distributions(outcomes: &[Outcome]) -> Vec<Distribution> {
-    let of = |field, title, about, samples: fn(&Timed) -> &Vec<crate::trace::measure::Sample>| {
+    let of = |field, title, about, samples: fn(&DurationSamples) -> &Vec<crate::trace::measure::Sample>| {
         let mut sorted: Vec<f64> =
             outcomes.iter().flat_map(|outcome| samples(&outcome.samples)).map(|sample| sample.value_s).collect();
         sorted.sort_by(f64::total_cmp);
         Distribution { field, title, about, sorted }
     };
     vec![
-        of("detect_s", "Detection", "From a host's death to an observer holding it down", |t| &t.detect),
-        of("failover_s", "Failover", "From a host's death to each of its replicas ready elsewhere", |t| &t.failover),
-        of("dns_stale_s", "Stale names", "From an instance's end to its going from a node's answers", |t| &t.dns_stale),
-        of("deploy_s", "Deploys", "From a deploy to all its replicas ready", |t| &t.deploy),
-        of("state_converge_s", "States", "From a write or a heal to all states being equal", |t| &t.state_converge),
-        of("membership_converge_s", "Membership", "From a change of who is there to everyone knowing it", |t| {
+        of("detect_s", "Detection", "From a host's crash until an observer marks it down", |t| &t.detect),
+        of("failover_s", "Failover", "From a host's crash until a replica is ready elsewhere", |t| &t.failover),
+        of("dns_stale_s", "Stale names", "From an instance's exit until a node drops it from DNS", |t| &t.dns_stale),
+        of("deploy_s", "Deploys", "From a deploy until all its replicas are ready", |t| &t.deploy),
+        of("state_converge_s", "States", "From a write or a heal until all states are equal", |t| &t.state_converge),
+        of("membership_converge_s", "Membership", "From a membership change until every node knows it", |t| {
             &t.membership_converge
         }),
-        of("dark_s", "Dark", "How long a service had nothing ready after a fault took the last of it", |t| &t.dark),
+        of("dark_s", "Dark", "How long a fault left a service without a ready replica", |t| &t.dark),
         of("duplicate_s", "Duplicates", "How long a replica ran twice at one version", |t| &t.duplicate),
     ]
 }
@@ -141,10 +141,10 @@ mod tests {
     use crate::check::state::Violation;
     use crate::operators::stack;
     use crate::scenario::{self, Action, Crash, Scenario, Step, Target};
-    use crate::trace::chronicle::{Chronicle, Kind, Message, Note, Past};
     use crate::trace::failover::Loss;
     use crate::trace::measure::{Quantiles, Sample};
-    use crate::trace::recording::{Heat, Series};
+    use crate::trace::recording::{HeatMap, Series};
+    use crate::trace::run_log::{Causes, Kind, Message, Note, RunLog};
     use crate::trace::stays::Stays;
     use crate::world::World;
     use crate::world::host_names::HostNames;
@@ -175,8 +175,8 @@ mod tests {
         outcome
     }
 
-    /// As much as is drawn of what led to a broken promise.
-    fn past(violation: usize) -> Past {
+    /// Returns the largest causal history that the report draws.
+    fn largest_causes(violation: usize) -> Causes {
         let at = |n: u32| u64::from(n) * SECOND / 7;
         let message = |n| Message {
             from: n % 8,
@@ -187,10 +187,10 @@ mod tests {
         };
         let text = "sim/web.1234 on n567: running, at some revision";
         let notes = (0..40).map(|n| Note { at: at(n) + 5, host: n % 8, text: text.to_owned() }).collect();
-        Past { violation, at: at(41), hosts: (0..8).collect(), messages: (0..30).map(message).collect(), notes }
+        Causes { violation, at: at(41), hosts: (0..8).collect(), messages: (0..30).map(message).collect(), notes }
     }
 
-    /// More of everything than the page shows.
+    /// Returns a recording that exceeds every limit of the page.
     fn recording() -> Recording {
         let end = 90 * SECOND;
         let column = |by: u64| (0..600_u64).map(|n| n * by * 7_919 % 100_000).collect::<Vec<u64>>();
@@ -229,16 +229,16 @@ mod tests {
         let script = (0..900).map(|n| Step { at: u64::from(n) * SECOND / 10, action: crash(n) }).collect();
         let network = Conditions::default();
         let (about, quiet_from, settle_by) = (String::new(), 60 * SECOND, 80 * SECOND);
-        let heat = Heat { hosts: (0..60).collect(), letters: vec![".x".repeat(300); 60], left_out: 0 };
-        let chronicle = Chronicle { pasts: (0..20).map(past).collect(), ..Chronicle::default() };
+        let heat = HeatMap { hosts: (0..60).collect(), letters: vec![".x".repeat(300); 60], left_out: 0 };
+        let run_log = RunLog { pasts: (0..20).map(largest_causes).collect(), ..RunLog::default() };
         let names = HostNames::default();
-        Recording { about, end, network, quiet_from, settle_by, series, heat, stays, chronicle, script, names }
+        Recording { about, end, network, quiet_from, settle_by, series, heat, stays, run_log, script, names }
     }
 
     #[test]
-    fn the_page_is_small_whatever_has_happened() {
+    fn page_size_is_bounded_for_any_recording() {
         let first = outcome(0);
-        let again = Outcome { samples: Timed::default(), ..first.clone() };
+        let again = Outcome { samples: DurationSamples::default(), ..first.clone() };
         let rest = (1..400).map(|seed| Outcome { seed, ..again.clone() });
         let outcomes: Vec<Outcome> = [first].into_iter().chain(rest).collect();
         let options =
@@ -250,12 +250,12 @@ mod tests {
     }
 
     #[test]
-    fn the_slowest_seed_is_explained_beside_the_one_that_broke_a_promise() {
+    fn slowest_seed_is_explained_beside_the_seed_that_broke_a_promise() {
         let service = ServiceKey { stack: stack(), service: ServiceName::new("web").expect("a name") };
         let replica = ReplicaKey { service, slot: Slot::Number(1) };
         let mut slow = recording();
-        slow.chronicle.failovers.lost(SECOND, &replica, 3, Loss::Death);
-        slow.chronicle.failovers.ready(26 * SECOND, &replica, 4, []);
+        slow.run_log.failovers.record_loss(SECOND, &replica, 3, Loss::Death);
+        slow.run_log.failovers.ready(26 * SECOND, &replica, 4, []);
         let outcomes = [outcome(3), Outcome { violations: Vec::new(), ..outcome(17) }];
         let options = RunOptions { scenario: "kill-one".to_owned(), nodes: None, seeds: 3..=17, jobs: 1, json: false };
         let shown = (&outcomes[0], &recording());
@@ -278,7 +278,7 @@ mod tests {
         assert_eq!(worst(&slow).map(|outcome| outcome.seed), Some(2));
         let bad = [with(1, Some(2.0), vec![]), with(2, None, broken.clone()), with(3, Some(9.0), broken)];
         assert_eq!(worst(&bad).map(|outcome| outcome.seed), Some(2));
-        // Of the one that broke a promise nobody learns why another one took 9 s.
+        // The broken seed does not explain why another seed's failover took 9 s.
         assert_eq!(slower(&bad, &bad[1]).map(|outcome| outcome.seed), Some(3));
         assert!(slower(&bad, &bad[2]).is_none() && slower(&slow, &slow[1]).is_none());
         assert!(worst(&[]).is_none());

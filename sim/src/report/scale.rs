@@ -1,28 +1,28 @@
-//! From values to places on paper: scales, round numbers for their ticks, and numbers as people write them.
+//! Linear scales, round tick values, and number formatting for the report.
 
-/// A step that is much too small cannot fill the page.
+/// The maximum number of ticks, so that a tiny step cannot flood the page.
 const MAX_TICKS: u32 = 24;
 
-/// A line on which values lie.
+/// A linear mapping from values to coordinates.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Scale {
-    /// The values at its ends,
+    /// The lowest value.
     pub(super) from: f64,
-    /// of which the second is larger.
+    /// The highest value. It must exceed `from`.
     pub(super) to: f64,
-    /// Where these lie on paper.
+    /// The coordinates of `from` and `to`.
     pub(super) start: f64,
     pub(super) end: f64,
 }
 
 impl Scale {
-    /// Where a value lies; what is outside lies at the end.
+    /// Returns the coordinate of a value, clamped to the scale.
     pub(super) fn at(&self, value: f64) -> f64 {
         let share = ((value - self.from) / (self.to - self.from)).clamp(0.0, 1.0);
         self.start + share * (self.end - self.start)
     }
 
-    /// The multiples of a step on it, and how each is written.
+    /// Returns the multiples of `step` on the scale, each with its label.
     pub(super) fn ticks(&self, step: f64) -> Vec<(f64, String)> {
         let first = (self.from / step - 1e-6).ceil();
         let all = (0..MAX_TICKS).map(|n| (first + f64::from(n)) * step);
@@ -30,7 +30,7 @@ impl Scale {
     }
 }
 
-/// The smallest of 1, 2 and 5 times a power of ten that is not less.
+/// Rounds `least` up to 1, 2 or 5 times a power of ten.
 pub(super) fn round_step(least: f64) -> f64 {
     let mut power = 1.0;
     while power > least && power > 1e-9 {
@@ -42,7 +42,7 @@ pub(super) fn round_step(least: f64) -> f64 {
     [1.0, 2.0, 5.0, 10.0].into_iter().map(|times| times * power).find(|step| *step >= least).unwrap_or(power)
 }
 
-/// A tick's label: no more digits than the distance to the next one asks for.
+/// Formats a tick value with as many decimals as `step` needs.
 pub(super) fn label(value: f64, step: f64) -> String {
     let mut digits: usize = 0;
     let mut unit = step;
@@ -53,7 +53,7 @@ pub(super) fn label(value: f64, step: f64) -> String {
     format!("{value:.digits$}")
 }
 
-/// Seconds with the digits that matter.
+/// Formats seconds with a suitable unit and precision.
 pub(super) fn time(seconds: f64) -> String {
     match seconds {
         s if s < 0.000_001 => "0 s".to_owned(),
@@ -64,7 +64,7 @@ pub(super) fn time(seconds: f64) -> String {
     }
 }
 
-/// The unit in which bytes up to so many are told, and how many bytes it is.
+/// Returns the unit for byte counts up to `most`, and its size in bytes.
 pub(super) const fn byte_unit(most: u64) -> (&'static str, f64) {
     match most {
         0..0x2800 => ("B", 1.0),
@@ -74,25 +74,25 @@ pub(super) const fn byte_unit(most: u64) -> (&'static str, f64) {
     }
 }
 
-/// The nearest whole number that is not negative.
+/// Rounds to the nearest non-negative integer.
 #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "for display; the cast stays in range")]
 pub(super) fn rounded(n: f64) -> u64 {
     n.round().max(0.0) as u64
 }
 
-/// Bytes for people.
+/// Formats a byte count with a suitable unit.
 #[allow(clippy::cast_precision_loss, reason = "for display")]
 pub(super) fn bytes(n: u64) -> String {
     let (unit, size) = byte_unit(n);
     format!("{:.0} {unit}", n as f64 / size)
 }
 
-/// A number, and a word for so many.
+/// Formats a number followed by a singular or plural noun.
 pub(super) fn count(n: u64, one: &str, many: &str) -> String {
     if n == 1 { format!("1 {one}") } else { format!("{} {many}", grouped(n)) }
 }
 
-/// Digits in groups of three.
+/// Formats a number with thousands separators.
 pub(super) fn grouped(n: u64) -> String {
     let digits = n.to_string();
     let mut text = String::new();
@@ -119,7 +119,7 @@ mod tests {
         assert_eq!(labels(2.71, 2.8, 0.02), ["2.72", "2.74", "2.76", "2.78", "2.80"]);
         assert_eq!(labels(-2.0, 1.0, 1.0), ["-2", "-1", "0", "1"]);
         let scale = Scale { from: 0.0, to: 95.0, start: 0.0, end: 1.0 };
-        assert!((scale.at(200.0) - 1.0).abs() < 1e-9, "outside lies at the end");
+        assert!((scale.at(200.0) - 1.0).abs() < 1e-9, "values are clamped");
     }
 
     #[test]

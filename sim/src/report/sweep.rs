@@ -1,15 +1,16 @@
-//! Curves of figures over the size of a flock. The same drawing stands in a page and alone, for a README: it brings its colours along.
+//! Draws figures as curves over the cluster size. The drawing is embedded in a page, or stands alone with its own
+//! styles for a README.
 
 use super::markup::{Markup, px};
-use super::paper::width;
 use super::scale::{Scale, grouped, label, round_step, time};
 use super::tables::{begin, end, row};
+use super::time_axis::width;
 use crate::bench::sweep::{SizeRow, Sweep};
 use crate::trace::measure::Quantiles;
 
 const STYLE: &str = include_str!("style.css");
-/// Looks of a drawing that stands alone, on a light ground and on a dark one.
-const ALONE: &str = ".back{fill:#ffffff}.title{font:600 13px system-ui,sans-serif;fill:#1b1f24}.tick{font:11px system-ui,sans-serif;fill:#5b6470}\
+/// The styles of the standalone drawing, for light and dark backgrounds.
+const STANDALONE_STYLE: &str = ".back{fill:#ffffff}.title{font:600 13px system-ui,sans-serif;fill:#1b1f24}.tick{font:11px system-ui,sans-serif;fill:#5b6470}\
 .grid{stroke:#d5d9df;stroke-width:.7}.axis{stroke:#5b6470}.line{fill:none;stroke-width:2}.blue{stroke:#0068a8}.orange{stroke:#b85300}.red{stroke:#c21f2c}\
 circle{stroke:none}circle.blue{fill:#0068a8}circle.orange{fill:#b85300}circle.red{fill:#c21f2c}\
 @media(prefers-color-scheme:dark){.back{fill:#14181d}.title{fill:#e4e8ed}.tick{fill:#9aa4b0}.grid{stroke:#363d47}}";
@@ -17,7 +18,7 @@ const WIDTH: f64 = 470.0;
 const HEIGHT: f64 = 210.0;
 const COLUMNS: usize = 2;
 
-/// A curve: its name, its colour, and its value at a size.
+/// A curve: its name, its CSS class and its value at each cluster size.
 struct Curve {
     name: &'static str,
     class: &'static str,
@@ -44,36 +45,36 @@ fn times(title: &'static str, of: [fn(&SizeRow) -> Option<f64>; 3]) -> Chart {
 #[allow(clippy::cast_precision_loss, reason = "bytes a second")]
 fn charts() -> [Chart; 5] {
     [
-        times("Detection of a death", [|r| r.detect_s.p50, |r| r.detect_s.p99, |r| r.detect_s.max]),
+        times("Crash detection", [|r| r.detect_s.p50, |r| r.detect_s.p99, |r| r.detect_s.max]),
         times("Failover", [|r| r.failover_s.p50, |r| r.failover_s.p99, |r| r.failover_s.max]),
         times("Stale names", [|r| r.dns_stale_s.p50, |r| r.dns_stale_s.p99, |r| r.dns_stale_s.max]),
         Chart {
-            title: "Bytes a node sends in a second",
+            title: "Bytes sent per node",
             unit: "B/s",
             curves: vec![
-                Curve { name: "middle node", class: "blue", value: |r| Some(r.bytes_per_node_s_p50 as f64) },
+                Curve { name: "median node", class: "blue", value: |r| Some(r.bytes_per_node_s_p50 as f64) },
                 Curve { name: "busiest node", class: "red", value: |r| Some(r.bytes_per_node_s_max as f64) },
             ],
         },
         Chart {
-            title: "Messages a node sends in a second",
+            title: "Messages sent per node",
             unit: "1/s",
             curves: vec![Curve { name: "mean node", class: "blue", value: |r| Some(r.messages_per_node_s) }],
         },
     ]
 }
 
-/// The drawing alone.
+/// Renders the curves as a standalone SVG.
 pub(crate) fn svg(sweep: &Sweep) -> String {
     let mut page = Markup::default();
     draw(&mut page, sweep, true);
     page.end()
 }
 
-/// A page of it.
+/// Renders the curves and a table as an HTML page.
 pub(crate) fn page(sweep: &Sweep) -> String {
     let mut page = Markup::default();
-    page.own("<!doctype html>\n");
+    page.write_raw("<!doctype html>\n");
     page.open("html", &[("lang", &"en")]);
     page.open("head", &[]);
     page.void("meta", &[("charset", &"utf-8")]);
@@ -84,12 +85,12 @@ pub(crate) fn page(sweep: &Sweep) -> String {
     );
     page.leaf("title", &[], format!("{} by size: dunlin sim", sweep.scenario));
     page.open("style", &[]);
-    page.own(STYLE);
+    page.write_raw(STYLE);
     page.close();
     page.close();
     page.open("body", &[]);
     page.open("main", &[]);
-    page.leaf("h1", &[], format!("{} in flocks of several sizes", sweep.scenario));
+    page.leaf("h1", &[], format!("{} by cluster size", sweep.scenario));
     page.leaf("pre", &[], &sweep.command);
     draw(&mut page, sweep, false);
     table(&mut page, sweep);
@@ -104,14 +105,14 @@ fn draw(page: &mut Markup, sweep: &Sweep, is_alone: bool) {
     #[allow(clippy::cast_precision_loss, reason = "a few charts")]
     let (width, height) = (WIDTH * COLUMNS as f64, HEIGHT * charts.len().div_ceil(COLUMNS) as f64);
     let view = format!("0 0 {} {}", px(width), px(height));
-    let name = format!("{} in flocks of several sizes", sweep.scenario);
+    let name = format!("{} by cluster size", sweep.scenario);
     if is_alone {
         page.open(
             "svg",
             &[("xmlns", &"http://www.w3.org/2000/svg"), ("viewBox", &view), ("role", &"img"), ("aria-label", &name)],
         );
         page.open("style", &[]);
-        page.own(ALONE);
+        page.write_raw(STANDALONE_STYLE);
         page.close();
         page.shape("rect", &[("width", &px(width)), ("height", &px(height)), ("class", &"back")]);
     } else {
@@ -121,20 +122,20 @@ fn draw(page: &mut Markup, sweep: &Sweep, is_alone: bool) {
         #[allow(clippy::cast_precision_loss, reason = "a few charts")]
         let at = ((index % COLUMNS) as f64 * WIDTH, (index / COLUMNS) as f64 * HEIGHT);
         page.open("g", &[("transform", &format!("translate({} {})", px(at.0), px(at.1)))]);
-        one(page, sweep, chart);
+        draw_chart(page, sweep, chart);
         page.close();
     }
     page.close();
 }
 
-/// How many times one node was doubled to make so many, straight within each doubling.
+/// Approximates log2 of `nodes`, linearly between powers of two.
 fn doublings(nodes: u32) -> f64 {
     let whole = nodes.max(1).ilog2();
     f64::from(whole) + f64::from(nodes.max(1)) / f64::from(1_u32 << whole) - 1.0
 }
 
-/// Doubling a flock is one distance everywhere.
-fn one(page: &mut Markup, sweep: &Sweep, chart: &Chart) {
+/// Draws one chart, with the cluster size on a log scale.
+fn draw_chart(page: &mut Markup, sweep: &Sweep, chart: &Chart) {
     let log = doublings;
     let (first, last) = (sweep.rows.first().map_or(1, |r| r.nodes), sweep.rows.last().map_or(1, |r| r.nodes));
     let x = Scale { from: log(first) - 0.2, to: log(last) + 0.2, start: 56.0, end: WIDTH - 24.0 };
@@ -148,7 +149,7 @@ fn one(page: &mut Markup, sweep: &Sweep, chart: &Chart) {
         page.shape("line", &[("x1", &px(x.start)), ("x2", &px(x.end)), ("y1", &at), ("y2", &at), ("class", &"grid")]);
         text_at(page, (x.start - 6.0, y.at(tick) + 4.0), "end", text);
     }
-    // The largest size is named first, the others where there is room.
+    // Always label the largest size, and the others where they fit.
     let mut free = WIDTH;
     for row in sweep.rows.iter().rev() {
         let (at, name) = (x.at(log(row.nodes)), grouped(u64::from(row.nodes)));
@@ -177,7 +178,7 @@ fn one(page: &mut Markup, sweep: &Sweep, chart: &Chart) {
         page.shape("polyline", &[("points", &path.join(" ")), ("class", &class)]);
         for (x, y, row, value) in points {
             let title = format!("{} nodes, {}: {} {}", row.nodes, curve.name, label(value, 0.01), chart.unit);
-            page.hint("circle", &[("cx", &px(x)), ("cy", &px(y)), ("r", &3), ("class", &curve.class)], title);
+            page.tooltip("circle", &[("cx", &px(x)), ("cy", &px(y)), ("r", &3), ("class", &curve.class)], title);
         }
     }
 }

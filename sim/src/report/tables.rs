@@ -1,29 +1,29 @@
-//! The tables of a report: figures, seeds, what faults did, what happened when.
+//! The tables of a report: figures, seeds, faults and events.
 
 use std::collections::BTreeMap;
 
-use super::Material;
+use super::ReportInput;
 use super::json::Outcome;
-use super::marks::shortened;
+use super::marks::ellipsize;
 use super::markup::Markup;
 use super::scale::{bytes, count, grouped, rounded, time};
 use crate::trace::measure::seconds;
 use crate::trace::stays::Stay;
 use dunlin_gossip::model::ReplicaKey;
 
-/// More seeds are not listed; all are in `report.json`.
+/// The maximum number of seeds listed. `report.json` has all of them.
 const MAX_SEEDS: usize = 300;
-/// More events neither.
+/// The maximum number of events listed.
 const MAX_EVENTS: usize = 250;
-/// The longest list of hosts that an event shows.
+/// An event's list of hosts is truncated to this many characters.
 const MAX_ARGUMENT: usize = 200;
 
-/// Opens a table that scrolls by itself where the page is narrow.
+/// Opens a table that scrolls horizontally on a narrow page.
 pub(super) fn begin(page: &mut Markup, heads: &[&str]) {
     begin_as(page, "", heads);
 }
 
-/// The same with a look of its own: `words` where the last column is a sentence.
+/// Opens a scrolling table with a CSS class. Use `words` if the last column holds sentences.
 pub(super) fn begin_as(page: &mut Markup, class: &str, heads: &[&str]) {
     page.open("div", &[("class", &"scroll")]);
     page.open("table", &[("class", &class)]);
@@ -48,10 +48,10 @@ pub(super) fn row(page: &mut Markup, class: &str, head: &str, cells: &[String]) 
     page.close();
 }
 
-/// Times, over all seeds.
-pub(super) fn times(page: &mut Markup, material: &Material<'_>) {
+/// Writes the quantiles of each duration figure over all seeds.
+pub(super) fn times(page: &mut Markup, input: &ReportInput<'_>) {
     begin(page, &["figure", "samples", "p50", "p90", "p99", "max"]);
-    for of in &material.distributions {
+    for of in &input.distributions {
         let mut cells = vec![grouped(of.sorted.len() as u64)];
         cells.extend([50, 90, 99, 100].map(|percent| of.quantile(percent).map_or_else(|| "-".to_owned(), time)));
         row(page, "", of.title, &cells);
@@ -59,29 +59,29 @@ pub(super) fn times(page: &mut Markup, material: &Material<'_>) {
     end(page);
 }
 
-/// A number that each run has.
+/// A scalar figure of a run.
 struct Number {
     name: &'static str,
     of: fn(&Outcome) -> f64,
-    tell: fn(f64) -> String,
+    to_text: fn(f64) -> String,
 }
 
 #[allow(clippy::cast_precision_loss, reason = "for display")]
 fn numbers() -> Vec<Number> {
     let whole: fn(f64) -> String = |n| grouped(rounded(n));
     let size: fn(f64) -> String = |n| bytes(rounded(n));
-    let number = |name, of, tell| Number { name, of, tell };
+    let number = |name, of, to_text| Number { name, of, to_text };
     vec![
         number("nodes", |o| f64::from(o.nodes), whole),
         number("replicas", |o| f64::from(o.replicas), whole),
         number("moves", |o| o.moves as f64, whole),
         number("moves that faults made necessary", |o| o.moves_minimum as f64, whole),
-        number("live nodes held down (false positives)", |o| o.false_positives as f64, whole),
-        number("bytes a node sends in a second, middle node", |o| o.bytes_per_node_s.p50 as f64, size),
-        number("the same, busiest node", |o| o.bytes_per_node_s.max as f64, size),
-        number("bytes that it receives in a second, middle node", |o| o.bytes_received_per_node_s.p50 as f64, size),
-        number("the same, busiest node", |o| o.bytes_received_per_node_s.max as f64, size),
-        number("messages a node sends in a second", |o| o.messages_per_node_s, |n| format!("{n:.1}")),
+        number("live nodes marked down (false positives)", |o| o.false_positives as f64, whole),
+        number("bytes sent per second, median node", |o| o.bytes_per_node_s.p50 as f64, size),
+        number("bytes sent per second, busiest node", |o| o.bytes_per_node_s.max as f64, size),
+        number("bytes received per second, median node", |o| o.bytes_received_per_node_s.p50 as f64, size),
+        number("bytes received per second, busiest node", |o| o.bytes_received_per_node_s.max as f64, size),
+        number("messages sent per node and second", |o| o.messages_per_node_s, |n| format!("{n:.1}")),
         number("membership packets", |o| o.counts.packets as f64, whole),
         number("frames over links", |o| o.counts.frames as f64, whole),
         number("syncs", |o| o.counts.syncs as f64, whole),
@@ -89,18 +89,18 @@ fn numbers() -> Vec<Number> {
         number("events of the simulator", |o| o.events as f64, whole),
         number("simulated time", |o| o.simulated_s, time),
         number("real time", |o| o.wall_s, time),
-        number("memory at its peak", |o| o.peak_rss_bytes as f64, size),
+        number("peak memory", |o| o.peak_rss_bytes as f64, size),
     ]
 }
 
-/// Numbers: of one seed as they are, of many the smallest, the middle and the largest.
-pub(super) fn counts(page: &mut Markup, material: &Material<'_>) {
-    let is_one = material.outcomes.len() == 1;
-    begin(page, if is_one { &["figure", "value"] } else { &["figure", "least seed", "middle seed", "largest seed"] });
+/// Writes the scalar figures: the value for one seed, or the minimum, median and maximum for several.
+pub(super) fn counts(page: &mut Markup, input: &ReportInput<'_>) {
+    let is_one = input.outcomes.len() == 1;
+    begin(page, if is_one { &["figure", "value"] } else { &["figure", "minimum", "median", "maximum"] });
     for number in numbers() {
-        let mut values: Vec<f64> = material.outcomes.iter().map(number.of).collect();
+        let mut values: Vec<f64> = input.outcomes.iter().map(number.of).collect();
         values.sort_by(f64::total_cmp);
-        let at = |index: usize| values.get(index).map_or_else(String::new, |value| (number.tell)(*value));
+        let at = |index: usize| values.get(index).map_or_else(String::new, |value| (number.to_text)(*value));
         let last = values.len().saturating_sub(1);
         let cells = if is_one { vec![at(0)] } else { vec![at(0), at(last / 2), at(last)] };
         row(page, "", number.name, &cells);
@@ -108,10 +108,10 @@ pub(super) fn counts(page: &mut Markup, material: &Material<'_>) {
     end(page);
 }
 
-/// What had an effect, over all seeds.
-pub(super) fn faults(page: &mut Markup, material: &Material<'_>) {
+/// Writes how often each fault or write had an effect, over all seeds.
+pub(super) fn faults(page: &mut Markup, input: &ReportInput<'_>) {
     let mut all: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
-    for (word, times) in material.outcomes.iter().flat_map(|outcome| &outcome.faults) {
+    for (word, times) in input.outcomes.iter().flat_map(|outcome| &outcome.faults) {
         let entry = all.entry(word).or_default();
         *entry = (entry.0 + times, entry.1 + 1);
     }
@@ -122,9 +122,9 @@ pub(super) fn faults(page: &mut Markup, material: &Material<'_>) {
     end(page);
 }
 
-/// The seeds, those that broke a promise first.
-pub(super) fn seeds(page: &mut Markup, material: &Material<'_>) {
-    let mut outcomes: Vec<&Outcome> = material.outcomes.iter().collect();
+/// Writes one row per seed, starting with those that broke a promise.
+pub(super) fn seeds(page: &mut Markup, input: &ReportInput<'_>) {
+    let mut outcomes: Vec<&Outcome> = input.outcomes.iter().collect();
     outcomes.sort_by_key(|outcome| outcome.violations.is_empty());
     begin(
         page,
@@ -170,31 +170,31 @@ pub(super) fn seeds(page: &mut Markup, material: &Material<'_>) {
     }
 }
 
-/// The timeline of the seed that is shown.
-pub(super) fn events(page: &mut Markup, material: &Material<'_>) {
+/// Writes the timeline of the shown seed.
+pub(super) fn events(page: &mut Markup, input: &ReportInput<'_>) {
     begin(page, &["at", "until", "what", "to whom"]);
-    for mark in material.marks.iter().take(MAX_EVENTS) {
+    for mark in input.marks.iter().take(MAX_EVENTS) {
         let until = mark.until_s.map(|until| format!("{until:.3} s")).unwrap_or_default();
-        let cells = [until, mark.action.to_owned(), shortened(&mark.told, MAX_ARGUMENT)];
+        let cells = [until, mark.action.to_owned(), ellipsize(&mark.told, MAX_ARGUMENT)];
         row(page, "left", &format!("{:.3} s", mark.at_s), &cells);
     }
     end(page);
-    if material.marks.len() > MAX_EVENTS {
-        let more = material.marks.len() - MAX_EVENTS;
+    if input.marks.len() > MAX_EVENTS {
+        let more = input.marks.len() - MAX_EVENTS;
         page.leaf("p", &[("class", &"quiet")], format!("{more} more are in report.json."));
     }
 }
 
-/// More moves and accusations are not listed.
+/// The maximum number of moves or false positives listed.
 const MAX_LISTED: usize = 200;
 
-/// Which replicas came to run elsewhere, and when.
-pub(super) fn moves(page: &mut Markup, material: &Material<'_>) {
+/// Writes which replicas moved to another node, and when.
+pub(super) fn moves(page: &mut Markup, input: &ReportInput<'_>) {
     let of = |(replica, stays): (&ReplicaKey, &Vec<Stay>)| {
         let moved = stays.windows(2).filter(|pair| pair[0].host != pair[1].host).map(|pair| (pair[0], pair[1]));
         moved.map(|(before, after)| (after.from, replica.to_string(), before, after)).collect::<Vec<_>>()
     };
-    let mut all: Vec<_> = material.recording.stays.of.iter().flat_map(of).collect();
+    let mut all: Vec<_> = input.recording.stays.of.iter().flat_map(of).collect();
     if all.is_empty() {
         return;
     }
@@ -203,30 +203,31 @@ pub(super) fn moves(page: &mut Markup, material: &Material<'_>) {
     let left_out = all.len().saturating_sub(MAX_LISTED);
     let more = if left_out > 0 { format!(", the first {MAX_LISTED} of them") } else { String::new() };
     page.leaf("summary", &[], format!("All {}{more}", count(all.len() as u64, "move", "moves")));
-    begin(page, &["replica", "from", "to", "started", "ready after", "the one before ended"]);
+    begin(page, &["replica", "from", "to", "started", "ready after", "previous one exited"]);
     for (_, replica, before, after) in all.iter().take(MAX_LISTED) {
         let ready = after.ready.map_or_else(|| "never".to_owned(), |at| time(seconds(at - after.from)));
-        let ended = before.to.map_or_else(|| "not".to_owned(), |at| format!("{:.2} s", seconds(at)));
+        let ended = before.to.map_or_else(|| "never".to_owned(), |at| format!("{:.2} s", seconds(at)));
         let started = format!("{:.2} s", seconds(after.from));
-        let [from, to] = [before.host, after.host].map(|host| material.recording.names.of(host).into_owned());
+        let [from, to] = [before.host, after.host].map(|host| input.recording.names.of(host).into_owned());
         row(page, "", replica, &[from, to, started, ready, ended]);
     }
     end(page);
     page.close();
 }
 
-/// Who held a healthy node down.
-pub(super) fn accusations(page: &mut Markup, material: &Material<'_>) {
-    let all = &material.recording.chronicle.accusations;
+/// Writes which nodes marked a healthy node down.
+pub(super) fn accusations(page: &mut Markup, input: &ReportInput<'_>) {
+    let all = &input.recording.run_log.accusations;
     if all.is_empty() {
         return;
     }
     page.open("details", &[]);
-    let text = count(all.len() as u64, "healthy node that was held down", "times that a healthy node was held down");
+    let text =
+        count(all.len() as u64, "healthy node that was marked down", "times that a healthy node was marked down");
     page.leaf("summary", &[], text);
     begin(page, &["when", "by", "about"]);
     for of in all.iter().take(MAX_LISTED) {
-        let told = [of.by, of.about].map(|host| material.recording.names.of(host).into_owned());
+        let told = [of.by, of.about].map(|host| input.recording.names.of(host).into_owned());
         row(page, "", &format!("{:.3} s", seconds(of.at)), &told);
     }
     end(page);

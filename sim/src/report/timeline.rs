@@ -1,30 +1,30 @@
-//! The timeline of faults and writes, with broken promises on top of it. Marks go into the first row that has room for them and
-//! their words.
+//! Draws the timeline of faults and writes, with broken promises above it. Each mark goes into the first row that has
+//! room for it and its label.
 
 use super::marks::Mark;
 use super::markup::{Markup, px};
-use super::paper::{Axis, RIGHT, TOP, width};
 use super::scale::count;
+use super::time_axis::{Axis, RIGHT, TOP, width};
 use crate::check::state::Violation;
 
 /// Height of a row.
 const ROW: f64 = 16.0;
-/// More rows than this are no picture any more: what finds no room is drawn in the last one, without words.
+/// The maximum number of labelled rows. Marks that fit in none are drawn in one extra row, without labels.
 const MAX_ROWS: usize = 14;
-/// The longest words at a mark.
+/// Labels are truncated to this length.
 const WORDS: usize = 44;
-/// The longest that whoever points at it is told.
+/// Tooltips are truncated to this length.
 const MOST: usize = 160;
-/// So many marks are drawn; all of them are in `report.json`.
+/// The maximum number of marks drawn. `report.json` has all of them.
 const MAX_MARKS: usize = 250;
 
-/// Where a mark is drawn.
+/// The row of a mark, and the position and anchor of its label.
 struct Place {
     row: usize,
     words: Option<(f64, &'static str)>,
 }
 
-/// Draws it.
+/// Draws the timeline.
 pub(super) fn draw(page: &mut Markup, axis: &Axis, marks: &[Mark], violations: &[Violation]) {
     let shown = marks.get(..MAX_MARKS).unwrap_or(marks);
     let places = places(axis, shown);
@@ -39,16 +39,16 @@ pub(super) fn draw(page: &mut Markup, axis: &Axis, marks: &[Mark], violations: &
         let (x, y) = (axis.x.at(violation.at_s), TOP + 2.0);
         let points = format!("{},{} {},{} {},{}", px(x), px(y + 11.0), px(x - 6.0), px(y), px(x + 6.0), px(y));
         let title = format!("{:.2} s: {} broken", violation.at_s, violation.invariant);
-        page.hint("polygon", &[("points", &points), ("class", &"broken")], title);
+        page.tooltip("polygon", &[("points", &points), ("class", &"broken")], title);
     }
     for (mark, place) in shown.iter().zip(&places) {
-        one(page, axis, mark, place, TOP + above);
+        draw_mark(page, axis, mark, place, TOP + above);
     }
     page.close();
 }
 
 #[allow(clippy::cast_precision_loss, reason = "at most MAX_ROWS")]
-fn one(page: &mut Markup, axis: &Axis, mark: &Mark, place: &Place, top: f64) {
+fn draw_mark(page: &mut Markup, axis: &Axis, mark: &Mark, place: &Place, top: f64) {
     let y = top + ROW * place.row as f64 + ROW / 2.0 + 2.0;
     let x = axis.x.at(mark.at_s);
     let ends = mark.until_s.map(|until| format!(" to {until:.2} s")).unwrap_or_default();
@@ -68,7 +68,7 @@ fn one(page: &mut Markup, axis: &Axis, mark: &Mark, place: &Place, top: f64) {
     page.close();
 }
 
-/// The first row in which a mark with its words overlaps nothing that is there.
+/// Assigns each mark to the first row in which it and its label overlap nothing.
 fn places(axis: &Axis, marks: &[Mark]) -> Vec<Place> {
     let mut rows: Vec<Vec<(f64, f64)>> = Vec::new();
     let mut places = Vec::new();

@@ -1,160 +1,160 @@
-//! What can happen in a world, in the verbs that stories are told in: deploy, scale, remove, crash, restart, cut, heal, spoil,
-//! calm. An action says what, never how: the world's modules do it.
+//! The actions of a timeline: deploy, scale, remove, crash, restart, cut, heal, spoil, calm and others. An action only
+//! describes what happens. The `fault` and `operators` modules carry it out.
 
 use dunlin_gossip::model::TaintEffect;
 use dunlin_gossip::rng::Ratio;
 use dunlin_gossip::wire::WireVersion;
 
-use super::RolloutWord;
+use super::RolloutCommand;
 use super::notation::Count;
 use crate::world::net::{Conditions, HostNo};
 use crate::world::queue::Nanos;
 
-/// Which hosts an action is about.
+/// The hosts that an action applies to.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Target {
-    /// So many, drawn when it happens.
+    /// This many hosts, chosen at random when the action runs.
     Count(Count),
-    /// These; ones that the world does not have are left out.
+    /// These hosts. Numbers beyond the world's size are ignored.
     Hosts(Vec<HostNo>),
-    /// All of a zone, by its number.
+    /// All hosts of the zone with this number.
     Zone(u32),
 }
 
 impl Target {
-    /// One, drawn when it happens.
+    /// One host, chosen at random when the action runs.
     pub const ONE: Self = Self::Count(Count::Fixed(1));
 }
 
 /// One line of the timeline.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Step {
-    /// When.
+    /// The virtual time at which the action runs.
     pub at: Nanos,
-    /// What.
+    /// The action to run.
     pub action: Action,
 }
 
-/// What happens.
+/// A fault or an operator's request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Action {
-    /// All services are deployed, at each of these nodes at the same moment.
+    /// Deploys all services, at each target node at the same time.
     Deploy {
-        /// Where. It is one, unless operators collide.
+        /// The nodes that receive the deploy. More than one simulates concurrent operators.
         at: Target,
-        /// What several of them deploy.
+        /// Whether several nodes receive the same version or different ones.
         files: Files,
     },
-    /// A service gets another number of replicas.
+    /// Changes the number of replicas of a service.
     Scale {
-        /// Which.
+        /// The service's name.
         service: String,
-        /// How many.
+        /// The new number of replicas.
         replicas: Count,
-        /// At which node it is said.
+        /// The node that receives the request.
         at: Target,
     },
-    /// Something is said about a service's rollout.
+    /// Pauses, resumes, promotes or undoes a service's rollout.
     Rollout {
-        /// Of which.
+        /// The service's name.
         service: String,
-        /// What.
-        order: RolloutWord,
-        /// At which node it is said.
+        /// The command to apply.
+        order: RolloutCommand,
+        /// The node that receives the request.
         at: Target,
     },
-    /// The stack is removed.
+    /// Removes the stack.
     Remove {
-        /// At which node it is said.
+        /// The node that receives the request.
         at: Target,
     },
-    /// Operators order something of nodes, each at another one.
+    /// Applies a node operation, such as a drain. Each request goes to a node other than its target.
     Order {
-        /// What.
+        /// The operation.
         how: Order,
-        /// Of which nodes.
+        /// The nodes that it applies to.
         hosts: Target,
     },
-    /// A program writes in a loop: a new value of one service of a stack of its own, as fast as this, whatever it is answered.
+    /// Writes new versions of one service in a separate stack in a loop, and ignores the replies.
     WriteLoop {
-        /// At which nodes.
+        /// The nodes that receive the writes.
         at: Target,
-        /// For so long.
+        /// How long the loop runs.
         time: Nanos,
-        /// Between two writes.
+        /// The interval between two writes.
         every: Nanos,
-        /// How large each is, in KiB.
+        /// The size of each write, in KiB.
         kib: u32,
     },
-    /// A stack is deployed over which handlers panic, in builds that can swallow poison; in others nothing is.
+    /// Deploys a stack that makes handlers panic. It has no effect in builds without the `canary` feature.
     Poison {
-        /// At which nodes.
+        /// The nodes that receive the deploy.
         at: Target,
-        /// What panics.
-        place: Swallowed,
-        /// On how many nodes first; none: on all at once.
+        /// The stage at which handlers panic.
+        place: PoisonStage,
+        /// The size of the first wave. `None` means all nodes at once.
         first: Option<u32>,
     },
-    /// Something dies.
+    /// Crashes agents, hosts or processes.
     Crash {
-        /// What.
+        /// The kind of crash.
         what: Crash,
-        /// Where; of processes, how many.
+        /// The hosts to crash. For processes, a count is the number of processes.
         hosts: Target,
     },
-    /// What is dead starts again.
+    /// Restarts crashed hosts and agents.
     Restart {
-        /// Which; all if it does not say.
+        /// The hosts to restart. `None` means all that are down.
         hosts: Option<Target>,
-        /// What it finds on its disk.
-        disk: DiskFate,
-        /// Of which version its agent is then; of the same if it does not say.
+        /// The state of the disk after the restart.
+        disk: DiskState,
+        /// The wire version of the restarted agent. `None` keeps the version.
         version: Option<WireVersion>,
     },
-    /// The network gets worse for some hosts.
+    /// Applies a network fault to some hosts.
     Cut {
-        /// How.
+        /// The kind of fault.
         how: Cut,
-        /// For whom.
+        /// The affected hosts.
         hosts: Target,
     },
-    /// Cuts end: those around these hosts, or all.
+    /// Ends the network faults of these hosts, or of all hosts if `None`.
     Heal(Option<Target>),
-    /// The network's conditions change for all.
+    /// Changes the network conditions for all hosts.
     Network(Conditions),
-    /// A host gets worse.
+    /// Applies a disk, clock, CPU or driver fault to some hosts.
     Spoil {
-        /// How.
+        /// The kind of fault.
         how: Spoil,
-        /// Which.
+        /// The affected hosts.
         hosts: Target,
     },
-    /// Faults come to an end among these hosts, the core, which must then keep every promise by themselves; the others stand
-    /// still, out of reach, for good.
+    /// Ends all faults among the `core` hosts, which must then keep every promise on their own. All other hosts are
+    /// frozen and unreachable for the rest of the run.
     Calm {
-        /// The core.
+        /// The hosts that keep running.
         core: Target,
     },
 }
 
-/// What operators order of nodes.
+/// An operation that an operator applies to a node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Order {
-    /// What runs there goes elsewhere; what is left after so long stops all the same.
+    /// Moves the node's replicas elsewhere. After the optional deadline, the remaining ones stop anyway.
     Drain(Option<Nanos>),
-    /// It stays, and more may come.
+    /// Cancels a drain: the node keeps its replicas and accepts new ones.
     Undrain,
-    /// Nothing new comes.
+    /// The node accepts no new replicas.
     Cordon,
-    /// New work may come again.
+    /// The node accepts new replicas again.
     Uncordon,
-    /// The flock is rid of it for good: it stops what it runs, and ends.
+    /// Removes the node from the cluster permanently. It stops its replicas and exits.
     Remove,
-    /// Nothing new comes that does not tolerate it; with `NoExecute` what runs there stops as well.
+    /// The node accepts only replicas that tolerate the taint. `NoExecute` also stops the others.
     Taint(TaintEffect),
-    /// It has no taint any more.
+    /// Removes the node's taint.
     Untaint,
-    /// It has this label (`disk=ssd`), whatever its agent was started with.
+    /// Sets a label (`disk=ssd`), overriding the labels that the agent was started with.
     Label(String),
 }
 
@@ -173,26 +173,26 @@ impl Order {
     }
 }
 
-/// What several operators deploy at the same moment.
+/// The versions that concurrent operators deploy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Files {
-    /// Each a version of its own.
+    /// Each operator deploys a different version.
     Different,
-    /// All the same one.
+    /// All operators deploy the same version.
     Same,
 }
 
-/// What panics over a poison record.
+/// The stage at which a poison record causes a panic.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Swallowed {
-    /// Whoever reads it.
+pub enum PoisonStage {
+    /// A node panics when it reads the record.
     Read,
-    /// Whoever acts on it.
+    /// A node panics when it acts on the record.
     Act,
 }
 
-impl Swallowed {
-    /// Its word.
+impl PoisonStage {
+    /// Returns the keyword used in scenario files.
     #[must_use]
     pub const fn word(self) -> &'static str {
         match self {
@@ -202,108 +202,108 @@ impl Swallowed {
     }
 }
 
-/// What dies.
+/// The kinds of crash.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Crash {
-    /// Agents; their hosts and workloads live on.
+    /// Crashes agents. Their hosts and workloads keep running.
     Agents,
-    /// Agents, one after the other, each started again.
+    /// Restarts agents one after the other.
     InTurn {
-        /// All of them within so long,
+        /// The time over which the restarts are spread.
         within: Nanos,
-        /// each gone for so long,
+        /// How long each agent is down.
         down: Nanos,
-        /// and then of this version; of the same if it does not say.
+        /// The wire version of the restarted agents. `None` keeps the version.
         version: Option<WireVersion>,
     },
-    /// Hosts, with everything on them.
+    /// Crashes hosts, with their agents and workloads.
     Hosts,
-    /// So many processes of workloads.
+    /// Kills workload processes.
     Processes,
-    /// The wits of so many processes: they run on and answer no probe any more.
-    Wits,
+    /// Hangs workload processes: they keep running but answer no health check.
+    HungProcesses,
 }
 
-/// What a host finds on its disk when it starts again.
+/// The state of a host's disk after a restart.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum DiskFate {
-    /// What was safe.
+pub enum DiskState {
+    /// The disk holds everything that was synced.
     Kept,
-    /// What was there when the images were taken.
+    /// The disk is restored from the image that `Spoil::SaveDisk` took.
     Old,
-    /// The same, and its wall clock is behind by two minutes, as on a restored machine without a time server.
+    /// Like `Old`, and the wall clock is two minutes behind, as on a restored machine without a time server.
     OldAndSlow,
-    /// Nothing: a new node under a new name, which has to join.
+    /// The disk is empty. The host joins as a new node with a new name.
     Lost,
 }
 
-/// How the network gets worse for some hosts.
+/// The kinds of network fault.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Cut {
-    /// They are cut off from the others, not from each other.
+    /// The hosts are partitioned from the others but still reach each other.
     Apart,
-    /// Nothing gets out of any of them.
+    /// The hosts cannot send.
     Mute,
-    /// Nothing gets in to any of them.
+    /// The hosts cannot receive.
     Deaf,
-    /// Nothing gets in or out of any of them.
+    /// The hosts can neither send nor receive.
     Clog,
-    /// Pairs of them, the first and the second, the third and the fourth, lose each other, both ways; everybody else still
-    /// reaches both. Of a number: so many pairs.
+    /// Pairs of hosts (first and second, third and fourth, ...) cannot reach each other in either direction. All other
+    /// hosts still reach both. A count as the target is a number of pairs.
     Pairs,
-    /// Of each such pair the second no longer hears the first, which hears the second as before.
+    /// Like `Pairs`, but in one direction: the second host of each pair receives nothing from the first.
     HalfPairs,
-    /// A firewall answers for them: whoever sends there is refused, though the agent lives.
+    /// A firewall rejects all traffic to the hosts, although their agents are running.
     Refuse,
-    /// So much of what comes and goes is lost.
+    /// This fraction of the hosts' traffic is lost, in both directions.
     Lossy(Ratio),
-    /// Clogged and unclogged in turns.
+    /// The hosts are clogged and unclogged repeatedly.
     FlipFlop {
-        /// Clogged for so long,
+        /// How long each clog lasts.
         on: Nanos,
-        /// then free for so long,
+        /// The pause between two clogs.
         off: Nanos,
-        /// so many times.
+        /// The number of clogs.
         times: u32,
     },
-    /// Clogged one after the other at moments of their own, and unclogged in another order (FoundationDB's "swizzle").
+    /// The hosts are clogged one by one at random times and unclogged in another order (FoundationDB's "swizzle").
     Swizzle {
-        /// From the first clogging to the last unclogging.
+        /// The time from the first clog to the last unclog.
         within: Nanos,
     },
 }
 
-/// How a host gets worse.
+/// The kinds of disk, clock, CPU and driver fault.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Spoil {
-    /// An image of the disk is taken, for `restart: old-disk`; the host is among the first to crash.
+    /// Takes a disk image for `restart: old-disk`. Later crashes choose this host first.
     SaveDisk,
-    /// The next fsync fails, and what it was to make safe is lost.
+    /// The next fsync fails, and the data that it covered is lost.
     FailSync,
     /// No commit succeeds until the disk is freed.
     FillDisk,
-    /// There is room again.
+    /// Frees a full disk.
     FreeDisk,
-    /// Each fsync takes so much longer.
+    /// Each fsync takes this much longer.
     SlowDisk(Nanos),
-    /// Its wall clock jumps by so many milliseconds.
+    /// The wall clock jumps by this many milliseconds.
     JumpClock(i64),
-    /// Its clocks run fast by so many millionths (negative: slow).
+    /// The clocks run fast by this many parts per million, or slow if negative.
     DriftClock(i64),
-    /// Its agent stands still for so long.
+    /// Pauses the agent for this long.
     Pause(Nanos),
-    /// The whole host stands still for so long, as a virtual machine that is suspended: its clocks, too.
+    /// Suspends the whole host for this long, like a virtual machine. Its clocks stop too.
     Suspend(Nanos),
-    /// Its agent computes so many times slower.
+    /// The agent computes this many times slower.
     Slow(u64),
-    /// Its drivers do nothing for so long, and then what they were asked in the meantime.
+    /// The drivers hang for this long, then run the commands that arrived meanwhile.
     HangDrivers(Nanos),
-    /// Its drivers lose what they are asked for so long.
+    /// The drivers drop all commands for this long.
     LoseCommands(Nanos),
 }
 
 impl Action {
-    /// Its key in a scenario file.
+    /// Returns the action's key in a scenario file.
     #[must_use]
     pub const fn word(&self) -> &'static str {
         match self {
@@ -321,7 +321,7 @@ impl Action {
             Self::Crash { what: Crash::InTurn { .. }, .. } => "roll",
             Self::Crash { what: Crash::Hosts, .. } => "crash-hosts",
             Self::Crash { what: Crash::Processes, .. } => "kill-processes",
-            Self::Crash { what: Crash::Wits, .. } => "hang-processes",
+            Self::Crash { what: Crash::HungProcesses, .. } => "hang-processes",
             Self::Restart { .. } => "restart",
             Self::Cut { how, .. } => how.word(),
             Self::Heal(_) => "heal",
@@ -331,7 +331,7 @@ impl Action {
         }
     }
 
-    /// How long it goes on disturbing after its moment.
+    /// Returns how long the action lasts after it starts.
     #[must_use]
     pub const fn lasts(&self) -> Nanos {
         match self {
@@ -347,7 +347,7 @@ impl Action {
         }
     }
 
-    /// The hosts that it names or draws.
+    /// Returns the action's target, if it has one.
     pub fn target(&mut self) -> Option<&mut Target> {
         match self {
             Self::Deploy { at: target, .. }

@@ -1,6 +1,7 @@
-//! Churn: hosts that die and come back all the time, as recorded somewhere or as drawn from the seed. It becomes lines of the
-//! timeline before a world begins, so that a run, its script and its story know nothing but single deaths and returns.
-//! The lines of a recording depend on the file, the hosts and their names, and the factor alone.
+//! Churn: hosts that keep crashing and restarting, replayed from a recording or generated from the seed.
+//!
+//! Churn is expanded into timeline steps before the run starts, so a run, its script and its story only see single
+//! crashes and restarts. The steps for a recording depend only on the file, the hosts, their names and the speed-up.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,7 +9,7 @@ use std::sync::Arc;
 use dunlin_gossip::rng::{Rng, Seed};
 
 use super::Scenario;
-use super::action::{Action, Crash, DiskFate, Step, Target};
+use super::action::{Action, Crash, DiskState, Step, Target};
 use super::node::host_names;
 use super::notation::{quoted, time};
 use super::outages::{Outages, read};
@@ -16,93 +17,95 @@ use super::yaml::Value;
 use crate::world::net::HostNo;
 use crate::world::queue::{MS, Nanos};
 
-/// A drawn time is at most so many times the shortest.
+/// A generated duration is at most this many times the minimum.
 const TAIL: u64 = 1_024;
 
-/// Hosts that go and come back.
+/// The `churn` key of a scenario.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Churn {
-    /// The first moment at which one may be away.
+    /// The earliest time at which a host may be down.
     pub from: Nanos,
-    /// The moment at which all are back.
+    /// The time by which all hosts are up again.
     pub to: Nanos,
-    /// Who is away when.
+    /// The source of the outages.
     pub source: Source,
 }
 
-/// Where churn comes from.
+/// The source of the outages.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Source {
-    /// A recording.
+    /// Outages are replayed from a file.
     Recorded {
-        /// Its file, as it was found.
+        /// The resolved path of the file.
         file: String,
-        /// What took so many seconds there takes one.
+        /// The speed-up: this many recorded seconds take one simulated second.
         faster: u64,
-        /// What it says.
+        /// The file's outages.
         outages: Arc<Outages>,
     },
-    /// The seed. Times have a heavy tail: half of them are above twice the shortest, one in ten above ten times.
-    Drawn {
-        /// The shortest time for which a host is there.
+    /// Outages are generated from the seed. Durations have a heavy tail: half of them exceed twice the minimum, and one
+    /// in ten exceeds ten times the minimum.
+    Generated {
+        /// The minimum time for which a host is up.
         up: Nanos,
-        /// The shortest time for which it is away.
+        /// The minimum time for which a host is down.
         down: Nanos,
     },
 }
 
 impl Churn {
     pub(super) fn parse(value: Value<'_>) -> Result<Self, String> {
-        let mut map = value.map()?.only("from, to, file, faster, up, down")?;
-        let from = map.need("from")?.time()?;
-        let to_value = map.need("to")?;
+        let mut map = value.map()?.check_keys("from, to, file, faster, up, down")?;
+        let from = map.require("from")?.time()?;
+        let to_value = map.require("to")?;
         let to = to_value.time()?;
         if to <= from {
-            return Err(to_value.refuse("must be later than `from`"));
+            return Err(to_value.error("must be later than `from`"));
         }
         let source = if let Some(name) = map.take("file") {
-            let faster_value = map.need("faster")?;
+            let faster_value = map.require("faster")?;
             let faster = faster_value.number()?;
             if faster == 0 {
-                return Err(faster_value.refuse("must be at least 1, which is as fast as it was"));
+                return Err(faster_value.error("must be at least 1 (the recorded speed)"));
             }
             let (file, text) = name.file()?;
             let outages = Arc::new(read(&file, &text)?);
             map.end("from, to, file, faster")?;
             Source::Recorded { file, faster, outages }
         } else {
-            let source = Source::Drawn { up: shortest(&map.need("up")?)?, down: shortest(&map.need("down")?)? };
+            let source =
+                Source::Generated { up: shortest(&map.require("up")?)?, down: shortest(&map.require("down")?)? };
             map.end("from, to, and `file` and `faster`, or `up` and `down`")?;
             source
         };
         Ok(Self { from, to, source })
     }
 
-    /// As a mapping that reads as the same churn.
+    /// Formats the value as YAML that parses back to an equal value.
     pub(super) fn text(&self) -> String {
         let source = match &self.source {
             Source::Recorded { file, faster, .. } => format!("file: {}, faster: {faster}", quoted(file)),
-            Source::Drawn { up, down } => format!("up: {}, down: {}", time(*up), time(*down)),
+            Source::Generated { up, down } => format!("up: {}, down: {}", time(*up), time(*down)),
         };
         format!("{{from: {}, to: {}, {source}}}", time(self.from), time(self.to))
     }
 
-    /// Who is away when, in the scenario's time, of so many hosts that are called so.
+    /// Returns all outages as (host, start, end) in scenario time. `names` holds the names of the hosts.
     fn spans(&self, hosts: u32, names: &[Option<String>], seed: Seed) -> Vec<(HostNo, Nanos, Nanos)> {
         let of_hosts: Vec<Vec<(Nanos, Nanos)>> = match &self.source {
             Source::Recorded { faster, outages, .. } => {
                 outages.of_hosts(hosts, names).into_iter().map(|spans| self.recorded(spans, *faster)).collect()
             }
-            Source::Drawn { up, down } => {
+            Source::Generated { up, down } => {
                 let rng = |no: HostNo| seed.split("churn").nth(u64::from(no)).rng();
-                (0..hosts).map(|no| self.drawn(rng(no), *up, *down)).collect()
+                (0..hosts).map(|no| self.generate(rng(no), *up, *down)).collect()
             }
         };
         let all = (0..).zip(of_hosts).flat_map(|(no, of)| of.into_iter().map(move |(start, end)| (no, start, end)));
         all.filter(|(_, start, end)| *start < self.to && start < end).collect()
     }
 
-    /// Outages in milliseconds of a recording.
+    /// Converts outages from milliseconds of the recording to scenario time.
     fn recorded(&self, spans: &[(u64, u64)], faster: u64) -> Vec<(Nanos, Nanos)> {
         let moment = |ms: u64| {
             let after = u128::from(ms) * u128::from(MS) / u128::from(faster);
@@ -114,8 +117,8 @@ impl Churn {
         spans.iter().map(|(start, end)| (moment(*start), moment(*end))).collect()
     }
 
-    fn drawn(&self, mut rng: Rng, up: Nanos, down: Nanos) -> Vec<(Nanos, Nanos)> {
-        // Pareto's distribution with exponent one.
+    fn generate(&self, mut rng: Rng, up: Nanos, down: Nanos) -> Vec<(Nanos, Nanos)> {
+        // A Pareto distribution with exponent one.
         let mut time = |shortest: Nanos| shortest.saturating_mul(TAIL) / (1 + rng.below(TAIL));
         let (mut spans, mut now) = (Vec::new(), self.from);
         loop {
@@ -129,7 +132,7 @@ impl Churn {
         }
     }
 
-    /// Its lines of the timeline, in order. Who comes back at a moment is back before others go at the same.
+    /// Returns the timeline steps in order. At equal times, restarts come before crashes.
     fn steps(&self, hosts: u32, names: &[Option<String>], seed: Seed) -> Vec<Step> {
         let mut moments: BTreeMap<Nanos, [Vec<HostNo>; 2]> = BTreeMap::new();
         for (no, start, end) in self.spans(hosts, names, seed) {
@@ -138,7 +141,7 @@ impl Churn {
         }
         let line = |at: Nanos, index: usize, hosts: Vec<HostNo>| {
             let hosts = Target::Hosts(hosts);
-            let back = Action::Restart { hosts: Some(hosts.clone()), disk: DiskFate::Kept, version: None };
+            let back = Action::Restart { hosts: Some(hosts.clone()), disk: DiskState::Kept, version: None };
             Step { at, action: if index == 0 { back } else { Action::Crash { what: Crash::Hosts, hosts } } }
         };
         let lines =
@@ -149,13 +152,13 @@ impl Churn {
 
 fn shortest(value: &Value<'_>) -> Result<Nanos, String> {
     let time = value.time()?;
-    if time < MS { Err(value.refuse("must be at least 1ms")) } else { Ok(time) }
+    if time < MS { Err(value.error("must be at least 1ms")) } else { Ok(time) }
 }
 
 impl Scenario {
-    /// The same with its churn as lines of the timeline, as this seed has it.
+    /// Returns a copy of the scenario with its churn expanded into timeline steps for this seed.
     #[must_use]
-    pub(crate) fn with_churn_of(&self, seed: Seed) -> Self {
+    pub(crate) fn expand_churn(&self, seed: Seed) -> Self {
         let mut scenario = self.clone();
         if let Some(churn) = scenario.churn.take() {
             scenario.timeline.extend(churn.steps(scenario.hosts, &host_names(&scenario.nodes), seed));
@@ -175,14 +178,14 @@ mod tests {
 
     fn lines(churn: &str, file: &str) -> Result<Vec<String>, String> {
         let read = |path: &str| Ok((path.to_owned(), file.to_owned()));
-        let scenario = parse_with("s", &format!("{REST}churn: {churn}\n"), &read)?.with_churn_of(Seed(1));
+        let scenario = parse_with("s", &format!("{REST}churn: {churn}\n"), &read)?.expand_churn(Seed(1));
         let text = scenario.text();
         assert_eq!(parse("s", &text)?, scenario);
         Ok(text.lines().filter_map(|line| line.strip_prefix("  - ")).map(|line| line.trim().to_owned()).collect())
     }
 
     #[test]
-    fn a_recording_becomes_deaths_and_returns_in_the_scenarios_time() {
+    fn recording_becomes_crashes_and_restarts_in_scenario_time() {
         let file = "node,down_start_s,down_end_s\na,0,3600\nb,7200,999999999\na,3600,7200\na,18000,18360\n";
         let found = lines("{from: 10s, to: 20s, file: t.csv, faster: 3600}", file);
         let expected = [
@@ -197,13 +200,13 @@ mod tests {
     }
 
     #[test]
-    fn hosts_that_are_called_as_in_the_recording_have_their_own_outages() -> Result<(), String> {
+    fn hosts_get_the_outages_of_recorded_machines_with_their_names() -> Result<(), String> {
         let file = "host,down_start_s,down_end_s\nlima,0,10\ngone,0,10\noslo,20,30\n";
         let read = |path: &str| Ok((path.to_owned(), file.to_owned()));
         let deaths = |hosts: &str| {
             let churn = "churn: {from: 10s, to: 60s, file: t.csv, faster: 1}";
             let text = format!("name: x\nabout: y\n{hosts}\nsettle: 5s\nend: 100s\n{churn}\n");
-            let scenario = parse_with("s", &text, &read)?.with_churn_of(Seed(1));
+            let scenario = parse_with("s", &text, &read)?.expand_churn(Seed(1));
             let died = |step: Step| match step.action {
                 Action::Crash { hosts: Target::Hosts(hosts), .. } => Some((step.at / SECOND, hosts)),
                 _ => None,
@@ -215,16 +218,16 @@ mod tests {
         assert_eq!(deaths(&format!("{named}\nhosts: 5"))?, [(10, vec![2]), (30, vec![0])], "the others stay");
         assert_eq!(deaths(&format!("{named}\nhosts: 2"))?, [(30, vec![0])], "this world has no lima");
         let unknown = deaths("nodes: [{name: bern}, {count: 2}]")?;
-        assert_eq!(unknown, [(10, vec![0, 1]), (30, vec![2])], "they are dealt in turn");
+        assert_eq!(unknown, [(10, vec![0, 1]), (30, vec![2])], "hosts are assigned in order");
         Ok(())
     }
 
     #[test]
-    fn drawn_churn_differs_by_seed_and_has_a_heavy_tail() -> Result<(), String> {
+    fn generated_churn_differs_by_seed_and_has_a_heavy_tail() -> Result<(), String> {
         let text = format!("{REST}churn: {{from: 10s, to: 90s, up: 2s, down: 500ms}}\n");
         let scenario = parse("s", &text)?;
         assert_eq!(parse("s", &scenario.text())?, scenario);
-        assert_ne!(scenario.with_churn_of(Seed(1)), scenario.with_churn_of(Seed(2)));
+        assert_ne!(scenario.expand_churn(Seed(1)), scenario.expand_churn(Seed(2)));
         let churn = scenario.churn.ok_or("there is churn")?;
         let away: Vec<Nanos> = churn.spans(1_000, &[], Seed(3)).iter().map(|(_, start, end)| end - start).collect();
         let above = |time: Nanos| away.iter().filter(|away| **away > time).count() * 100 / away.len();
@@ -234,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_refused_with_its_place() {
+    fn invalid_churn_is_rejected_with_its_location() {
         for (churn, place) in [
             ("{from: 10s, to: 5s, up: 1s, down: 1s}", "s:6: churn.to: "),
             ("{from: 10s, to: 15s, up: 1s, down: 0s}", "s:6: churn.down: "),

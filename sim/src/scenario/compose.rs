@@ -1,64 +1,63 @@
-//! Services as a Compose file has them: the file that a user deploys stands in the scenario, by name or whole, and is read
-//! by the code that `dunlin deploy` reads it with.
+//! The `compose` key of a scenario: a Compose file, by path or inline. The parser is the one that `dunlin deploy` uses.
 
 use std::collections::BTreeMap;
 
-use dunlin_compose::{Beside, Project, Source};
+use dunlin_compose::{ParseOptions, Project, Source};
 use dunlin_core::storage::{Cluster, Deploy, LocalPath, Survey};
 use dunlin_gossip::model::{Service, ServiceName, Waves};
 
 use super::model::line;
-use super::waves::MOST_FIRST;
+use super::waves::MAX_FIRST_WAVE;
 use super::yaml::Value;
 use super::{ServiceLine, WaveLine, parse};
 use crate::world::queue::{MS, Nanos};
 
-/// The services of `compose`, and the waves if the file asks for such.
+/// Parses `compose` into its services and, if the file configures them, its waves.
 pub(super) fn read(value: Value<'_>, hosts: u32) -> Result<(Vec<ServiceLine>, Option<WaveLine>), String> {
-    let (place, reader) = (value.refuse("cannot be run"), value.reader());
-    let mut map = value.map()?.only("file, text, directory, variables, processes")?;
-    let variables = map.maybe("variables", BTreeMap::new(), |v| {
+    let (place, reader) = (value.error("cannot be run"), value.reader());
+    let mut map = value.map()?.check_keys("file, text, directory, variables, processes")?;
+    let variables = map.optional("variables", BTreeMap::new(), |v| {
         v.map()?.all().map(|(key, value)| Ok((key, value.text()?))).collect::<Result<_, String>>()
     })?;
-    let folder = map.maybe("directory", None, |v| v.text().map(Some))?;
+    let folder = map.optional("directory", None, |v| v.text().map(Some))?;
     let mut over = Vec::new();
-    let (name, text, refusal) = match (map.take("file"), map.take("text")) {
+    let (name, text, error) = match (map.take("file"), map.take("text")) {
         (Some(file), None) => {
             let files = if file.is_list() { file.items()? } else { vec![file.clone()] };
-            let (first, rest) = files.split_first().ok_or_else(|| file.refuse("names no file"))?;
+            let (first, rest) = files.split_first().ok_or_else(|| file.error("names no file"))?;
             for later in rest {
                 over.push(later.file()?.0);
             }
             let (name, text) = first.file()?;
-            (name, text, file.refuse("cannot be run"))
+            (name, text, file.error("cannot be run"))
         }
-        (None, Some(text)) => ("compose".to_owned(), text.text()?, text.refuse("cannot be run")),
+        (None, Some(text)) => ("compose".to_owned(), text.text()?, text.error("cannot be run")),
         _ => {
-            return Err(format!("{place}; say either `file: compose.yaml` or `text: |` with the file's text below it"));
+            return Err(format!("{place}; give either `file: compose.yaml` or `text: |` followed by the file's text"));
         }
     };
     let named = |path: &str| Ok::<_, String>(reader(path).ok().map(|(_, text)| text));
     let source = Source { file: &name, text: &text };
-    let beside = Beside { over: &over, folder: folder.as_deref(), ..Beside::default() };
+    let beside = ParseOptions { overrides: &over, folder: folder.as_deref(), ..ParseOptions::default() };
     let project =
         dunlin_compose::parse_with(source, beside, &|key| variables.get(key).cloned(), &named).map_err(|problems| {
             let all: Vec<String> = problems.iter().map(ToString::to_string).collect();
-            format!("{refusal}:\n{}", all.join("\n"))
+            format!("{error}:\n{}", all.join("\n"))
         })?;
     let project = with_folder_homes(project, &|path| reader(path).is_ok());
     let mut lines = services(&project);
     if let Some(processes) = map.take("processes") {
         for (name, value) in processes.map()?.all() {
             let found = lines.iter_mut().find(|line| line.name == name);
-            let found = found.ok_or_else(|| value.refuse("is no service of the Compose file"))?;
-            found.behaviour = parse::times(&mut value.map()?.only(parse::TIMES)?, found.behaviour)?;
+            let found = found.ok_or_else(|| value.error("is not a service of the Compose file"))?;
+            found.behaviour = parse::times(&mut value.map()?.check_keys(parse::TIMES)?, found.behaviour)?;
         }
     }
     Ok((lines, project.waves.map(|asked| waves(asked, hosts))))
 }
 
-/// Ties services to the folders beside the file that they write to, as a first deploy does. A path that can be read is a
-/// file, which travels.
+/// Pins each service to the local folders that it writes to, as a first deploy does. A path that can be read is a file,
+/// which is shipped with the deploy and pins nothing.
 fn with_folder_homes(mut project: Project, is_file: &dyn Fn(&str) -> bool) -> Project {
     // Without `PWD` among the variables, a path begins at the root instead of the current folder.
     let is_folder = |path: &str| !is_file(path) && !is_file(path.trim_start_matches('/'));
@@ -75,7 +74,7 @@ fn with_folder_homes(mut project: Project, is_file: &dyn Fn(&str) -> bool) -> Pr
 fn services(project: &Project) -> Vec<ServiceLine> {
     let of = |(name, service): (&ServiceName, &Service)| {
         let mut service = service.clone();
-        // Whoever is named by the name of the own stack is meant in it: there is one stack here.
+        // The simulator has a single stack, so an affinity that names the project's own stack refers to that one.
         for affinity in &mut service.spec.placing.affinities {
             if affinity.stack == project.name {
                 affinity.stack = None;
@@ -89,5 +88,5 @@ fn services(project: &Project) -> Vec<ServiceLine> {
 fn waves(asked: Waves, hosts: u32) -> WaveLine {
     let first = u32::try_from(asked.first.of(usize::try_from(hosts).unwrap_or(usize::MAX))).unwrap_or(u32::MAX);
     let wait = u64::try_from(asked.wait.as_nanos()).unwrap_or(Nanos::MAX) / MS * MS;
-    WaveLine { first: first.clamp(1, MOST_FIRST), wait }
+    WaveLine { first: first.clamp(1, MAX_FIRST_WAVE), wait }
 }

@@ -1,8 +1,8 @@
-//! Numbers of recorded files, as whole thousandths, millionths and so on: nothing that decides a run may be a float.
+//! Parses decimal numbers in recordings as scaled integers, because no float may influence a run.
 
-/// A number such as `12`, `0.175` or `3.1e-2`, times ten to the power of `digits`, rounded down; none if it is none, is negative, or is
-/// too large.
-pub(super) fn scaled(text: &str, digits: u32) -> Option<u64> {
+/// Parses a number such as `12`, `0.175` or `3.1e-2`, multiplies it by 10^`digits` and rounds down. Returns `None` if
+/// the text is not a number, is negative or is too large.
+pub(super) fn parse_scaled(text: &str, digits: u32) -> Option<u64> {
     let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
     let exponent: i64 = exponent.strip_prefix('+').unwrap_or(exponent).parse().ok()?;
     let mantissa = mantissa.strip_prefix('+').unwrap_or(mantissa);
@@ -47,7 +47,7 @@ mod tests {
             ("", 3, None),
             ("1.2.3", 3, None),
         ] {
-            assert_eq!(scaled(text, digits), number, "{text}");
+            assert_eq!(parse_scaled(text, digits), number, "{text}");
         }
     }
 }

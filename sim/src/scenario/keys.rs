@@ -1,20 +1,20 @@
-//! Keys that a mapping has twice. Who loads YAML lets the later one win without a word, and an author who wrote both
-//! meant both.
+//! Detects duplicate keys in a mapping. The YAML loader silently keeps the last one, but an author who wrote both meant
+//! both.
 
 use std::collections::BTreeMap;
 
 use saphyr_parser::{Event, Parser};
 
-/// What has begun and not ended yet.
+/// A collection that the parser has entered and not yet left.
 enum Open {
-    /// A list, after so many items.
+    /// A list, with the number of items read so far.
     List(usize),
-    /// A mapping: at which line each of its keys stands, and the key whose value comes next.
+    /// A mapping, with the line of each key and the key whose value comes next.
     Map(BTreeMap<String, usize>, Option<String>),
 }
 
-/// The refusal of the first key that stands twice in one mapping; none if there is none, or the text is no YAML.
-pub(super) fn given_twice(file: &str, text: &str) -> Option<String> {
+/// Returns an error message for the first duplicate key. Returns `None` if there is none or the text is not YAML.
+pub(super) fn find_duplicate_key(file: &str, text: &str) -> Option<String> {
     let mut open: Vec<Open> = Vec::new();
     for event in Parser::new_from_str(text) {
         let (event, span) = event.ok()?;
@@ -46,9 +46,7 @@ pub(super) fn given_twice(file: &str, text: &str) -> Option<String> {
                 *key = Some(scalar.unwrap_or_default());
                 if let Some(first) = first {
                     let path = path(&open);
-                    return Some(format!(
-                        "{file}:{line}: {path}: is there already, at line {first}; keep one of the two"
-                    ));
+                    return Some(format!("{file}:{line}: {path}: duplicate key, first at line {first}; remove one"));
                 }
             }
             Some(Open::Map(_, key)) => *key = None,
@@ -57,7 +55,7 @@ pub(super) fn given_twice(file: &str, text: &str) -> Option<String> {
     None
 }
 
-/// Where the innermost of these is, as all refusals say it.
+/// Formats the path of the innermost collection as in other error messages: `a[1].b`.
 fn path(open: &[Open]) -> String {
     let mut path = String::new();
     for one in open {
@@ -77,20 +75,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_that_is_given_twice_is_refused_with_both_places() {
-        for (text, says) in [
-            ("a: 1\nb: 2\na: 3\n", "x:3: a: is there already, at line 1; "),
-            ("a: {b: 3, b: 5}\n", "x:1: a.b: is there already, at line 1; "),
+    fn duplicate_key_is_rejected_with_both_lines() {
+        for (text, expected) in [
+            ("a: 1\nb: 2\na: 3\n", "x:3: a: duplicate key, first at line 1; "),
+            ("a: {b: 3, b: 5}\n", "x:1: a.b: duplicate key, first at line 1; "),
             (
                 "a:\n  - {at: 1}\n  - {at: 1,\n     b: {c: 1, \"c\": 2}}\n",
-                "x:4: a[1].b.c: is there already, at line 4; ",
+                "x:4: a[1].b.c: duplicate key, first at line 4; ",
             ),
         ] {
-            let refusal = given_twice("x", text).unwrap_or_default();
-            assert!(refusal.starts_with(says), "{text}: {refusal}");
+            let error = find_duplicate_key("x", text).unwrap_or_default();
+            assert!(error.starts_with(expected), "{text}: {error}");
         }
         for text in ["a: {b: 1}\nb: {b: 1}\nc: [b, b, {b: 1}, {b: 1}]\n", "a: &x b\nb: [*x, *x]\n", "", "a: [\n"] {
-            assert_eq!(given_twice("x", text), None, "{text}");
+            assert_eq!(find_duplicate_key("x", text), None, "{text}");
         }
     }
 }

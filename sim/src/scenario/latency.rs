@@ -1,10 +1,10 @@
-//! Tables of one-way latency: the presets, and how scenario files write them.
+//! Tables of one-way latency: the presets and their notation in scenario files.
 
 use super::notation::time;
 use super::yaml::Value;
 use crate::world::queue::Nanos;
 
-/// Tables of one-way latency by name. Guesses of ordinary places, skewed low with a tail.
+/// Returns the preset table with this name. The values are estimates for typical networks: mostly low, with a tail.
 pub(crate) fn preset(name: &str) -> Option<Vec<u64>> {
     let micros: &[u64] = match name {
         "loopback" => &[20, 30, 40, 60, 200],
@@ -16,19 +16,19 @@ pub(crate) fn preset(name: &str) -> Option<Vec<u64>> {
     Some(micros.iter().map(|us| us * 1_000).collect())
 }
 
-/// The name of a table that has one.
+/// Returns the name of the preset that equals `table`, if there is one.
 pub(crate) fn preset_name(table: &[u64]) -> Option<&'static str> {
     ["loopback", "lan", "metro", "wan"].into_iter().find(|name| preset(name).is_some_and(|known| known == table))
 }
 
 pub(super) fn latency(value: Value<'_>) -> Result<Vec<Nanos>, String> {
     if !value.is_list() {
-        let refusal = value.refuse("must be loopback, lan, metro, wan, or an ascending list of times");
-        return preset(&value.text()?).ok_or(refusal);
+        let error = value.error("must be loopback, lan, metro, wan, or an ascending list of times");
+        return preset(&value.text()?).ok_or(error);
     }
-    let refusal = value.refuse("must be a non-empty list of times, ascending");
+    let error = value.error("must be a non-empty list of times, ascending");
     let table: Vec<Nanos> = value.list()?.iter().map(Value::time).collect::<Result<_, _>>()?;
-    if table.is_empty() || !table.is_sorted() { Err(refusal) } else { Ok(table) }
+    if table.is_empty() || !table.is_sorted() { Err(error) } else { Ok(table) }
 }
 
 pub(super) fn table(latency: &[Nanos]) -> String {

@@ -1,56 +1,58 @@
-//! What a scenario's figures may come to. Some promises hold only where little else goes wrong: that nobody healthy is given
-//! up, that an agent's restart moves nothing. A scenario that is about one of them says so here, and is judged by it at its end.
+//! Upper bounds on the figures of a run, checked at its end.
+//!
+//! Some promises hold only if little else goes wrong, for example that no healthy node is marked down or that an agent
+//! restart moves nothing. A scenario that tests such a promise sets a limit for it.
 
 use super::notation::{Count, count, time};
 use super::yaml::{Map, Value};
 use crate::world::queue::Nanos;
 
-/// Upper bounds; none: any figure will do.
+/// The `limits` key of a scenario. `None` means no limit.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Limits {
-    /// Healthy members that somebody held down.
+    /// Times that a node marked a healthy member down.
     pub false_positives: Option<Count>,
-    /// Times that nodes renewed their identity because others held them for dead.
+    /// Times that a node renewed its identity because others had marked it down.
     pub renewals: Option<Count>,
-    /// Replicas that moved beyond those that faults displaced.
+    /// Moves of replicas beyond those that faults made necessary.
     pub surplus_moves: Option<Count>,
-    /// Stops that left a replica, which the node that stopped it still wants, without an owner.
+    /// Stops that left a replica without an owner, although the stopping node still wants the replica.
     pub abandoned: Option<Count>,
-    /// Stops that left a service, which the node that stopped it still wants, without a ready process.
+    /// Stops that left a service without a ready process, although the stopping node still wants the service.
     pub outages: Option<Count>,
-    /// Stops by a drain of what was ready, and was ready nowhere else.
+    /// Times that a drain stopped a ready replica that was ready nowhere else.
     pub drain_losses: Option<Count>,
-    /// Replicas that hosts took for their share.
+    /// Replicas that hosts took over to rebalance.
     pub shares: Option<Count>,
-    /// Of these, taken sooner than the budget allows.
+    /// Rebalancing moves that came sooner than the rate limit allows.
     pub hurried: Option<Count>,
-    /// Hosts that came and do not have their share at the end.
+    /// New hosts that do not have their share of replicas at the end.
     pub unshared: Option<Count>,
-    /// Stops of what was ready, is wanted, and was ready nowhere else.
+    /// Stops of a wanted, ready replica that was ready nowhere else.
     pub gaps: Option<Count>,
-    /// Slots of jobs that were begun though they had finished, and this had had time to be known.
+    /// Job slots that were started again although they had finished long enough ago for that to be known.
     pub reruns: Option<Count>,
-    /// Slots of jobs that were begun while as many as may were under way.
+    /// Job slots that were started while the job was already at its parallelism.
     pub crowded: Option<Count>,
-    /// Runs of cron services that were begun beside another one, where their author forbids it.
+    /// Cron runs that were started during another run, although the service forbids overlaps.
     pub overlaps: Option<Count>,
-    /// Runs of cron services that were begun and never finished, though nothing took their place.
+    /// Cron runs that were started and never finished, and that no other run replaced.
     pub lost_runs: Option<Count>,
-    /// Records of what exists no more, with any agent.
+    /// Records that any agent still holds about things that no longer exist.
     pub remains: Option<Count>,
-    /// Agents that left the meaning of a record out.
+    /// Agents that ignored the content of a record after it made them panic.
     pub left_out: Option<Count>,
-    /// Instances that were told to end while somebody could still have their address from an answer.
+    /// Instances that were signalled to stop while a client could still have their address from a DNS answer.
     pub early_signals: Option<Count>,
-    /// From a host's death to its last replica being ready elsewhere.
+    /// The time from a host's crash until its last replica is ready elsewhere.
     pub failover: Option<Nanos>,
-    /// How long a service had nothing ready after a fault.
+    /// The time for which a service had no ready replica after a fault.
     pub dark: Option<Nanos>,
-    /// How long a replica ran twice.
+    /// The time for which a replica ran twice.
     pub duplicate: Option<Nanos>,
-    /// From a deploy to its last replica being ready.
+    /// The time from a deploy until its last replica is ready.
     pub deploy: Option<Nanos>,
-    /// How long names led to what was dead.
+    /// The time for which DNS answered with a dead instance.
     pub dns_stale: Option<Nanos>,
 }
 
@@ -60,7 +62,7 @@ const KEYS: &str = "false-positives, renewals, surplus-moves, abandoned, outages
 
 impl Limits {
     pub(super) fn read(value: Value<'_>) -> Result<Self, String> {
-        let mut map = value.map()?.only(KEYS)?;
+        let mut map = value.map()?.check_keys(KEYS)?;
         Ok(Self {
             false_positives: number(&mut map, "false-positives")?,
             renewals: number(&mut map, "renewals")?,
@@ -79,15 +81,15 @@ impl Limits {
             remains: number(&mut map, "remains")?,
             left_out: number(&mut map, "left-out")?,
             early_signals: number(&mut map, "early-signals")?,
-            failover: map.maybe("failover", None, |v| v.time().map(Some))?,
-            dark: map.maybe("dark", None, |v| v.time().map(Some))?,
-            duplicate: map.maybe("duplicate", None, |v| v.time().map(Some))?,
-            deploy: map.maybe("deploy", None, |v| v.time().map(Some))?,
-            dns_stale: map.maybe("dns-stale", None, |v| v.time().map(Some))?,
+            failover: map.optional("failover", None, |v| v.time().map(Some))?,
+            dark: map.optional("dark", None, |v| v.time().map(Some))?,
+            duplicate: map.optional("duplicate", None, |v| v.time().map(Some))?,
+            deploy: map.optional("deploy", None, |v| v.time().map(Some))?,
+            dns_stale: map.optional("dns-stale", None, |v| v.time().map(Some))?,
         })
     }
 
-    /// As the inside of a mapping that reads as the same limits.
+    /// Formats the limits as the entries of a YAML mapping, without the braces.
     pub(crate) fn text(&self) -> String {
         let counts = [
             ("false-positives", self.false_positives),
@@ -122,5 +124,5 @@ impl Limits {
 }
 
 fn number(map: &mut Map<'_>, name: &str) -> Result<Option<Count>, String> {
-    map.maybe(name, None, |v| v.count().map(Some))
+    map.optional(name, None, |v| v.count().map(Some))
 }

@@ -1,6 +1,7 @@
-//! Nodes and tasks of a real cluster, from the lists that `dunlin sim place` reads: nodes become hosts, and tasks services, which are
-//! there all the time or come and go as they did. What comes of it stands in the scenario itself, so that it is written, replayed and
-//! made small without the lists.
+//! Imports the nodes and tasks of a real cluster from the CSV files that `dunlin sim place` reads.
+//!
+//! Nodes become hosts. Tasks become services, which either run all the time or come and go as recorded. The result is
+//! stored in the scenario, so it can be written, replayed and shrunk without the files.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,25 +9,25 @@ use dunlin_gossip::model::{Mode, RolloutPolicy, Service, ServiceSpec, Strategy};
 
 use super::model::line;
 use super::node::ZONE;
-use super::notation::{MOST_ZONES, numbered};
-use super::yaml::{Map, Value, small};
-use super::zones::zones_named;
-use super::{NodeLine, Ordered, ServiceLine, When};
+use super::notation::{MAX_ZONES, zone_number};
+use super::yaml::{Map, Value, parse_u32};
+use super::zones::number_zones;
+use super::{InitialOrders, Lifetime, NodeLine, ServiceLine};
 use crate::bench::placing::list;
 use crate::world::queue::{MS, Nanos, SECOND};
 
-/// `{file: nodes.csv, take: 30}`: neighbours that are alike and have no names are one line.
+/// Parses `{file: nodes.csv, take: 30}`. Consecutive identical nodes without names are merged into one entry.
 pub(super) fn nodes(value: Value<'_>) -> Result<Vec<NodeLine>, String> {
-    let mut map = value.map()?.only("file, take")?;
-    let (file, text) = map.need("file")?.file()?;
+    let mut map = value.map()?.check_keys("file, take")?;
+    let (file, text) = map.require("file")?.file()?;
     let take = take(&mut map)?;
     let (hosts, places) = (list::nodes(&file, &text)?, list::places(&file, &text)?);
     let zones = zones(&file, &places)?;
     let mut lines: Vec<NodeLine> = Vec::new();
-    for (host, place) in some(hosts.into_iter().zip(places).collect(), take) {
+    for (host, place) in sample_evenly(hosts.into_iter().zip(places).collect(), take) {
         let mut labels = place.labels;
-        // One that is called by a letter has that for its label anyway.
-        if !place.zone.is_empty() && numbered(&place.zone).is_none() {
+        // A zone that is named by a letter gets that letter as its label anyway.
+        if !place.zone.is_empty() && zone_number(&place.zone).is_none() {
             labels.insert(ZONE.to_owned(), place.zone.clone());
         }
         let line = NodeLine {
@@ -36,7 +37,7 @@ pub(super) fn nodes(value: Value<'_>) -> Result<Vec<NodeLine>, String> {
             supply: host.header.supply,
             labels,
             zone: zones.get(&place.zone).copied(),
-            ordered: Ordered::default(),
+            ordered: InitialOrders::default(),
         };
         let is_like =
             |last: &&mut NodeLine| line.name.is_none() && NodeLine { count: last.count, ..line.clone() } == **last;
@@ -48,29 +49,29 @@ pub(super) fn nodes(value: Value<'_>) -> Result<Vec<NodeLine>, String> {
     Ok(lines)
 }
 
-/// The number of each zone that a list names. Nodes of which it says none are in one of their own, if others are somewhere.
+/// Numbers the zones that a list names. If only some nodes have a zone, the others form one more zone.
 fn zones(file: &str, places: &[list::Place]) -> Result<BTreeMap<String, u32>, String> {
     let names: BTreeSet<String> = places.iter().map(|place| place.zone.clone()).collect();
     if names.iter().all(String::is_empty) {
         return Ok(BTreeMap::new());
     }
-    let zones = zones_named(&names);
-    zones.ok_or_else(|| format!("{file}:1: {} zones; a scenario has {MOST_ZONES} at most", names.len()))
+    let zones = number_zones(&names);
+    zones.ok_or_else(|| format!("{file}:1: {} zones; a scenario has {MAX_ZONES} at most", names.len()))
 }
 
-/// `{file: tasks.csv, take: 200}`: services `task-1`, `task-2` and so on, in the order in which the list first asks for such. With
-/// `faster` each task is one, and comes and goes.
+/// Parses `{file: tasks.csv, take: 200}`. Tasks with equal requests become one service. The services are named
+/// `task-1`, `task-2` and so on, in order of first appearance. With `faster`, each task is its own service and comes
+/// and goes as recorded.
 pub(super) fn tasks(value: Value<'_>) -> Result<Vec<ServiceLine>, String> {
-    let nobody =
-        value.refuse("has no task in this time; it begins with the first of the list, unless `skip` says otherwise");
-    let mut map = value.map()?.only("file, take, from, to, faster, skip")?;
-    let (file, text) = map.need("file")?.file()?;
+    let no_tasks = value.error("has no task in this time span; the replay starts at the first task plus `skip`");
+    let mut map = value.map()?.check_keys("file, take, from, to, faster, skip")?;
+    let (file, text) = map.require("file")?.file()?;
     let take = take(&mut map)?;
-    let pace = Pace::take(&mut map)?;
+    let pace = TimeMapping::take(&mut map)?;
     let read = list::tasks(&file, &text, Strategy::default())?;
     let Some(pace) = pace else {
         let mut counts: Vec<u32> = vec![0; read.specs.len()];
-        some(read.tasks, take).for_each(|spec| counts[spec] += 1);
+        sample_evenly(read.tasks, take).for_each(|spec| counts[spec] += 1);
         let asked = read.specs.into_iter().zip(counts).filter(|(_, count)| *count > 0);
         return Ok((1..).zip(asked).map(|(number, (spec, count))| task(number, spec, count)).collect());
     };
@@ -81,9 +82,9 @@ pub(super) fn tasks(value: Value<'_>) -> Result<Vec<ServiceLine>, String> {
         let when = pace.when(came - first, went.map(|went| went - first))?;
         Some((read.specs.get(spec)?.clone(), when))
     });
-    let visits: Vec<(ServiceSpec, When)> = some(visits.collect(), take).collect();
+    let visits: Vec<(ServiceSpec, Lifetime)> = sample_evenly(visits.collect(), take).collect();
     if visits.is_empty() {
-        return Err(nobody);
+        return Err(no_tasks);
     }
     let visit = |(number, (spec, when)): (usize, _)| ServiceLine { when, ..task(number, spec, 1) };
     Ok((1..).zip(visits).map(visit).collect())
@@ -94,45 +95,45 @@ fn task(number: usize, spec: ServiceSpec, count: u32) -> ServiceLine {
     line(&format!("task-{number}"), service, RolloutPolicy::default())
 }
 
-/// How the time of a list becomes that of a scenario.
-struct Pace {
-    /// The list begins,
+/// Maps the time of a task list to scenario time.
+struct TimeMapping {
+    /// The scenario time at which the replay starts.
     from: Nanos,
-    /// and nobody comes or goes any more.
+    /// The scenario time after which no task starts or stops.
     to: Nanos,
-    /// What took so many seconds there takes one.
+    /// The speed-up: this many recorded seconds take one simulated second.
     faster: u64,
-    /// So many seconds of it are over when it begins.
+    /// The number of recorded seconds to skip at the start.
     skip: u64,
 }
 
-impl Pace {
-    /// `from`, `to`, `faster` and `skip` of a mapping; none if there is none of them.
+impl TimeMapping {
+    /// Takes `from`, `to`, `faster` and `skip` from a mapping. Returns `None` if it has none of them.
     fn take(map: &mut Map<'_>) -> Result<Option<Self>, String> {
         let (from, to, skip) = (map.take("from"), map.take("to"), map.take("skip"));
         let Some(faster_value) = map.take("faster") else {
             let alone = from.or(to).or(skip);
-            return alone.map_or(Ok(None), |v| Err(v.refuse("needs `faster`: what took so many seconds takes one")));
+            return alone.map_or(Ok(None), |v| Err(v.error("needs `faster`, the speed-up factor of the replay")));
         };
         let faster = faster_value.number()?;
         if faster == 0 {
-            return Err(faster_value.refuse("must be at least 1, which is as fast as it was"));
+            return Err(faster_value.error("must be at least 1 (the recorded speed)"));
         }
         let (Some(from), Some(to)) = (from, to) else {
-            return Err(faster_value.refuse("needs `from` and `to`: when the list begins and ends"));
+            return Err(faster_value.error("needs `from` and `to`: when the replay starts and ends"));
         };
         let (from, to_value) = (from.time()?, to);
         let to = to_value.time()?;
         if to <= from {
-            return Err(to_value.refuse("must be later than `from`"));
+            return Err(to_value.error("must be later than `from`"));
         }
         let skip = skip.map_or(Ok(0), |v| v.time())? / SECOND;
         Ok(Some(Self { from, to, faster, skip }))
     }
 
-    /// When a task is there that came and went so many seconds after the first; none if that is not in this time, or shorter than
-    /// a thousandth of a second.
-    fn when(&self, came: u64, went: Option<u64>) -> Option<When> {
+    /// Returns the lifetime of a task in scenario time. `came` and `went` are seconds after the first task's start.
+    /// Returns `None` if the task is outside the replayed span or lasts less than a millisecond.
+    fn when(&self, came: u64, went: Option<u64>) -> Option<Lifetime> {
         let moment = |seconds: u64| {
             let after = u128::from(seconds.saturating_sub(self.skip)) * u128::from(SECOND) / u128::from(self.faster);
             let after = u64::try_from(after).unwrap_or(Nanos::MAX) / MS * MS;
@@ -140,22 +141,22 @@ impl Pace {
         };
         let (from, to) = (moment(came), went.map(moment));
         let is_there = from < self.to && to.is_none_or(|to| to > from);
-        // Who was there already comes with the deploy, and not in a crowd at that moment.
+        // Tasks that were already running start with the deploy, instead of in a burst when the replay starts.
         let from = if came <= self.skip { 0 } else { from };
-        is_there.then_some(When { from, to: to.filter(|to| *to < self.to) })
+        is_there.then_some(Lifetime { from, to: to.filter(|to| *to < self.to) })
     }
 }
 
-/// How much of a list is wanted.
+/// Parses `take`, the number of rows to use.
 fn take(map: &mut Map<'_>) -> Result<Option<u32>, String> {
-    map.maybe("take", None, |v| match small(&v)? {
-        0 => Err(v.refuse("must be at least 1; leave it out to take all")),
+    map.optional("take", None, |v| match parse_u32(&v)? {
+        0 => Err(v.error("must be at least 1; leave it out to take all")),
         n => Ok(Some(n)),
     })
 }
 
-/// So many, evenly spread over all: lists are sorted by kind or by time, and the first would be all alike.
-fn some<T>(all: Vec<T>, take: Option<u32>) -> impl Iterator<Item = T> {
+/// Picks `take` items evenly spread over `all`. Lists are sorted by kind or time, so a prefix would be too uniform.
+fn sample_evenly<T>(all: Vec<T>, take: Option<u32>) -> impl Iterator<Item = T> {
     let count = all.len() as u64;
     let take = take.map_or(count, u64::from).min(count);
     let is_taken = move |at: u64| (at + 1) * take / count > at * take / count;
@@ -171,10 +172,10 @@ mod tests {
         "sn,cpu_milli,memory_mib,gpu,model\na,8000,16384,0,\nb,8000,16384,0,\nc,4000,8192,2,T4\nd,8000,16384,0,\n";
     const TASKS: &str = "name,cpu_milli,memory_mib,num_gpu,gpu_milli,gpu_spec\none,1000,1024,1,500,T4\ntwo,2000,1024,0,,\n\
                          three,1000,1024,1,500,T4\nfour,2000,1024,0,,\n";
-    /// Nobody has a name, and zones are called as people call them.
+    /// Unnamed nodes in zones with descriptive names.
     const PLACED: &str = "cpu_milli,memory_mib,zone,label.disk\n8000,1024,cellar,ssd\n8000,1024,cellar,ssd\n8000,1024,b,\n\
                           8000,1024,attic,ssd\n";
-    /// In seconds; the second stays, and the last comes late.
+    /// Times are in seconds. The second task never ends, and the last one starts late.
     const TIMED: &str = "cpu_milli,memory_mib,creation_time,deletion_time\n100,64,1000,1600\n100,64,1060,\n200,64,1120,1180\n\
                          100,64,1120,1120\n100,64,9000,9060\n";
 
@@ -193,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_have_their_names_and_alike_tasks_are_one_service() -> Result<(), String> {
+    fn nodes_keep_their_names_and_equal_tasks_become_one_service() -> Result<(), String> {
         let scenario = read("nodes: {file: nodes.csv}\ntasks: {file: tasks.csv}\n")?;
         assert_eq!(scenario.hosts, 4);
         let names = scenario.nodes.iter().filter_map(|line| line.name.as_ref()).map(ToString::to_string);
@@ -207,12 +208,12 @@ mod tests {
     }
 
     #[test]
-    fn hosts_stand_in_the_zones_of_the_list_and_have_its_labels() -> Result<(), String> {
+    fn hosts_get_zones_and_labels_from_the_list() -> Result<(), String> {
         let lose = |zone: &str| {
             read(&format!("nodes: {{file: placed.csv}}\ntimeline: [{{at: 1s, crash-hosts: zone-{zone}}}]\n"))
         };
         let scenario = lose("cellar")?;
-        // In the order of names: attic is a, cellar c; the one in the middle is called b already.
+        // Letters are assigned in name order: attic gets a and cellar gets c, because b is taken.
         assert_eq!([0, 1, 2, 3].map(|no| scenario.zone_of(no)), [2, 2, 1, 0]);
         assert_eq!(scenario.nodes.iter().map(|line| line.count).collect::<Vec<_>>(), [2, 1, 1]);
         let labels = |no| {
@@ -229,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn tasks_come_and_go_as_they_did_so_many_times_faster() -> Result<(), String> {
+    fn tasks_start_and_stop_at_their_recorded_times_sped_up() -> Result<(), String> {
         let when = |more: &str| {
             let scenario = read(&format!(
                 "hosts: 2\nstart: running\ntasks: {{file: timed.csv, faster: 60, from: 1s, to: 8s{more}}}\n"
@@ -239,7 +240,7 @@ mod tests {
             Ok::<_, String>(scenario.services.iter().map(ms).collect::<Vec<_>>())
         };
         let task = |number: u32, from, to| (format!("task-{number}"), from, to);
-        // The first was there for longer than this lasts.
+        // The first task outlasts the replayed span.
         let all = [task(1, 0, None), task(2, 2_000, None), task(3, 3_000, Some(4_000))];
         assert_eq!(when("")?, all);
         let later = [task(1, 0, None), task(2, 0, None), task(3, 0, Some(1_500))];
@@ -250,18 +251,18 @@ mod tests {
     }
 
     #[test]
-    fn some_of_a_list_are_spread_over_it() -> Result<(), String> {
+    fn take_samples_evenly_over_the_list() -> Result<(), String> {
         let scenario = read("nodes: {file: nodes.csv, take: 2}\ntasks: {file: tasks.csv, take: 1}\n")?;
         assert_eq!((scenario.hosts, scenario.services.len()), (2, 1));
-        let taken = |take| some((0..10).collect(), take).collect::<Vec<u32>>();
+        let taken = |take| sample_evenly((0..10).collect(), take).collect::<Vec<u32>>();
         assert_eq!(taken(Some(3)), [3, 6, 9]);
         assert_eq!((taken(None).len(), taken(Some(99)).len(), taken(Some(10)).len()), (10, 10, 10));
         Ok(())
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused_with_its_place() {
-        for (lines, says) in [
+    fn invalid_list_is_rejected_with_its_location() {
+        for (lines, expected) in [
             ("nodes: {take: 2}\n", "s:5: nodes.file: is missing"),
             ("nodes: {file: nodes.csv, take: 0}\n", "s:5: nodes.take: must be at least 1"),
             ("nodes: {file: nodes.csv}\ntasks: {file: tasks.csv, first: 1}\n", "s:6: tasks.first: is not known"),
@@ -281,8 +282,8 @@ mod tests {
                 "s:6: tasks: has no task in this time",
             ),
         ] {
-            let refusal = read(lines).expect_err(lines);
-            assert!(refusal.starts_with(says), "{refusal}");
+            let error = read(lines).expect_err(lines);
+            assert!(error.starts_with(expected), "{error}");
         }
         let none = parse("s", "name: x\nabout: y\nsettle: 1s\nend: 9s\nnodes: {file: nodes.csv}\n");
         assert!(none.is_err_and(|e| e.starts_with("s:5: nodes.file: ")));

@@ -1,26 +1,27 @@
-//! Recorded latencies: round trips between machines, as a square of numbers. From the text of a file to one-way times
-//! between rows; nothing here reads a file. Columns are separated by tabs, commas, semicolons or spaces; there may be a
-//! line of names above and columns of names on the left, also numbers that stand for names. What is empty, zero,
-//! negative or `nan` off the diagonal is missing: the way back stands in, or the median of all.
+//! Parses a square matrix of recorded round-trip times into one-way latencies. This module does no I/O.
+//!
+//! Columns are separated by tabs, commas, semicolons or spaces. The matrix may have a header row and leading columns
+//! with names, which may be numbers. An off-diagonal cell that is empty, zero, negative or `nan` is missing. It gets
+//! the value of the reverse direction, or else the median of all values.
 
 use std::collections::BTreeMap;
 
-use super::decimal::scaled;
+use super::decimal::parse_scaled;
 use crate::world::queue::Nanos;
 
 /// One-way times between machines.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Matrix {
-    /// The file, as it was found.
+    /// The resolved path of the file.
     pub file: String,
-    /// What its numbers mean.
+    /// The unit of the file's numbers.
     pub unit: Unit,
     size: usize,
-    /// Row by row; 0 on the diagonal where the file says nothing of it.
+    /// The latencies in row-major order. The diagonal is 0 where the file has no value.
     one_way: Vec<Nanos>,
-    /// The median of all of them.
+    /// The median of all latencies.
     median: Nanos,
-    /// Which machine each host is; hosts beyond these begin again. None: the file names others, and not this one.
+    /// The machine of each host, repeated for further hosts. `None` if the file names other hosts but not this one.
     machines: Vec<Option<usize>>,
 }
 
@@ -48,7 +49,7 @@ impl Unit {
         }
     }
 
-    /// Nanoseconds are so many digits away.
+    /// Returns the power of ten that converts this unit to nanoseconds.
     const fn digits(self) -> u32 {
         match self {
             Self::Seconds => 9,
@@ -59,14 +60,14 @@ impl Unit {
 }
 
 impl Matrix {
-    /// Machines.
+    /// Returns the number of machines.
     #[must_use]
     pub const fn size(&self) -> usize {
         self.size
     }
 
-    /// How long a packet takes between two hosts. These are the machines of their names, or else are dealt to the
-    /// machines in turn. None for two on the same machine of which the file says nothing.
+    /// Returns the latency between two hosts. Hosts map to machines by name, or else round-robin. Returns `None` if
+    /// both map to the same machine and the file has no value on its diagonal.
     #[must_use]
     pub fn one_way(&self, from: u32, to: u32) -> Option<Nanos> {
         let machine = |host: u32| self.machines.get(host as usize % self.machines.len()).copied().flatten();
@@ -74,7 +75,7 @@ impl Matrix {
         self.one_way.get(from * self.size + to).copied().filter(|time| *time > 0)
     }
 
-    /// Reads a file for hosts that are called so.
+    /// Parses a file. `hosts` holds the names of the scenario's hosts.
     pub(super) fn read(file: &str, text: &str, unit: Unit, hosts: &[Option<String>]) -> Result<Self, String> {
         let text = text.strip_prefix('\u{feff}').unwrap_or(text);
         let rows: Vec<(usize, &str)> =
@@ -90,27 +91,27 @@ impl Matrix {
         let names = if is_numbered { 1 } else { named };
         let size = cells.len();
         if size == 0 {
-            return Err(format!("{file}:1: no numbers; a file of latencies has a square of round trips"));
+            return Err(format!("{file}:1: no numbers; a latency file holds a square matrix of round-trip times"));
         }
         let mut times: Vec<Option<Nanos>> = Vec::with_capacity(size * size);
         for (line, row) in &cells {
             if row.len() != size + names {
                 let found = row.len().saturating_sub(names);
-                return Err(format!("{file}:{line}: {found} numbers in a file of {size} lines; it must be a square"));
+                return Err(format!("{file}:{line}: {found} numbers in a file of {size} lines; it must be square"));
             }
             for (column, cell) in row.iter().enumerate().skip(names) {
                 let time = number(cell, unit).filter(|time| *time > 0);
                 if time.is_none() && number(cell, unit).is_none() && !is_missing(cell) {
                     return Err(format!(
-                        "{file}:{line}: column {}: {cell:?} is no number; write a round trip",
+                        "{file}:{line}: column {}: {cell:?} is not a number; write a round-trip time",
                         column + 1
                     ));
                 }
                 times.push(time);
             }
         }
-        let (one_way, median) = filled(&times, size)
-            .ok_or_else(|| format!("{file}:1: every round trip is missing; one at least must be there"))?;
+        let (one_way, median) = fill_missing(&times, size)
+            .ok_or_else(|| format!("{file}:1: all round-trip times are missing; at least one is required"))?;
         let called: Vec<&str> = match names.checked_sub(1) {
             Some(column) => cells.iter().filter_map(|(_, row)| row.get(column).copied()).collect(),
             None => above.into_iter().take(size).collect(),
@@ -123,15 +124,16 @@ impl Matrix {
 fn split(row: &str, separator: Option<char>) -> Vec<&str> {
     let cells: Vec<&str> = match separator {
         None => row.split_whitespace().collect(),
-        // A tab at the end of a line ends it.
+        // A trailing tab does not start another cell.
         Some('\t') => row.trim_end().split('\t').map(str::trim).collect(),
         Some(separator) => row.split(separator).map(str::trim).collect(),
     };
     cells.into_iter().map(|cell| cell.trim_matches('"').trim()).collect()
 }
 
-/// True if numbers stand for names above and on the left, as pandas writes them: the corner is empty. Of round trips
-/// the rest of the diagonal would be empty as well, and they do not count 0, 1, 2.
+/// True if the header row and first column hold numeric names, as pandas writes them, with an empty corner cell. A
+/// matrix without names may also have an empty corner. But then the rest of its diagonal is empty too, and its first
+/// row does not count 0, 1, 2.
 fn is_numbered(cells: &[(usize, Vec<&str>)]) -> bool {
     let Some(((_, above), below)) = cells.split_first() else { return false };
     let Some(("", labels)) = above.split_first().map(|(corner, labels)| (*corner, labels)) else { return false };
@@ -141,18 +143,18 @@ fn is_numbered(cells: &[(usize, Vec<&str>)]) -> bool {
 }
 
 fn number(cell: &str, unit: Unit) -> Option<Nanos> {
-    scaled(cell, unit.digits())
+    parse_scaled(cell, unit.digits())
 }
 
 fn is_missing(cell: &str) -> bool {
     cell.is_empty()
         || cell.eq_ignore_ascii_case("nan")
         || cell == "-"
-        || cell.strip_prefix('-').is_some_and(|n| scaled(n, 0).is_some())
+        || cell.strip_prefix('-').is_some_and(|n| parse_scaled(n, 0).is_some())
 }
 
-/// One-way times with what is missing made up, and their median; none if nothing is there.
-fn filled(round_trips: &[Option<Nanos>], size: usize) -> Option<(Vec<Nanos>, Nanos)> {
+/// Returns the one-way latencies with missing values filled in, and their median. Returns `None` if all are missing.
+fn fill_missing(round_trips: &[Option<Nanos>], size: usize) -> Option<(Vec<Nanos>, Nanos)> {
     let at = |a: usize, b: usize| round_trips.get(a * size + b).copied().flatten();
     let pairs = || (0..size).flat_map(|a| (0..size).map(move |b| (a, b)));
     let mut known: Vec<Nanos> = pairs().filter(|(a, b)| a != b).filter_map(|(a, b)| at(a, b)).collect();
@@ -165,8 +167,7 @@ fn filled(round_trips: &[Option<Nanos>], size: usize) -> Option<(Vec<Nanos>, Nan
     Some((pairs().map(time).collect(), median / 2))
 }
 
-/// Which machine of a recording each host is, by its name; none if no host is called as a machine there. Of machines
-/// with one name it is the first.
+/// Maps each host to the first recorded machine with the same name. Returns `None` if no name matches.
 pub(super) fn by_name(hosts: &[Option<String>], machines: &[impl AsRef<str>]) -> Option<Vec<Option<usize>>> {
     let numbers: BTreeMap<&str, usize> =
         machines.iter().enumerate().rev().map(|(number, name)| (name.as_ref(), number)).collect();
@@ -184,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn squares_are_read_with_and_without_names() {
+    fn matrix_is_parsed_with_and_without_names() {
         let expected = Ok(vec![0, 1_000_000, 2_000_000, 0]);
         assert_eq!(times("0\t2\t\n4\t0\t\n", Unit::Milliseconds), expected);
         assert_eq!(times("0 2000\n4000 0\n", Unit::Microseconds), expected);
@@ -194,16 +195,16 @@ mod tests {
     }
 
     #[test]
-    fn numbers_that_stand_for_names_are_no_round_trips() {
+    fn numeric_names_are_not_read_as_round_trips() {
         let expected = Ok(vec![0, 1_000_000, 2_000_000, 0]);
         assert_eq!(times(",0,1\n0,0.0,2.0\n1,4.0,0.0\n", Unit::Milliseconds), expected);
         assert_eq!(times("\t17\t4\n17\t0\t2\n4\t4\t0\n", Unit::Milliseconds), expected);
-        assert_eq!(times(",0,1\n0,,2\n1,4,\n", Unit::Milliseconds), expected, "nobody has pinged himself");
+        assert_eq!(times(",0,1\n0,,2\n1,4,\n", Unit::Milliseconds), expected, "the diagonal is empty");
         assert_eq!(times(",2\n4,\n", Unit::Milliseconds), expected, "no names at all");
     }
 
     #[test]
-    fn the_way_back_stands_in_for_what_is_missing_or_the_median_of_all() {
+    fn missing_value_gets_reverse_direction_or_median() {
         let text = "0 0 6\n2 0 0\n-1 nan 0\n";
         let ms = 1_000_000;
         let expected = vec![0, ms, 3 * ms, ms, 0, 3 * ms, 3 * ms, 3 * ms, 0];
@@ -211,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn hosts_are_dealt_to_the_machines_in_turn() {
+    fn unnamed_hosts_map_to_machines_round_robin() {
         let matrix = Matrix::read("m", "0.5 8\n6 0\n", Unit::Milliseconds, &[]).expect("a square");
         assert_eq!(matrix.one_way(0, 1), Some(4_000_000));
         assert_eq!(matrix.one_way(3, 2), Some(3_000_000));
@@ -220,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn hosts_that_are_called_as_in_the_file_are_those_machines() -> Result<(), String> {
+    fn named_hosts_map_to_machines_by_name() -> Result<(), String> {
         let ms = 1_000_000;
         let beside = "from,oslo,rome,lima\noslo,0,2,6\nrome,4,0,8\nlima,6,8,0\n";
         for file in [beside, "oslo,rome,lima\n0,2,6\n4,0,8\n6,8,0\n"] {
@@ -232,7 +233,7 @@ mod tests {
             assert_eq!(parse_with("s", &scenario.text(), &read)?, scenario, "{}", scenario.text());
             let matrix = scenario.network.pairs.ok_or("a recording")?;
             assert_eq!((matrix.one_way(0, 1), matrix.one_way(1, 0)), (Some(2 * ms), Some(ms)));
-            assert_eq!(matrix.one_way(0, 2), Some(3 * ms), "nobody has measured bern: the median");
+            assert_eq!(matrix.one_way(0, 2), Some(3 * ms), "bern is not in the file and gets the median");
             assert_eq!((matrix.one_way(0, 3), matrix.one_way(3, 1)), (None, Some(2 * ms)), "the list begins again");
             let later = scenario.timeline.first().map(|step| step.action.clone());
             let Some(Action::Network(later)) = later else { return Err("the network changes".to_owned()) };
@@ -242,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_square_of_numbers_is_refused_with_its_line() {
+    fn invalid_matrix_is_rejected_with_its_line() {
         for (text, place) in [
             ("", "m:1: "),
             ("0 1\n", "m:1: "),

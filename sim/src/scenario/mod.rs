@@ -1,5 +1,5 @@
-//! Scenarios: hosts, faults over time, workload, and what to check, as data. The built-in ones are the files under
-//! `scenarios/`; the same files drive real agents in the parity tests.
+//! A scenario describes a run as data: the hosts, the workload, the faults over time and what to check. The built-in
+//! scenarios are the files under `scenarios/`. The parity tests run the same files against real agents.
 
 mod action;
 mod churn;
@@ -7,6 +7,7 @@ mod compose;
 mod decimal;
 mod keys;
 pub(crate) mod latency;
+mod lifetime;
 mod limits;
 mod lists;
 mod matrix;
@@ -20,7 +21,6 @@ pub(crate) mod policy;
 mod schedule;
 mod service_network;
 mod waves;
-mod when;
 mod write;
 mod yaml;
 mod zones;
@@ -31,32 +31,32 @@ use std::sync::Arc;
 use dunlin_gossip::engine::Timing;
 use dunlin_gossip::model::{Cron, Resources, RolloutPolicy, Service, UpdatePolicy};
 
-pub use action::{Action, Crash, Cut, DiskFate, Files, Order, Spoil, Step, Swallowed, Target};
+pub use action::{Action, Crash, Cut, DiskState, Files, Order, PoisonStage, Spoil, Step, Target};
 pub use churn::{Churn, Source};
+pub use lifetime::Lifetime;
 pub use limits::Limits;
 pub use matrix::{Matrix, Unit};
-pub(crate) use model::line as modelled;
+pub(crate) use model::line as service_from_model;
 pub use model::{quoted, service_text};
-pub use node::{NodeLine, Ordered};
+pub use node::{InitialOrders, NodeLine};
 pub use notation::Count;
 pub(crate) use notation::time;
 pub use outages::Outages;
 pub use parse::{is_compose, parse, parse_with};
 pub(crate) use parse::{read_conditions, read_limits, read_node, read_service, read_time};
-pub use policy::RolloutWord;
+pub use policy::RolloutCommand;
 pub use service_network::ServiceNetwork;
 pub use waves::WaveLine;
 pub(crate) use waves::read_waves;
-pub use when::When;
 pub(crate) use write::{conditions_text, service_line};
 pub(crate) use zones::read_zones;
-pub use zones::{Zones, zones_named};
+pub use zones::{Zones, number_zones};
 
 use crate::world::net::Conditions;
 use crate::world::queue::Nanos;
 use crate::world::workload::Behaviour;
 
-/// The most hosts that a world may have.
+/// The maximum number of hosts in a simulated world.
 pub(crate) const MAX_HOSTS: u32 = 100_000;
 
 /// The built-in scenarios by name.
@@ -144,113 +144,113 @@ pub fn text(name: &str) -> Option<&'static str> {
     BUILT_IN.iter().find(|(known, _)| *known == name).map(|(_, text)| *text)
 }
 
-/// A whole scenario.
+/// A parsed scenario file.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Scenario {
-    /// Its name.
+    /// The scenario's name.
     pub name: String,
-    /// What it tries, in one line.
+    /// A one-line description of what the scenario tests.
     pub about: String,
-    /// How many hosts, unless told otherwise.
+    /// The number of hosts, unless `--nodes` overrides it.
     pub hosts: u32,
-    /// How they begin.
+    /// The state in which the cluster starts.
     pub start: Start,
-    /// So many zones, over which the hosts are dealt in turn; one if there are none.
+    /// The zones, to which hosts are assigned round-robin. The default is one zone.
     pub zones: Zones,
-    /// What each of them has, unless `nodes` says otherwise.
+    /// The capacity of each host, unless `nodes` overrides it.
     pub capacity: Resources,
-    /// Hosts that are not all alike; empty: all have `capacity` and no labels.
+    /// Per-host settings. If empty, all hosts have `capacity` and no labels.
     pub nodes: Vec<NodeLine>,
-    /// Wall clocks are off by up to so much, either way.
+    /// The maximum offset of a wall clock, in either direction.
     pub skew_ms: u64,
-    /// Clocks run fast or slow by up to so many millionths.
+    /// The maximum drift of a clock, fast or slow, in parts per million.
     pub drift_ppm: u64,
-    /// After so long of most nodes' running time, a node that is away is forgotten; none: after a month.
+    /// How long a node may be absent before it is forgotten, counted in the uptime of most nodes. `None` means 30 days.
     pub forget: Option<Nanos>,
-    /// Replicas a minute that a host which came takes from fuller ones, until it has its share; 0: none.
+    /// How many replicas per minute a new host takes from fuller hosts until it has its share. 0 turns this off.
     pub rebalance: u32,
-    /// The network at the beginning.
+    /// The initial network conditions.
     pub network: Conditions,
     /// The service network; none means that no host takes part and all services are processes.
     pub service_network: Option<ServiceNetwork>,
-    /// Whether some hosts act on its deploys before the others; none: all at once.
+    /// Deploys reach a first wave of hosts before the others. `None` means all hosts at once.
     pub waves: Option<WaveLine>,
-    /// The services of the one stack that it deploys.
+    /// The services of the scenario's only stack.
     pub services: Vec<ServiceLine>,
-    /// What happens when, ascending.
+    /// The actions, sorted by time.
     pub timeline: Vec<Step>,
-    /// Hosts that go and come back besides.
+    /// Host crashes and restarts in addition to the timeline.
     pub churn: Option<Churn>,
-    /// After the last fault and write everything must be settled within this time.
+    /// The time after the last fault or write within which the cluster must settle.
     pub settle: Nanos,
-    /// What its figures may come to.
+    /// Upper bounds on the measured figures.
     pub limits: Limits,
-    /// How long it runs.
+    /// The duration of the run.
     pub end: Nanos,
-    /// True if faults were drawn and may have met nothing. In a scenario written by hand, one that does not bite is a fault
-    /// of the scenario.
+    /// True if a fault may have no effect, as in generated scenarios. In a hand-written scenario, a fault without
+    /// effect fails the run.
     pub may_miss: bool,
-    /// What a run of it has shown, in a file that was written to be replayed.
+    /// The result of an earlier run. Only files written for replay have one.
     pub recorded: Option<Recorded>,
 }
 
-/// What a run has shown.
+/// The result of a run, stored for replay.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Recorded {
-    /// Its seed.
+    /// The seed of the run.
     pub seed: u64,
-    /// The hash of its trace.
+    /// The hash of the run's trace.
     pub trace_hash: String,
-    /// The promises that it broke.
+    /// The promises that the run broke.
     pub breaks: Vec<String>,
 }
 
-/// How the hosts begin.
+/// The state in which the cluster starts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Start {
-    /// All are rostered and have each other's entries on disk; their agents boot at about the same moment.
+    /// Every disk holds the full roster, and all agents boot at about the same time.
     Warm,
-    /// They have been running for long: each holds every other alive, and its header. Their agents take over from earlier
-    /// ones of the same boot; links are the first thing that they make.
+    /// The cluster has run for a long time: each node considers every other node alive and has its header. Each agent
+    /// takes over from an earlier process of the same boot and first opens its links.
     Joined,
-    /// The same, and the stack was deployed long ago: all its replicas run, and everybody knows where.
+    /// Like `Joined`, and the stack is deployed: all replicas run, and every node knows where.
     Running,
-    /// One begins; the others are admitted by it, one after the other, within this time.
+    /// One node starts and admits the others one by one.
     Cold {
-        /// From the first to the last admission.
+        /// The time from the first admission to the last.
         within: Nanos,
     },
 }
 
-/// One service.
+/// One entry of `services`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ServiceLine {
-    /// Its name.
+    /// The service's name.
     pub name: String,
-    /// How many replicas.
+    /// The number of replicas.
     pub replicas: Count,
-    /// How its processes behave.
+    /// How the service's processes behave.
     pub behaviour: Behaviour,
-    /// How it goes over to a new version.
+    /// How the service rolls out a new version.
     pub rollout: RolloutPolicy,
-    /// How many slots do so at a time, where that depends on the number of hosts.
+    /// The rollout's parallelism, if it depends on the number of hosts.
     pub pace: Option<Count>,
-    /// Of a job: slots under way at a time; 0 means all.
+    /// For a job, the number of slots that run at a time. 0 means all.
     pub parallelism: u32,
-    /// When it is due by the calendar, if it is.
+    /// The schedule, if this is a cron service.
     pub cron: Option<Cron>,
-    /// Who chooses first, and may end others where nothing has room.
+    /// A higher priority is placed first, and may preempt lower ones if no node has room.
     pub priority: i32,
-    /// What it is beyond these, as a Compose file or a flock has it.
+    /// The full service definition, if it came from a Compose file or a running cluster.
     pub model: Option<Arc<Service>>,
-    /// On which hosts its replicas run before the beginning, from the first on; the others are where the plan puts them.
+    /// The hosts on which the replicas initially run, in slot order. Normal placement decides for the other slots.
     pub on: Vec<u32>,
-    /// When it is wanted.
-    pub when: When,
+    /// The time span in which the service should run.
+    pub when: Lifetime,
 }
 
 impl ServiceLine {
-    /// So many replicas of processes that come up at once and live for ever.
+    /// Creates a service whose processes start at once and never exit.
     pub(crate) fn plain(name: &str, replicas: u32) -> Self {
         Self {
             name: name.to_owned(),
@@ -263,41 +263,41 @@ impl ServiceLine {
             priority: 0,
             model: None,
             on: Vec::new(),
-            when: When::default(),
+            when: Lifetime::default(),
         }
     }
 
-    /// How many replicas it has at a moment among so many hosts.
+    /// Returns the wanted number of replicas at time `at` in a cluster of `hosts` hosts.
     pub(crate) fn replicas_at(&self, at: Nanos, hosts: u32) -> u32 {
         if self.when.has(at) { self.replicas.among(hosts) } else { 0 }
     }
 
-    /// How it goes over to a new version among so many hosts.
+    /// Returns the rollout policy for a cluster of `hosts` hosts.
     pub(crate) fn rollout_among(&self, hosts: u32) -> RolloutPolicy {
         let Some(pace) = self.pace else { return self.rollout };
         let update = UpdatePolicy { parallelism: pace.among(hosts), ..self.rollout.update };
-        RolloutPolicy { update, rollback: policy::back(update), ..self.rollout }
+        RolloutPolicy { update, rollback: policy::rollback_policy(update), ..self.rollout }
     }
 
-    /// How its processes behave if nothing is said of them.
-    pub(crate) fn usual(&self) -> Behaviour {
-        self.model.as_deref().map_or_else(parse::ordinary, model::behaviour)
+    /// Returns the behaviour of the service's processes if the scenario overrides nothing.
+    pub(crate) fn default_behaviour(&self) -> Behaviour {
+        self.model.as_deref().map_or_else(parse::default_behaviour, model::behaviour)
     }
 }
 
 impl Scenario {
-    /// How long things take in the cores.
+    /// Returns the protocol timeouts for the simulated nodes.
     pub(crate) fn timing(&self) -> Timing {
         let usual = Timing::default();
         let Some(forget) = self.forget.map(Duration::from_nanos) else { return usual };
-        // Hours are looked at often enough for the counts of who is away.
+        // Check the hourly digests often enough to count how long a node has been absent.
         Timing { forget, hours_period: usual.hours_period.min(forget / 8), ..usual }
     }
 
-    /// The moment from which on nothing disturbs any more.
+    /// Returns the time at which the last fault or write is over.
     #[must_use]
     pub fn quiet_from(&self) -> Nanos {
-        // In the calm what still went on has ended.
+        // `calm` ends every fault that is still in progress.
         let calm = self.timeline.iter().find(|step| matches!(step.action, Action::Calm { .. })).map(|step| step.at);
         let end_of = |step: &Step| (step.at + step.action.lasts()).min(calm.unwrap_or(Nanos::MAX));
         let churn = self.churn.as_ref().map_or(0, |churn| churn.to.min(calm.unwrap_or(Nanos::MAX)));
@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rollout_takes_no_longer_where_there_are_more_hosts() -> Result<(), String> {
+    fn rollout_parallelism_scales_with_the_number_of_hosts() -> Result<(), String> {
         for (share, slots) in [("5%", [1, 1, 25]), ("20%", [1, 4, 100]), ("4", [4, 4, 4])] {
             let line = read_service(&format!("{{name: web, replicas: 2/host, rollout: {{parallelism: {share}}}}}"))?;
             assert_eq!([6, 20, 500].map(|hosts| line.rollout_among(hosts).update.parallelism), slots, "{share}");
@@ -342,17 +342,17 @@ mod tests {
     }
 
     #[test]
-    fn what_is_there_twice_or_misspelt_is_refused_with_its_place() -> Result<(), String> {
+    fn duplicate_or_misspelt_key_is_rejected_with_its_location() -> Result<(), String> {
         let good = "name: x\nabout: y\nhosts: 3\nservices:\n  - {name: web, replicas: 1}\n\
                     timeline: [{at: 1s, scale: {service: web, replicas: 2}}]\nsettle: 5s\nend: 20s\n";
         parse("x", good)?;
-        for (from, to, says) in [
-            ("end: 20s\n", "end: 20s\nhosts: 5\n", "x:9: hosts: is there already, at line 3"),
+        for (from, to, expected) in [
+            ("end: 20s\n", "end: 20s\nhosts: 5\n", "x:9: hosts: duplicate key, first at line 3"),
             ("1}\n", "1}\n  - replicas: 2\n    name: web\n", "x:7: services[1].name: is the name of an earlier"),
             (
                 "service: web",
                 "service: wbe",
-                "x:6: timeline[0].scale.service: is no service of this scenario; it has web",
+                "x:6: timeline[0].scale.service: is not a service of this scenario; it has web",
             ),
             (
                 "scale: {service: web, replicas: 2}",
@@ -364,8 +364,8 @@ mod tests {
             ("at: 1s", "att: 1s", "x:6: timeline[0].att: is not known; keys here are at, deploy, "),
             ("at: 1s, ", "", "x:6: timeline[0].at: is missing"),
         ] {
-            let refusal = parse("x", &good.replace(from, to)).expect_err(to);
-            assert!(refusal.starts_with(says), "{refusal}");
+            let error = parse("x", &good.replace(from, to)).expect_err(to);
+            assert!(error.starts_with(expected), "{error}");
         }
         Ok(())
     }

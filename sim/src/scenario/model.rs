@@ -1,7 +1,8 @@
-//! A service as real flocks have it: all that a Compose file can say of its places, ports, checks and updates. What it runs
-//! is not simulated, so its program, its image and its environment are left out; processes behave as the scenario says.
+//! The `spec` key of a service: the placement rules, ports, health checks and update policy that a Compose file can
+//! express. The simulator runs no programs, so it drops the command, image and environment. Processes behave as the
+//! scenario specifies.
 //!
-//! In a file stands only what differs from an ordinary service, so that a person can read it.
+//! To stay readable, a scenario file lists only the fields that differ from a default service.
 
 use std::sync::Arc;
 
@@ -14,40 +15,40 @@ use super::yaml::Value;
 use super::{ServiceLine, parse};
 use crate::world::workload::Behaviour;
 
-/// A process of a job that says nothing ends after so long.
+/// The default run time of a job's process.
 const JOB_MS: u64 = 2_000;
-/// The keys beside those of a specification.
+/// The keys that `spec` has in addition to the fields of `ServiceSpec`.
 const MODE: &str = "mode";
 const ROLLOUT: &str = "rollout";
 
-/// The service without what is not simulated.
-pub(super) fn bare(mut service: Service) -> Service {
+/// Removes the parts of a service that are not simulated.
+pub(super) fn strip_unsimulated(mut service: Service) -> Service {
     service.spec.environment.clear();
-    // A password may be in it.
+    // The command may contain a password.
     if let Some(Probe::Command(argv)) = service.spec.health.as_mut().map(|check| &mut check.probe) {
         argv.clear();
     }
-    // A container's port is inside it; a process without one is told which port to take.
+    // A target port exists only inside a container. A process is told which port to bind.
     if matches!(service.spec.workload, Workload::Docker(_)) {
         service.spec.ports.iter_mut().for_each(|port| port.target = None);
     }
     service.spec.workload = Workload::program("simulated");
-    // What is left out of others is part of their revisions.
+    // The revision of a dependency covers fields that are removed here, so it would not match.
     service.spec.depends_on.iter_mut().for_each(|first| first.revision = None);
     service
 }
 
-/// The line of a scenario that stands for a service.
+/// Converts a service into an entry of a scenario's `services`.
 pub(crate) fn line(name: &str, service: Service, rollout: RolloutPolicy) -> ServiceLine {
-    let mut service = bare(service);
+    let mut service = strip_unsimulated(service);
     let (behaviour, priority) = (behaviour(&service), service.spec.priority);
     let (replicas, parallelism) = match service.mode {
         Mode::Replicated(replicas) => (replicas, 0),
         Mode::Job(job) | Mode::Cron(Cron { job, .. }) => (job.completions, job.parallelism),
-        // One on each host that suits: nobody counts them.
+        // A global service runs on every suitable host, so it has no replica count.
         _ => (0, 0),
     };
-    // The line says how many there are.
+    // `ServiceLine::replicas` holds the count.
     if matches!(service.mode, Mode::Replicated(_)) {
         service.mode = Mode::Replicated(1);
     }
@@ -56,13 +57,13 @@ pub(crate) fn line(name: &str, service: Service, rollout: RolloutPolicy) -> Serv
     ServiceLine { replicas, behaviour, rollout, parallelism, priority, model, ..ServiceLine::plain(name, 0) }
 }
 
-/// How processes of a service behave of which nothing is said.
+/// Returns the default behaviour of a service's processes.
 pub(super) fn behaviour(service: &Service) -> Behaviour {
     let spec = &service.spec;
     let is_unchecked = spec.health.is_none();
-    let usual = parse::ordinary();
+    let usual = parse::default_behaviour();
     Behaviour {
-        // Who is asked nothing is ready as soon as it runs.
+        // A process without a health check is ready as soon as it runs.
         ready_ms: if is_unchecked { 0 } else { usual.ready_ms },
         finish_ms: if service.mode.job().is_some() { JOB_MS } else { 0 },
         unchecked: is_unchecked,
@@ -72,20 +73,20 @@ pub(super) fn behaviour(service: &Service) -> Behaviour {
     }
 }
 
-/// What an ordinary service says.
-fn ordinary() -> Service {
+/// Returns a service with all fields at their defaults.
+fn default_service() -> Service {
     Service { mode: Mode::Replicated(1), spec: ServiceSpec::bare(Workload::program("simulated")) }
 }
 
-/// The value of `spec`: what differs from an ordinary service.
+/// Formats the value of `spec`: the fields that differ from a default service.
 pub(super) fn text(line: &ServiceLine) -> Option<String> {
-    let ordinary = whole(&ordinary(), &RolloutPolicy::default());
-    let differs = difference(&ordinary, whole(line.model.as_deref()?, &line.rollout));
+    let defaults = to_json(&default_service(), &RolloutPolicy::default());
+    let differs = difference(&defaults, to_json(line.model.as_deref()?, &line.rollout));
     Some(differs.unwrap_or_else(|| Json::Object(Object::new())).to_string())
 }
 
-/// A service and its rollout as one mapping.
-fn whole(service: &Service, rollout: &RolloutPolicy) -> Json {
+/// Serializes a service and its rollout policy as one mapping.
+fn to_json(service: &Service, rollout: &RolloutPolicy) -> Json {
     let json = |of: Result<Json, serde_json::Error>| of.unwrap_or_else(|e| unreachable!("a model is JSON: {e}"));
     let mut all = json(serde_json::to_value(&service.spec));
     if let Json::Object(fields) = &mut all {
@@ -99,30 +100,30 @@ fn whole(service: &Service, rollout: &RolloutPolicy) -> Json {
     all
 }
 
-/// Reads `spec`: the service it stands for, and its rollout.
+/// Parses `spec` into a service and its rollout policy.
 pub(super) fn read(value: &Value<'_>) -> Result<(Service, RolloutPolicy), String> {
-    let known = whole(&ordinary(), &RolloutPolicy::default());
+    let known = to_json(&default_service(), &RolloutPolicy::default());
     let patch = value.json()?;
     if let (Json::Object(patch), Json::Object(known)) = (&patch, &known)
         && let Some(key) = patch.keys().find(|key| !known.contains_key(*key))
     {
         let keys: Vec<&str> = known.keys().map(String::as_str).collect();
-        return Err(value.refuse(&format!("has no key {key}; keys here are {}", keys.join(", "))));
+        return Err(value.error(&format!("has no key {key}; keys here are {}", keys.join(", "))));
     }
-    let mut all = patched(known, patch);
+    let mut all = apply_patch(known, patch);
     if let Json::Object(fields) = &mut all {
         fields.retain(|key, value| !value.is_null() || !ServiceSpec::EXTENSIONS.contains(&key.as_str()));
     }
     let mut part = |key: &str| all.as_object_mut().and_then(|fields| fields.remove(key)).unwrap_or_default();
     let (mode, rollout) = (part(MODE), part(ROLLOUT));
-    let bad = |e: serde_json::Error| value.refuse(&format!("is no specification of a service: {e}"));
+    let bad = |e: serde_json::Error| value.error(&format!("is not a valid service specification: {e}"));
     let mode = serde_json::from_value(mode).map_err(bad)?;
     let rollout = serde_json::from_value(rollout).map_err(bad)?;
     let spec = serde_json::from_value(all).map_err(bad)?;
-    Ok((bare(Service { mode, spec }), rollout))
+    Ok((strip_unsimulated(Service { mode, spec }), rollout))
 }
 
-/// What is left of `value` without what `base` says as well; nothing if that is all.
+/// Returns the parts of `value` that differ from `base`, or `None` if the two are equal.
 fn difference(base: &Json, value: Json) -> Option<Json> {
     match (base, value) {
         (base, value) if *base == value => None,
@@ -134,13 +135,13 @@ fn difference(base: &Json, value: Json) -> Option<Json> {
     }
 }
 
-/// The other way round.
-fn patched(base: Json, patch: Json) -> Json {
+/// Applies `patch` to `base`. This is the inverse of [`difference`].
+fn apply_patch(base: Json, patch: Json) -> Json {
     match (base, patch) {
         (Json::Object(mut base), Json::Object(patch)) if patch.keys().all(|key| base.contains_key(key)) => {
             for (key, value) in patch {
                 let before = base.remove(&key).unwrap_or_default();
-                base.insert(key, patched(before, value));
+                base.insert(key, apply_patch(before, value));
             }
             Json::Object(base)
         }
@@ -148,13 +149,13 @@ fn patched(base: Json, patch: Json) -> Json {
     }
 }
 
-/// A service that a flock has, for `services` of a scenario file: its name there, what it is and how it is updated.
+/// Formats a service of a running cluster as an entry of a scenario file's `services`.
 #[must_use]
 pub fn service_text(name: &ServiceName, service: Service, rollout: RolloutPolicy, on: Vec<u32>) -> String {
     super::service_line(&ServiceLine { on, ..line(name.as_str(), service, rollout) })
 }
 
-/// A text in quotes, as YAML and JSON have it.
+/// Formats a value as JSON, which is also valid YAML. A string gets quotes.
 #[must_use]
 pub fn quoted(text: &(impl Serialize + ?Sized)) -> String {
     serde_json::to_string(text).unwrap_or_default()
@@ -168,8 +169,8 @@ mod tests {
     use dunlin_core::jobs::cron::parse as calendar;
     use dunlin_gossip::model::{Affinity, Constraint, ConstraintOp, Job, PortSpec, Protocol};
 
-    fn particular() -> Service {
-        let mut service = ordinary();
+    fn customized_service() -> Service {
+        let mut service = default_service();
         service.spec.constraints = vec![Constraint {
             attribute: "node.labels.disk".to_owned(),
             op: ConstraintOp::Equal,
@@ -188,11 +189,11 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_of_a_service_reads_as_the_same() -> Result<(), String> {
+    fn service_round_trips_through_text() -> Result<(), String> {
         let job = Job { completions: 5, parallelism: 2, ..Job::default() };
         let cron = Mode::Cron(Cron::of(calendar("*/5 3 * * 1-5").map_err(|fault| fault.what)?, job));
         for mode in [Mode::Replicated(4), Mode::Global, Mode::Job(job), Mode::GlobalJob(job), cron] {
-            for service in [ordinary(), particular()] {
+            for service in [default_service(), customized_service()] {
                 let written = line("web", Service { mode, ..service }, RolloutPolicy::default());
                 let text = service_line(&written);
                 assert_eq!(value("line", &text).and_then(parse::service)?, written, "{text}");
@@ -202,11 +203,11 @@ mod tests {
     }
 
     #[test]
-    fn an_ordinary_service_says_nothing_and_a_wrong_key_is_refused() {
-        let plain = line("web", ordinary(), RolloutPolicy::default());
+    fn default_service_has_empty_spec_and_unknown_key_is_rejected() {
+        let plain = line("web", default_service(), RolloutPolicy::default());
         assert_eq!(text(&plain).as_deref(), Some("{}"));
         let bad = "{name: web, replicas: 1, spec: {constraint: []}}";
-        let refusal = value("line", bad).and_then(parse::service).expect_err("no such key");
-        assert!(refusal.contains("has no key constraint; keys here are constraints, "), "{refusal}");
+        let error = value("line", bad).and_then(parse::service).expect_err("no such key");
+        assert!(error.contains("has no key constraint; keys here are constraints, "), "{error}");
     }
 }

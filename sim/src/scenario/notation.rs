@@ -2,22 +2,22 @@
 
 use crate::world::queue::{MS, Nanos, SECOND};
 
-/// Zones are lettered.
-pub(super) const MOST_ZONES: u32 = 26;
+/// Each zone is named by one letter.
+pub(super) const MAX_ZONES: u32 = 26;
 
 /// A number that may depend on the number of hosts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Count {
-    /// So many.
+    /// An absolute number.
     Fixed(u32),
-    /// So many for each host.
+    /// This many per host.
     PerHost(u32),
-    /// So many in a hundred hosts, at least one.
+    /// This percentage of the number of hosts, and at least one.
     Percent(u32),
 }
 
 impl Count {
-    /// How many that is among so many hosts.
+    /// Resolves the count for a cluster of `hosts` hosts.
     #[must_use]
     pub fn among(self, hosts: u32) -> u32 {
         match self {
@@ -32,7 +32,7 @@ pub(super) fn quoted(text: &str) -> String {
     format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\""))
 }
 
-/// The shortest exact way to write a time.
+/// Formats a time in the largest unit that represents it exactly.
 pub(crate) fn time(nanos: Nanos) -> String {
     match nanos {
         n if n % SECOND == 0 => format!("{}s", n / SECOND),
@@ -49,13 +49,13 @@ pub(super) fn count(count: Count) -> String {
     }
 }
 
-/// Zones are lettered.
+/// Returns the letter of the zone with this number.
 pub(super) fn zone_letter(zone: u32) -> char {
     u8::try_from(zone).ok().filter(|zone| *zone < 26).map_or('z', |zone| char::from(b'a' + zone))
 }
 
-/// The number of the zone with this letter.
-pub(super) fn numbered(letter: &str) -> Option<u32> {
+/// Returns the number of the zone with this letter.
+pub(super) fn zone_number(letter: &str) -> Option<u32> {
     let letter = letter.bytes().next().filter(|byte| letter.len() == 1 && byte.is_ascii_lowercase())?;
     Some(u32::from(letter - b'a'))
 }

@@ -1,35 +1,39 @@
-//! Recorded churn: which machine was away when. From the text of a file to outages; three kinds of file are told apart by what they
-//! say, never by their names. Nothing here reads a file or draws anything.
+//! Parses recorded churn into the outages of each machine. This module does no I/O and uses no randomness.
 //!
-//! - A table of outages: columns that begin with `down_start` and `down_end`.
-//! - A table of sessions: columns that begin with `up_start` and `up_end`; what lies between is an outage.
-//! - JSON `{"metadata": {"gap_seconds": G}, "data": [n, ...]}`: so many machines are there in each tick; the last go first.
+//! It detects three formats by their content, not by the file name:
+//!
+//! - A table of outages, with columns whose names start with `down_start` and `down_end`.
+//! - A table of sessions, with columns whose names start with `up_start` and `up_end`. The gaps are the outages.
+//! - JSON, `{"metadata": {"gap_seconds": G}, "data": [n, ...]}`: the number of machines that are up in each tick. The
+//!   machines with the highest numbers go down first.
 
 use std::collections::BTreeMap;
 
 use serde::Deserialize;
 
-use super::decimal::scaled;
+use super::decimal::parse_scaled;
 use super::matrix::by_name;
 
-/// From when to when, in milliseconds of the file's own time.
+/// The start and end of an interval, in milliseconds of the recording.
 type Span = (u64, u64);
 
-/// Twenty years: no recording has its first moment so long after its beginning. Such moments count from 1970.
+/// Twenty years. If a recording's first timestamp is later than this, its timestamps are Unix times.
 const SINCE_1970: u64 = 20 * 365 * 86_400_000;
 
 /// Outages of machines.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Outages {
-    /// Of each machine, in the order in which the file names them: ascending, apart from each other.
+    /// The sorted, disjoint outages of each machine. Machines are in order of first appearance in the file.
     machines: Vec<Vec<Span>>,
-    /// What the machines are called; empty if the file only counts them.
+    /// The names of the machines. Empty if the file only counts them.
     names: Vec<String>,
 }
 
 impl Outages {
-    /// The outages of each of so many hosts. Who is called as a machine of the file is that one, and the others stay.
-    /// If nobody is, the hosts are some of many machines, evenly spread over the file; of few, hosts beyond them stay.
+    /// Returns the outages of each host.
+    ///
+    /// If any host has the name of a machine, hosts are matched by name and the unmatched ones stay up. Otherwise the
+    /// hosts are spread evenly over the machines. If there are more hosts than machines, the extra hosts stay up.
     pub(super) fn of_hosts(&self, hosts: u32, names: &[Option<String>]) -> Vec<&[Span]> {
         let (by_name, machines, hosts) = (by_name(names, &self.names), self.machines.len(), hosts as usize);
         let machine = |no: usize| match &by_name {
@@ -42,32 +46,32 @@ impl Outages {
     }
 }
 
-/// Reads a file of any of the three kinds.
+/// Parses a file in any of the three formats.
 pub(super) fn read(file: &str, text: &str) -> Result<Outages, String> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let is_counted = text.trim_start().starts_with('{');
-    let (machines, names) = if is_counted { (counted(file, text)?, Vec::new()) } else { table(file, text)? };
+    let (machines, names) = if is_counted { (parse_counts(file, text)?, Vec::new()) } else { table(file, text)? };
     if machines.iter().all(Vec::is_empty) {
-        return Err(format!("{file}:1: nobody is ever away in this file; a recording of churn has outages"));
+        return Err(format!("{file}:1: the file contains no outages; a churn recording needs at least one"));
     }
-    Ok(Outages { machines: machines.into_iter().map(joined).collect(), names })
+    Ok(Outages { machines: machines.into_iter().map(merge_spans).collect(), names })
 }
 
-/// Ascending and apart: outages of one machine may overlap in what people wrote down.
-fn joined(mut spans: Vec<Span>) -> Vec<Span> {
+/// Sorts and merges spans. The outages of one machine may overlap in logs that people kept.
+fn merge_spans(mut spans: Vec<Span>) -> Vec<Span> {
     spans.sort_unstable();
-    let mut joined: Vec<Span> = Vec::new();
+    let mut merged: Vec<Span> = Vec::new();
     for (start, end) in spans.into_iter().filter(|(start, end)| start < end) {
-        match joined.last_mut() {
+        match merged.last_mut() {
             Some(last) if start <= last.1 => last.1 = last.1.max(end),
-            _ => joined.push((start, end)),
+            _ => merged.push((start, end)),
         }
     }
-    joined
+    merged
 }
 
 #[derive(Deserialize)]
-struct Counted {
+struct MachineCounts {
     metadata: Gap,
     data: Vec<u32>,
 }
@@ -77,8 +81,8 @@ struct Gap {
     gap_seconds: u64,
 }
 
-fn counted(file: &str, text: &str) -> Result<Vec<Vec<Span>>, String> {
-    let read: Counted = serde_json::from_str(text).map_err(|e| {
+fn parse_counts(file: &str, text: &str) -> Result<Vec<Vec<Span>>, String> {
+    let read: MachineCounts = serde_json::from_str(text).map_err(|e| {
         let (line, kind) = (e.line(), "{\"metadata\": {\"gap_seconds\": G}, \"data\": [n, ...]}");
         format!("{file}:{line}: {e}; a count of machines is written as {kind}")
     })?;
@@ -94,7 +98,7 @@ fn counted(file: &str, text: &str) -> Result<Vec<Vec<Span>>, String> {
     Ok((0..most).map(away).collect())
 }
 
-/// Where a table's columns are.
+/// The positions and units of a table's columns.
 struct Columns {
     separator: char,
     machine: Vec<usize>,
@@ -127,12 +131,12 @@ fn columns(file: &str, line: usize, header: &str) -> Result<Columns, String> {
     let (Some(machine), Some((start, end))) = (machine, down.or(up)) else {
         return Err(format!("{file}:{line}: {HEADER}"));
     };
-    // Several systems in one file number their nodes alike.
+    // A file may cover several systems that use the same node numbers.
     let machine = place("system").into_iter().chain([machine]).collect();
     Ok(Columns { separator, machine, start, end, are_sessions: down.is_none() })
 }
 
-/// The cells of a row; a separator between quotes separates nothing.
+/// Splits a row into cells. It ignores separators inside quotes.
 fn cells(row: &str, separator: char) -> Vec<&str> {
     let mut is_quoted = false;
     let parts = row.split(move |c: char| {
@@ -142,7 +146,7 @@ fn cells(row: &str, separator: char) -> Vec<&str> {
     parts.map(|cell| cell.trim().trim_matches('"').trim()).collect()
 }
 
-/// The outages of each machine, and what it is called.
+/// Parses a table into the outages and the name of each machine.
 fn table(file: &str, text: &str) -> Result<(Vec<Vec<Span>>, Vec<String>), String> {
     let mut lines = (1..).zip(text.lines()).filter(|(_, line)| !line.trim().is_empty() && !line.starts_with('#'));
     let (line, header) = lines.next().ok_or_else(|| format!("{file}:1: the file is empty; {HEADER}"))?;
@@ -153,12 +157,12 @@ fn table(file: &str, text: &str) -> Result<(Vec<Vec<Span>>, Vec<String>), String
         let cells = cells(row, columns.separator);
         let moment = |(at, unit): (usize, u64)| -> Result<u64, String> {
             let text = cells.get(at).copied().unwrap_or_default();
-            let number = scaled(text, 3).and_then(|thousandths| thousandths.checked_mul(unit)).map(|n| n / 1_000);
-            number.ok_or_else(|| format!("{file}:{line}: column {}: {text:?} is no moment; write a number", at + 1))
+            let number = parse_scaled(text, 3).and_then(|thousandths| thousandths.checked_mul(unit)).map(|n| n / 1_000);
+            number.ok_or_else(|| format!("{file}:{line}: column {}: {text:?} is not a time; write a number", at + 1))
         };
         let span = (moment(columns.start)?, moment(columns.end)?);
         if span.0 > span.1 {
-            return Err(format!("{file}:{line}: ends before it begins; swap the two moments"));
+            return Err(format!("{file}:{line}: ends before it starts; swap the two times"));
         }
         let key: Vec<&str> = columns.machine.iter().map(|at| cells.get(*at).copied().unwrap_or_default()).collect();
         let name = key.last().copied().unwrap_or_default();
@@ -175,13 +179,13 @@ fn table(file: &str, text: &str) -> Result<(Vec<Vec<Span>>, Vec<String>), String
     }
     if columns.are_sessions {
         let end = machines.iter().flatten().map(|(_, end)| *end).max().unwrap_or(0);
-        machines = machines.into_iter().map(|sessions| between(joined(sessions), end)).collect();
+        machines = machines.into_iter().map(|sessions| gaps_between(merge_spans(sessions), end)).collect();
     }
     Ok((machines, names))
 }
 
-/// What lies before, between and after sessions.
-fn between(sessions: Vec<Span>, end: u64) -> Vec<Span> {
+/// Returns the gaps before, between and after sessions.
+fn gaps_between(sessions: Vec<Span>, end: u64) -> Vec<Span> {
     let (mut gaps, mut from) = (Vec::new(), 0);
     for (up, down) in sessions {
         gaps.push((from, up));
@@ -200,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn columns_are_found_by_their_names_wherever_they_stand() {
+    fn columns_are_found_by_name_in_any_order() {
         let text = "cause,node,down_end_s,system,down_start_s\r\nfan,1,20,a,10\r\n\"fan, disk\",1,90,a,80\r\n";
         assert_eq!(spans(text), Ok(vec![vec![(10_000, 20_000), (80_000, 90_000)]]));
         let text = "# recorded\nnode;down_end_h;down_start_h\nx;2;1\ny;0.5;0.25\nx;1.5;0.5\n";
@@ -211,19 +215,19 @@ mod tests {
     }
 
     #[test]
-    fn between_sessions_a_machine_is_away() {
+    fn gaps_between_sessions_are_outages() {
         let text = "machine,up_start_s,up_end_s\n7,0,10\n9,5,8\n9,8,9\n7,12,20\n";
         let expected = vec![vec![(10_000, 12_000)], vec![(0, 5_000), (9_000, 20_000)]];
         assert_eq!(spans(text), Ok(expected));
     }
 
     #[test]
-    fn moments_since_1970_count_from_the_first_of_them() {
+    fn unix_times_count_from_the_first_timestamp() {
         let down = "node,down_start_s,down_end_s\na,1767225660,1767225720\nb,1767225600,1767225630\n";
         assert_eq!(spans(down), Ok(vec![vec![(60_000, 120_000)], vec![(0, 30_000)]]));
         let up = "node,up_start_ms,up_end_ms\na,1767225600000,1767225610000\nb,1767225605000,1767225620000\n";
         assert_eq!(spans(up), Ok(vec![vec![(10_000, 20_000)], vec![(0, 5_000)]]));
-        // A recording of ten years that began with nobody away.
+        // A ten-year recording whose first outage comes late. These are not Unix times.
         let late = "node,down_start_h,down_end_h\na,50000,50001\nb,87600,87601\n";
         let hour = 3_600_000;
         assert_eq!(spans(late), Ok(vec![vec![(50_000 * hour, 50_001 * hour)], vec![(87_600 * hour, 87_601 * hour)]]));
@@ -236,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_is_refused_with_its_line() {
+    fn invalid_recording_is_rejected_with_its_line() {
         for (text, place) in [
             ("", "t:1: "),
             ("node,from,to\n1,2,3\n", "t:1: "),

@@ -1,13 +1,13 @@
-//! From the lines of a timeline to actions.
+//! Parses the lines of a timeline into actions.
 
 use dunlin_gossip::model::TaintEffect;
 use dunlin_gossip::rng::Ratio;
 use dunlin_gossip::wire::WireVersion;
 
-use super::action::{Action, Crash, Cut, DiskFate, Files, Order, Spoil, Step, Swallowed, Target};
+use super::action::{Action, Crash, Cut, DiskState, Files, Order, PoisonStage, Spoil, Step, Target};
 use super::parse::conditions;
 use super::policy;
-use super::yaml::{Map, Value, small};
+use super::yaml::{Map, Value, parse_u32};
 use crate::world::net::{Conditions, HostNo};
 use crate::world::queue::{MS, Nanos};
 
@@ -16,7 +16,7 @@ const ACTIONS: &str = "deploy, conflict, double-deploy, scale, rollout, remove, 
                        heal, network, save-disks, fail-syncs, fill-disks, free-disks, slow-disks, jump-clocks, \
                        drift-clocks, pause, suspend, slow, hang-drivers, lose-commands, calm";
 
-/// Orders of which nothing has to be said but of which nodes.
+/// The node operations whose only argument is the target.
 const ORDERS: [Order; 7] = [
     Order::Undrain,
     Order::Cordon,
@@ -27,27 +27,25 @@ const ORDERS: [Order; 7] = [
     Order::Untaint,
 ];
 
-/// The lines of a timeline, in order.
+/// Parses a timeline, whose lines must be sorted by time.
 pub(super) fn timeline(value: Value<'_>, network: &Conditions) -> Result<Vec<Step>, String> {
     let mut steps: Vec<Step> = Vec::new();
     let mut conditions_now = network.clone();
     for line in value.list()? {
         let mut map: Map<'_> = line.map()?;
-        // Where it is there, a misspelt action is told what can happen.
+        // A missing `at` may be a typo, so report unknown keys first. Otherwise `action` reports an unknown action.
         if !map.has("at") {
-            map = map.only(&format!("at, {ACTIONS}"))?;
+            map = map.check_keys(&format!("at, {ACTIONS}"))?;
         }
-        let at_value = map.need("at")?;
+        let at_value = map.require("at")?;
         let at = at_value.time()?;
         if steps.last().is_some_and(|last| last.at > at) {
-            return Err(at_value.refuse("is earlier than the line before it; write the timeline in order"));
+            return Err(at_value.error("is earlier than the line before it; write the timeline in order"));
         }
         let (word, value) = map.single(ACTIONS)?;
         let action = action(&word, value, &conditions_now)?;
         if steps.last().is_some_and(|last| matches!(last.action, Action::Calm { .. })) {
-            return Err(
-                at_value.refuse("comes after `calm`, which is the last line: nothing disturbs the core any more")
-            );
+            return Err(at_value.error("comes after `calm`, which must be the last line of the timeline"));
         }
         if let Action::Network(now) = &action {
             conditions_now = now.clone();
@@ -72,27 +70,29 @@ fn action(word: &str, value: Value<'_>, network: &Conditions) -> Result<Action, 
         "scale" => scale(value),
         "rollout" => rollout(value),
         "drain" => drain(value),
-        "label" => with(value, "set", label).map(|(hosts, label)| Action::Order { how: Order::Label(label), hosts }),
+        "label" => {
+            target_with(value, "set", label).map(|(hosts, label)| Action::Order { how: Order::Label(label), hosts })
+        }
         "write-loop" => write_loop(value),
         "poison" => poison(value),
         "crash-agents" => crash(&value, Crash::Agents),
         "roll" => roll(value),
         "crash-hosts" => crash(&value, Crash::Hosts),
         "kill-processes" => crash(&value, Crash::Processes),
-        "hang-processes" => crash(&value, Crash::Wits),
+        "hang-processes" => crash(&value, Crash::HungProcesses),
         "restart" => restart(value),
         "partition" => cut(&value, Cut::Apart),
         "mute" => cut(&value, Cut::Mute),
         "deafen" => cut(&value, Cut::Deaf),
         "clog" => cut(&value, Cut::Clog),
         "refuse" => cut(&value, Cut::Refuse),
-        "lossy" => with(value, "loss", |v| v.ratio()).map(|(hosts, loss): (_, Ratio)| {
+        "lossy" => target_with(value, "loss", |v| v.ratio()).map(|(hosts, loss): (_, Ratio)| {
             let how = Cut::Lossy(loss);
             Action::Cut { how, hosts }
         }),
         "flip-flop" => flip_flop(value),
         "swizzle" => {
-            let (hosts, within) = with(value, "within", |v| v.time())?;
+            let (hosts, within) = target_with(value, "within", |v| v.time())?;
             Ok(Action::Cut { how: Cut::Swizzle { within }, hosts })
         }
         "sever" => sever(Cut::Pairs, value),
@@ -104,20 +104,20 @@ fn action(word: &str, value: Value<'_>, network: &Conditions) -> Result<Action, 
         "fail-syncs" => spoil(&value, Spoil::FailSync),
         "fill-disks" => spoil(&value, Spoil::FillDisk),
         "free-disks" => spoil(&value, Spoil::FreeDisk),
-        "slow-disks" => spoiled(with(value, "by", |v| v.time())?, Spoil::SlowDisk),
-        "jump-clocks" => spoiled(with(value, "by", jump)?, Spoil::JumpClock),
-        "drift-clocks" => spoiled(with(value, "ppm", drift)?, Spoil::DriftClock),
-        "pause" => spoiled(with(value, "time", |v| v.time())?, Spoil::Pause),
-        "suspend" => spoiled(with(value, "time", |v| v.time())?, Spoil::Suspend),
-        "slow" => spoiled(with(value, "times", |v| v.number())?, Spoil::Slow),
-        "hang-drivers" => spoiled(with(value, "time", |v| v.time())?, Spoil::HangDrivers),
-        "lose-commands" => spoiled(with(value, "time", |v| v.time())?, Spoil::LoseCommands),
+        "slow-disks" => spoil_action(target_with(value, "by", |v| v.time())?, Spoil::SlowDisk),
+        "jump-clocks" => spoil_action(target_with(value, "by", jump)?, Spoil::JumpClock),
+        "drift-clocks" => spoil_action(target_with(value, "ppm", drift)?, Spoil::DriftClock),
+        "pause" => spoil_action(target_with(value, "time", |v| v.time())?, Spoil::Pause),
+        "suspend" => spoil_action(target_with(value, "time", |v| v.time())?, Spoil::Suspend),
+        "slow" => spoil_action(target_with(value, "times", |v| v.number())?, Spoil::Slow),
+        "hang-drivers" => spoil_action(target_with(value, "time", |v| v.time())?, Spoil::HangDrivers),
+        "lose-commands" => spoil_action(target_with(value, "time", |v| v.time())?, Spoil::LoseCommands),
         "calm" => Ok(Action::Calm { core: target(&value)? }),
-        _ => Err(value.refuse(&format!("is not known; what can happen is {ACTIONS}"))),
+        _ => Err(value.error(&format!("is not known; the actions are {ACTIONS}"))),
     }
 }
 
-/// `3`, `10%`, `2/host`, `[0, 4]`, `zone-b`, or a zone's name after `zone-`.
+/// Parses `3`, `10%`, `2/host`, `[0, 4]`, `zone-b`, or `zone-` followed by a zone's name.
 fn target(value: &Value<'_>) -> Result<Target, String> {
     if value.is_list() {
         return hosts(value.items()?).map(Target::Hosts);
@@ -129,116 +129,116 @@ fn target(value: &Value<'_>) -> Result<Target, String> {
     }
     let all = "must be a number such as 3, 2/host or 10% (of the hosts), a list such as [0, 4] (these, counted from 0) \
                or a zone such as zone-a";
-    value.count().map(Target::Count).map_err(|_| value.refuse(all))
+    value.count().map(Target::Count).map_err(|_| value.error(all))
 }
 
 fn hosts(items: Vec<Value<'_>>) -> Result<Vec<HostNo>, String> {
-    items.iter().map(small).collect()
+    items.iter().map(parse_u32).collect()
 }
 
-/// Where an operator says something: nothing for anywhere, or `{at: [3]}`.
+/// Parses the node that receives a request: `{at: [3]}`, or an empty value for a random node.
 fn place(value: Value<'_>) -> Result<Target, String> {
     if value.is_null() {
         return Ok(Target::ONE);
     }
-    target(&value.map()?.only("at")?.need("at")?)
+    target(&value.map()?.check_keys("at")?.require("at")?)
 }
 
-/// `{hosts: ..., NAME: ...}`
-fn with<'a, T>(
+/// Parses `{hosts: ..., NAME: ...}`.
+fn target_with<'a, T>(
     value: Value<'a>,
     name: &str,
     read: impl FnOnce(Value<'a>) -> Result<T, String>,
 ) -> Result<(Target, T), String> {
-    let mut map = value.map()?.only(&format!("hosts, {name}"))?;
-    Ok((target(&map.need("hosts")?)?, read(map.need(name)?)?))
+    let mut map = value.map()?.check_keys(&format!("hosts, {name}"))?;
+    Ok((target(&map.require("hosts")?)?, read(map.require(name)?)?))
 }
 
 #[allow(clippy::unnecessary_wraps, reason = "an arm among arms that can fail")]
-fn spoiled<T>((hosts, by): (Target, T), how: impl FnOnce(T) -> Spoil) -> Result<Action, String> {
+fn spoil_action<T>((hosts, by): (Target, T), how: impl FnOnce(T) -> Spoil) -> Result<Action, String> {
     Ok(Action::Spoil { how: how(by), hosts })
 }
 
 fn jump(value: Value<'_>) -> Result<i64, String> {
     let (ahead, time) = value.signed_time()?;
-    let ms = i64::try_from(time / MS).map_err(|_| value.refuse("is too far"))?;
+    let ms = i64::try_from(time / MS).map_err(|_| value.error("is too far"))?;
     Ok(if ahead { ms } else { -ms })
 }
 
 fn drift(value: Value<'_>) -> Result<i64, String> {
     let ppm: Option<i64> = value.text()?.parse().ok().filter(|ppm: &i64| ppm.abs() <= 10_000);
-    ppm.ok_or_else(|| value.refuse("must be a number from -10000 to 10000 (millionths)"))
+    ppm.ok_or_else(|| value.error("must be a number from -10000 to 10000 (millionths)"))
 }
 
 fn scale(value: Value<'_>) -> Result<Action, String> {
-    let mut map = value.map()?.only("service, replicas, at")?;
-    let service = map.need("service")?.service()?;
-    let replicas = map.need("replicas")?.count()?;
-    let at = map.maybe("at", Target::ONE, |v| target(&v))?;
+    let mut map = value.map()?.check_keys("service, replicas, at")?;
+    let service = map.require("service")?.service()?;
+    let replicas = map.require("replicas")?.count()?;
+    let at = map.optional("at", Target::ONE, |v| target(&v))?;
     Ok(Action::Scale { service, replicas, at })
 }
 
-/// `2`, or `{hosts: 2, deadline: 30s}`.
+/// Parses `2` or `{hosts: 2, deadline: 30s}`.
 fn drain(value: Value<'_>) -> Result<Action, String> {
     if !value.is_map() {
         return Ok(Action::Order { how: Order::Drain(None), hosts: target(&value)? });
     }
-    let (hosts, deadline) = with(value, "deadline", |v| v.time())?;
+    let (hosts, deadline) = target_with(value, "deadline", |v| v.time())?;
     Ok(Action::Order { how: Order::Drain(Some(deadline)), hosts })
 }
 
-/// `disk=ssd`.
+/// Parses `disk=ssd`.
 fn label(value: Value<'_>) -> Result<String, String> {
     let text = value.text()?;
     let is_label = text.split_once('=').is_some_and(|(label, _)| !label.is_empty());
-    if is_label { Ok(text) } else { Err(value.refuse("must be a label and its value, such as disk=ssd")) }
+    if is_label { Ok(text) } else { Err(value.error("must be a label and its value, such as disk=ssd")) }
 }
 
 fn write_loop(value: Value<'_>) -> Result<Action, String> {
-    let mut map = value.map()?.only("at, time, every, kib")?;
-    let at = target(&map.need("at")?)?;
-    let time = map.need("time")?.time()?;
-    let every_value = map.need("every")?;
+    let mut map = value.map()?.check_keys("at, time, every, kib")?;
+    let at = target(&map.require("at")?)?;
+    let time = map.require("time")?.time()?;
+    let every_value = map.require("every")?;
     let every: Nanos = every_value.time()?;
-    let kib_value = map.need("kib")?;
-    let kib = small(&kib_value)?;
+    let kib_value = map.require("kib")?;
+    let kib = parse_u32(&kib_value)?;
     if every == 0 {
-        return Err(every_value.refuse("must be longer than nothing"));
+        return Err(every_value.error("must be greater than zero"));
     }
     if kib > 64 {
-        return Err(kib_value.refuse("must be at most 64: a record has its bounds"));
+        return Err(kib_value.error("must be at most 64, because a record's size is limited"));
     }
     Ok(Action::WriteLoop { at, time, every, kib })
 }
 
 fn rollout(value: Value<'_>) -> Result<Action, String> {
-    let mut map = value.map()?.only("service, order, to, at")?;
-    let service = map.need("service")?.service()?;
+    let mut map = value.map()?.check_keys("service, order, to, at")?;
+    let service = map.require("service")?.service()?;
     let order = policy::order(&mut map)?;
-    let at = map.maybe("at", Target::ONE, |v| target(&v))?;
+    let at = map.optional("at", Target::ONE, |v| target(&v))?;
     Ok(Action::Rollout { service, order, at })
 }
 
 fn poison(value: Value<'_>) -> Result<Action, String> {
-    let mut map = value.map()?.only("at, place, first")?;
-    let at = target(&map.need("at")?)?;
-    let place_value = map.need("place")?;
+    let mut map = value.map()?.check_keys("at, place, first")?;
+    let at = target(&map.require("at")?)?;
+    let place_value = map.require("place")?;
     let place = match place_value.text()?.as_str() {
-        "read" => Swallowed::Read,
-        "act" => Swallowed::Act,
-        _ => return Err(place_value.refuse("must be read or act")),
+        "read" => PoisonStage::Read,
+        "act" => PoisonStage::Act,
+        _ => return Err(place_value.error("must be read or act")),
     };
-    let first = map.maybe("first", None, |v| v.number().map(Some))?;
+    let first = map.optional("first", None, |v| v.number().map(Some))?;
     let first = first.map(|first| u32::try_from(first).unwrap_or(u32::MAX));
     Ok(Action::Poison { at, place, first })
 }
 
 fn roll(value: Value<'_>) -> Result<Action, String> {
-    let mut map = value.map()?.only("hosts, within, down, version")?;
-    let hosts = target(&map.need("hosts")?)?;
-    let within = map.need("within")?.time()?;
-    let down = map.need("down")?.time()?;
-    let version = map.maybe("version", None, |v| version(&v).map(Some))?;
+    let mut map = value.map()?.check_keys("hosts, within, down, version")?;
+    let hosts = target(&map.require("hosts")?)?;
+    let within = map.require("within")?.time()?;
+    let down = map.require("down")?.time()?;
+    let version = map.optional("version", None, |v| version(&v).map(Some))?;
     Ok(Action::Crash { what: Crash::InTurn { within, down, version }, hosts })
 }
 
@@ -246,40 +246,40 @@ fn version(value: &Value<'_>) -> Result<WireVersion, String> {
     match value.text()?.as_str() {
         "current" => Ok(WireVersion::CURRENT),
         "next" => Ok(WireVersion::NEXT),
-        _ => Err(value.refuse("must be current or next")),
+        _ => Err(value.error("must be current or next")),
     }
 }
 
 fn restart(value: Value<'_>) -> Result<Action, String> {
     if !value.is_map() {
-        return Ok(Action::Restart { hosts: None, disk: fate(&value)?, version: None });
+        return Ok(Action::Restart { hosts: None, disk: disk_state(&value)?, version: None });
     }
-    let mut map = value.map()?.only("disk, hosts, version")?;
-    let disk = fate(&map.need("disk")?)?;
-    let hosts = map.maybe("hosts", None, |v| target(&v).map(Some))?;
-    let version = map.maybe("version", None, |v| version(&v).map(Some))?;
+    let mut map = value.map()?.check_keys("disk, hosts, version")?;
+    let disk = disk_state(&map.require("disk")?)?;
+    let hosts = map.optional("hosts", None, |v| target(&v).map(Some))?;
+    let version = map.optional("version", None, |v| version(&v).map(Some))?;
     Ok(Action::Restart { hosts, disk, version })
 }
 
-fn fate(value: &Value<'_>) -> Result<DiskFate, String> {
+fn disk_state(value: &Value<'_>) -> Result<DiskState, String> {
     match value.text()?.as_str() {
-        "kept-disk" => Ok(DiskFate::Kept),
-        "old-disk" => Ok(DiskFate::Old),
-        "old-disk-and-clock" => Ok(DiskFate::OldAndSlow),
-        "lost-disk" => Ok(DiskFate::Lost),
-        _ => Err(value.refuse("must be kept-disk, old-disk, old-disk-and-clock or lost-disk")),
+        "kept-disk" => Ok(DiskState::Kept),
+        "old-disk" => Ok(DiskState::Old),
+        "old-disk-and-clock" => Ok(DiskState::OldAndSlow),
+        "lost-disk" => Ok(DiskState::Lost),
+        _ => Err(value.error("must be kept-disk, old-disk, old-disk-and-clock or lost-disk")),
     }
 }
 
 fn flip_flop(value: Value<'_>) -> Result<Action, String> {
-    let mut map = value.map()?.only("hosts, on, off, times")?;
-    let hosts = target(&map.need("hosts")?)?;
-    let on: Nanos = map.need("on")?.time()?;
-    let off: Nanos = map.need("off")?.time()?;
-    let times_value = map.need("times")?;
-    let times = small(&times_value)?;
+    let mut map = value.map()?.check_keys("hosts, on, off, times")?;
+    let hosts = target(&map.require("hosts")?)?;
+    let on: Nanos = map.require("on")?.time()?;
+    let off: Nanos = map.require("off")?.time()?;
+    let times_value = map.require("times")?;
+    let times = parse_u32(&times_value)?;
     if times == 0 || times > 1_000 {
-        return Err(times_value.refuse("must be from 1 to 1000"));
+        return Err(times_value.error("must be from 1 to 1000"));
     }
     Ok(Action::Cut { how: Cut::FlipFlop { on, off, times }, hosts })
 }
@@ -288,10 +288,10 @@ fn sever(how: Cut, value: Value<'_>) -> Result<Action, String> {
     if !value.is_list() {
         return Ok(Action::Cut { how, hosts: Target::Count(value.count()?) });
     }
-    let refusal = value.refuse("must be a number of pairs, or a list such as [[0, 1], [2, 5]]");
+    let error = value.error("must be a number of pairs, or a list such as [[0, 1], [2, 5]]");
     let pair = |item: Value<'_>| match hosts(item.items()?)?.as_slice() {
         [a, b] if a != b => Ok([*a, *b]),
-        _ => Err(refusal.clone()),
+        _ => Err(error.clone()),
     };
     let pairs: Vec<[HostNo; 2]> = value.items()?.into_iter().map(pair).collect::<Result<_, _>>()?;
     Ok(Action::Cut { how, hosts: Target::Hosts(pairs.concat()) })
@@ -302,14 +302,14 @@ mod tests {
     use super::super::parse;
 
     #[test]
-    fn who_names_hosts_in_a_way_of_his_own_is_told_every_way_there_is() {
+    fn invalid_target_error_lists_all_forms() {
         for wrong in ["a", "n3", "{zone: a}", ""] {
             let text = format!(
                 "name: x\nabout: y\nhosts: 3\ntimeline: [{{at: 1s, crash-hosts: {wrong}}}]\nsettle: 1s\nend: 9s\n"
             );
-            let refusal = parse("x", &text).expect_err(wrong);
-            assert!(refusal.starts_with("x:4: timeline[0].crash-hosts: must be "), "{refusal}");
-            assert!(["10%", "[0, 4]", "zone-a"].iter().all(|way| refusal.contains(way)), "{refusal}");
+            let error = parse("x", &text).expect_err(wrong);
+            assert!(error.starts_with("x:4: timeline[0].crash-hosts: must be "), "{error}");
+            assert!(["10%", "[0, 4]", "zone-a"].iter().all(|way| error.contains(way)), "{error}");
         }
     }
 }

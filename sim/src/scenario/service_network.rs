@@ -13,36 +13,36 @@ use crate::world::net::HostNo;
 use crate::world::queue::Nanos;
 
 /// The largest pool that a scenario can ask for, which is the default one.
-const MOST_SUBNETS: u32 = 4_096;
+const MAX_SUBNETS: u32 = 4_096;
 
 /// The value of `service-network`. With it, all services of a scenario are containers.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ServiceNetwork {
-    /// So many hosts, from the first on, take part from the beginning.
+    /// The number of hosts, counted from the first, that take part from the start.
     pub hosts: Count,
     /// The other hosts take part once their agent starts at this time or later; none means never.
     pub others_from: Option<Nanos>,
-    /// The pool has so many subnets, rounded up to a power of two; none means the default pool.
+    /// The number of subnets in the pool, rounded up to a power of two. `None` means the default pool.
     pub subnets: Option<Count>,
-    /// The services of each network. A service that none lists is in the default network.
+    /// The services of each network. Unlisted services are in the default network.
     pub networks: BTreeMap<String, Vec<String>>,
 }
 
 impl ServiceNetwork {
     pub(super) fn read(value: Value<'_>) -> Result<Self, String> {
-        let mut map = value.map()?.only("hosts, others-from, subnets, networks")?;
+        let mut map = value.map()?.check_keys("hosts, others-from, subnets, networks")?;
         let members = |(name, list): (String, Value<'_>)| {
             Ok((name, list.list()?.iter().map(Value::service).collect::<Result<_, String>>()?))
         };
         Ok(Self {
-            hosts: map.maybe("hosts", Count::Percent(100), |v| v.count())?,
-            others_from: map.maybe("others-from", None, |v| v.time().map(Some))?,
-            subnets: map.maybe("subnets", None, |v| v.count().map(Some))?,
-            networks: map.maybe("networks", BTreeMap::new(), |v| v.map()?.all().map(members).collect())?,
+            hosts: map.optional("hosts", Count::Percent(100), |v| v.count())?,
+            others_from: map.optional("others-from", None, |v| v.time().map(Some))?,
+            subnets: map.optional("subnets", None, |v| v.count().map(Some))?,
+            networks: map.optional("networks", BTreeMap::new(), |v| v.map()?.all().map(members).collect())?,
         })
     }
 
-    /// As a mapping that reads as the same.
+    /// Formats the value as YAML that parses back to an equal value.
     pub(super) fn text(&self) -> String {
         let mut parts = vec![format!("hosts: {}", count(self.hosts))];
         parts.extend(self.others_from.map(|at| format!("others-from: {}", time(at))));
@@ -57,9 +57,9 @@ impl ServiceNetwork {
         no < self.hosts.among(hosts) || self.others_from.is_some_and(|from| from <= now)
     }
 
-    /// The range that operators wish for, if the scenario limits the pool.
-    pub(crate) fn wished_pool(&self, hosts: u32) -> Option<Ipv4Net> {
-        let subnets = self.subnets?.among(hosts).clamp(1, MOST_SUBNETS).next_power_of_two();
+    /// Returns the address range that operators configure, if the scenario limits the pool.
+    pub(crate) fn configured_pool(&self, hosts: u32) -> Option<Ipv4Net> {
+        let subnets = self.subnets?.among(hosts).clamp(1, MAX_SUBNETS).next_power_of_two();
         // Half of the range is for containers, and a subnet is a /24.
         Ipv4Net::new(Ipv4Addr::new(10, 64, 0, 0), u8::try_from(23 - subnets.ilog2()).ok()?).ok()
     }

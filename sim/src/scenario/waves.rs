@@ -1,48 +1,48 @@
-//! Deploys that some hosts act on before the others.
+//! The `waves` key of a scenario: deploys reach a first wave of hosts before the others.
 
-use dunlin_gossip::model::{Share, Waves};
+use dunlin_gossip::model::{WaveSize, Waves};
 use dunlin_gossip::time::Duration;
 
 use super::notation::time;
-use super::yaml::{Value, small, value};
+use super::yaml::{Value, parse_u32, value};
 use crate::world::queue::Nanos;
 
-/// So many hosts can be named.
-pub(super) const MOST_FIRST: u32 = 256;
+/// The maximum size of the first wave.
+pub(super) const MAX_FIRST_WAVE: u32 = 256;
 
-/// How a scenario's deploys come into force.
+/// The wave settings for a scenario's deploys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct WaveLine {
-    /// So many hosts act on them first.
+    /// The number of hosts in the first wave.
     pub first: u32,
-    /// All must have been well there for so long.
+    /// How long the first wave must be healthy before the other hosts follow.
     pub wait: Nanos,
 }
 
 impl WaveLine {
     pub(super) fn read(value: Value<'_>) -> Result<Self, String> {
-        let mut map = value.map()?.only("first, wait")?;
-        let first_value = map.need("first")?;
-        let first = small(&first_value)?;
-        if first == 0 || first > MOST_FIRST {
-            return Err(first_value.refuse("must be from 1 to 256"));
+        let mut map = value.map()?.check_keys("first, wait")?;
+        let first_value = map.require("first")?;
+        let first = parse_u32(&first_value)?;
+        if first == 0 || first > MAX_FIRST_WAVE {
+            return Err(first_value.error("must be from 1 to 256"));
         }
-        let wait = map.need("wait")?.time()?;
+        let wait = map.require("wait")?.time()?;
         Ok(Self { first, wait })
     }
 
-    /// As a mapping that reads as the same.
+    /// Formats the value as YAML that parses back to an equal value.
     pub(crate) fn text(self) -> String {
         format!("{{first: {}, wait: {}}}", self.first, time(self.wait))
     }
 
-    /// As an operator asks for it.
-    pub(crate) const fn asked(self) -> Waves {
-        Waves { first: Share::Nodes(self.first), wait: Duration::from_nanos(self.wait) }
+    /// Converts the settings to the form that a deploy request carries.
+    pub(crate) const fn to_request(self) -> Waves {
+        Waves { first: WaveSize::Nodes(self.first), wait: Duration::from_nanos(self.wait) }
     }
 }
 
-/// Waves, as a scenario file has them.
+/// Parses the value of `waves`.
 pub(crate) fn read_waves(text: &str) -> Result<WaveLine, String> {
     WaveLine::read(value("waves", text)?)
 }

@@ -1,4 +1,4 @@
-//! From a scenario to the text that reads as the same one: for runs that were drawn, and for failures to be replayed.
+//! Formats a scenario as YAML, so that generated scenarios and failed runs can be replayed.
 
 use std::fmt::Write as _;
 
@@ -6,7 +6,7 @@ use dunlin_gossip::model::{Resources, RolloutPolicy};
 use dunlin_gossip::rng::Ratio;
 use dunlin_gossip::wire::WireVersion;
 
-use super::action::{Action, Crash, Cut, DiskFate, Order, Spoil, Target};
+use super::action::{Action, Crash, Cut, DiskState, Order, Spoil, Target};
 use super::latency::table;
 use super::notation::{count, quoted, time, zone_letter};
 use super::{Limits, Recorded, Scenario, ServiceLine, Start, Zones};
@@ -14,7 +14,7 @@ use crate::world::net::Conditions;
 use crate::world::queue::MS;
 
 impl Scenario {
-    /// As a scenario file. Reading it gives an equal scenario.
+    /// Formats the scenario as a file that parses back to an equal scenario.
     #[must_use]
     pub fn text(&self) -> String {
         let mut text = String::new();
@@ -81,7 +81,7 @@ impl Scenario {
     }
 }
 
-/// An empty list must be written as one.
+/// An empty list must be written as `[]`.
 const fn services_head(scenario: &Scenario) -> &'static str {
     if scenario.services.is_empty() { "\nservices: []\n" } else { "\nservices:\n" }
 }
@@ -104,12 +104,12 @@ fn latency(conditions: &Conditions) -> String {
     format!("{{file: {}, unit: {}}}", quoted(&pairs.file), pairs.unit.word())
 }
 
-/// What differs from an ordinary network.
+/// Formats the conditions that differ from the default network.
 pub(crate) fn conditions_text(of: &Conditions) -> String {
     conditions(of, &Conditions::default())
 }
 
-/// What differs from the conditions before.
+/// Formats the conditions that differ from `before`.
 fn conditions(conditions: &Conditions, before: &Conditions) -> String {
     let mut parts = Vec::new();
     let mut part = |differs: bool, key: &str, value: String| {
@@ -120,15 +120,16 @@ fn conditions(conditions: &Conditions, before: &Conditions) -> String {
     let differs = (&conditions.latency, &conditions.pairs) != (&before.latency, &before.pairs);
     part(differs, "latency", latency(conditions));
     part(conditions.jitter != before.jitter, "jitter", time(conditions.jitter));
-    part(conditions.loss != before.loss, "loss", share(conditions.loss));
-    part(conditions.duplicate != before.duplicate, "duplicate", share(conditions.duplicate));
-    part(conditions.reorder != before.reorder, "reorder", share(conditions.reorder));
+    part(conditions.loss != before.loss, "loss", percent_text(conditions.loss));
+    part(conditions.duplicate != before.duplicate, "duplicate", percent_text(conditions.duplicate));
+    part(conditions.reorder != before.reorder, "reorder", percent_text(conditions.reorder));
     part(conditions.bandwidth != before.bandwidth, "bandwidth", format!("{}KiB/s", conditions.bandwidth / 1024));
     format!("{{{}}}", parts.join(", "))
 }
 
-/// Shares are read from decimal digits, so that their denominators are powers of ten, at least a hundred.
-fn share(ratio: Ratio) -> String {
+/// Formats a ratio as a percentage. Ratios are parsed from decimals, so the denominator is a power of ten, at least
+/// 100.
+fn percent_text(ratio: Ratio) -> String {
     let (mut digits, mut den) = (0, ratio.den / 100);
     while den > 1 {
         den /= 10;
@@ -145,9 +146,9 @@ fn resources(of: &Resources) -> String {
     format!("{{cpu-milli: {}, memory: {}MiB}}", of.cpu_milli, of.memory_bytes >> 20)
 }
 
-/// A service with what differs from an ordinary one.
+/// Formats a service, omitting the keys that have their default values.
 pub(crate) fn service_line(service: &ServiceLine) -> String {
-    let ordinary = service.usual();
+    let defaults = service.default_behaviour();
     let b = &service.behaviour;
     let mut parts = vec![format!("name: {}, replicas: {}", service.name, count(service.replicas))];
     if !service.on.is_empty() {
@@ -155,24 +156,24 @@ pub(crate) fn service_line(service: &ServiceLine) -> String {
     }
     parts.extend(service.when.text());
     for (key, ms, usual) in [
-        ("start", b.start_ms, ordinary.start_ms),
-        ("ready", b.ready_ms, ordinary.ready_ms),
-        ("crash-after", b.crash_ms, ordinary.crash_ms),
-        ("finish-after", b.finish_ms, ordinary.finish_ms),
-        ("hang-after", b.hang_ms, ordinary.hang_ms),
-        ("stop", b.stop_ms, ordinary.stop_ms),
+        ("start", b.start_ms, defaults.start_ms),
+        ("ready", b.ready_ms, defaults.ready_ms),
+        ("crash-after", b.crash_ms, defaults.crash_ms),
+        ("finish-after", b.finish_ms, defaults.finish_ms),
+        ("hang-after", b.hang_ms, defaults.hang_ms),
+        ("stop", b.stop_ms, defaults.stop_ms),
     ] {
         if ms != usual {
             parts.push(format!("{key}: {}", time(ms * MS)));
         }
     }
-    if b.fail_one_in != ordinary.fail_one_in {
+    if b.fail_one_in != defaults.fail_one_in {
         parts.push(format!("fail-one-in: {}", b.fail_one_in));
     }
-    if b.bad_version != ordinary.bad_version {
+    if b.bad_version != defaults.bad_version {
         parts.push(format!("bad-version: {}", b.bad_version));
     }
-    if b.uses_milli != ordinary.uses_milli {
+    if b.uses_milli != defaults.uses_milli {
         parts.push(format!("uses-cpu-milli: {}", b.uses_milli));
     }
     if let Some(spec) = super::model::text(service) {
@@ -182,10 +183,10 @@ pub(crate) fn service_line(service: &ServiceLine) -> String {
     if b.lone {
         parts.push("partition: majority".to_owned());
     }
-    if b.reserve.cpu_milli != ordinary.reserve.cpu_milli {
+    if b.reserve.cpu_milli != defaults.reserve.cpu_milli {
         parts.push(format!("cpu-milli: {}", b.reserve.cpu_milli));
     }
-    if b.reserve.memory_bytes != ordinary.reserve.memory_bytes {
+    if b.reserve.memory_bytes != defaults.reserve.memory_bytes {
         parts.push(format!("memory: {}MiB", b.reserve.memory_bytes >> 20));
     }
     if service.priority != 0 {
@@ -234,12 +235,12 @@ fn action(action: &Action, network: &Conditions) -> String {
             format!("{{service: {service}, replicas: {}, at: {}}}", count(*replicas), target(at))
         }
         Action::Rollout { service, order, at } => {
-            format!("{{service: {service}, order: {}, at: {}}}", super::policy::said(*order), target(at))
+            format!("{{service: {service}, order: {}, at: {}}}", super::policy::command_text(*order), target(at))
         }
-        Action::Restart { hosts: None, disk, version: None } => fate(*disk).to_owned(),
+        Action::Restart { hosts: None, disk, version: None } => disk_state(*disk).to_owned(),
         Action::Restart { hosts, disk, version: of } => {
             let hosts = hosts.as_ref().map_or_else(String::new, |hosts| format!(", hosts: {}", target(hosts)));
-            format!("{{disk: {}{hosts}{}}}", fate(*disk), version(*of))
+            format!("{{disk: {}{hosts}{}}}", disk_state(*disk), version(*of))
         }
         Action::Poison { at, place, first } => {
             let first = first.map_or_else(String::new, |first| format!(", first: {first}"));
@@ -264,17 +265,17 @@ fn version(version: Option<WireVersion>) -> String {
     version.map_or_else(String::new, |version| format!(", version: {}", word(version)))
 }
 
-const fn fate(disk: DiskFate) -> &'static str {
+const fn disk_state(disk: DiskState) -> &'static str {
     match disk {
-        DiskFate::Kept => "kept-disk",
-        DiskFate::Old => "old-disk",
-        DiskFate::OldAndSlow => "old-disk-and-clock",
-        DiskFate::Lost => "lost-disk",
+        DiskState::Kept => "kept-disk",
+        DiskState::Old => "old-disk",
+        DiskState::OldAndSlow => "old-disk-and-clock",
+        DiskState::Lost => "lost-disk",
     }
 }
 
 impl Action {
-    /// What stands after its word in a scenario file that begins with such a network.
+    /// Formats the action's value in a scenario file. `network` holds the conditions before the action.
     pub(crate) fn argument(&self, network: &Conditions) -> String {
         action(self, network)
     }
@@ -283,7 +284,7 @@ impl Action {
 fn cut(how: Cut, hosts: &str) -> String {
     match how {
         Cut::Apart | Cut::Mute | Cut::Deaf | Cut::Clog | Cut::Pairs | Cut::HalfPairs | Cut::Refuse => hosts.to_owned(),
-        Cut::Lossy(loss) => format!("{{hosts: {hosts}, loss: {}}}", share(loss)),
+        Cut::Lossy(loss) => format!("{{hosts: {hosts}, loss: {}}}", percent_text(loss)),
         Cut::FlipFlop { on, off, times } => {
             format!("{{hosts: {hosts}, on: {}, off: {}, times: {times}}}", time(on), time(off))
         }
@@ -316,7 +317,7 @@ mod tests {
     use crate::search::swarm;
 
     #[test]
-    fn what_is_written_reads_as_the_same_scenario() -> Result<(), String> {
+    fn scenarios_round_trip_through_text() -> Result<(), String> {
         for name in names() {
             let scenario = parse(name, text(name).unwrap_or_default())?;
             assert_eq!(parse(name, &scenario.text())?, scenario, "{}", scenario.text());
@@ -329,12 +330,12 @@ mod tests {
     }
 
     #[test]
-    fn shares_are_written_exactly() {
+    fn percentages_are_written_exactly() {
         for (ratio, written) in
             [(Ratio::percent(7), "7%"), (Ratio::new(5, 1_000), "0.5%"), (Ratio::new(1_234, 10_000), "12.34%")]
         {
-            assert_eq!(share(ratio), written);
+            assert_eq!(percent_text(ratio), written);
         }
-        assert_eq!(share(Ratio::ZERO), "0%");
+        assert_eq!(percent_text(Ratio::ZERO), "0%");
     }
 }

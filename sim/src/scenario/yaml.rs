@@ -1,4 +1,4 @@
-//! YAML with places: every value knows its file, line and key, and every refusal names them and the remedy.
+//! YAML values that know their file, line and key path, so that every error message can name its location.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -8,40 +8,40 @@ use dunlin_gossip::rng::Ratio;
 use saphyr::{LoadableYamlNode as _, MarkedYaml, Scalar, YamlData};
 use serde_json::Value as Json;
 
-use super::keys::given_twice;
-use super::notation::{Count, numbered};
+use super::keys::find_duplicate_key;
+use super::notation::{Count, zone_number};
 use crate::world::queue::Nanos;
 
-/// Finds a file that a scenario names: under which path, and what it says.
+/// Loads a file that a scenario refers to. Returns its resolved path and its content.
 pub(super) type Reader<'a> = &'a dyn Fn(&str) -> Result<(String, String), String>;
 
-/// Deeper than a specification of a service ever is.
-const MOST_DEEP: usize = 32;
-/// So many services are told to who names none of them.
-const MOST_TOLD: usize = 20;
+/// The maximum nesting depth. No service specification is this deep.
+const MAX_DEPTH: usize = 32;
+/// The error for an unknown service lists at most this many known ones.
+const MAX_LISTED: usize = 20;
 
-/// What a scenario has, for the parts of its file that speak of it by name.
+/// The names that a scenario defines, for resolving references in the rest of the file.
 #[derive(Default)]
-pub(super) struct Known {
-    /// The zones that are called otherwise than by their letters.
+pub(super) struct DefinedNames {
+    /// The zones that have a name other than their letter.
     pub(super) zones: BTreeMap<String, u32>,
-    /// The services.
+    /// The names of the services.
     pub(super) services: BTreeSet<String>,
-    /// What each listed host is called; none: by its number.
+    /// The name of each listed host. An unnamed host is `None`.
     pub(super) hosts: Vec<Option<String>>,
 }
 
-/// One value and where it stands.
+/// A YAML value and its location.
 #[derive(Clone)]
 pub(super) struct Value<'a> {
     file: &'a str,
     reader: Reader<'a>,
-    known: Rc<Known>,
+    known: Rc<DefinedNames>,
     key: String,
     node: MarkedYaml<'a>,
 }
 
-/// A mapping whose keys must all be taken.
+/// A YAML mapping whose keys are removed as they are parsed.
 pub(super) struct Map<'a> {
     file: &'a str,
     key: String,
@@ -49,29 +49,31 @@ pub(super) struct Map<'a> {
     entries: BTreeMap<String, Value<'a>>,
 }
 
-/// The file's only document, as a mapping.
+/// Parses a file that holds exactly one document, a mapping.
 pub(super) fn document<'a>(file: &'a str, text: &'a str, reader: Reader<'a>) -> Result<Map<'a>, String> {
     let mut documents = MarkedYaml::load_from_str(text)
         .map_err(|e| format!("{file}:{}: this is not YAML: {}", e.marker().line(), e.info()))?;
     let node = documents.pop().filter(|_| documents.is_empty());
     let node =
         node.ok_or_else(|| format!("{file}:1: a scenario is one YAML document with keys like name, hosts, timeline"))?;
-    if let Some(refusal) = given_twice(file, text) {
-        return Err(refusal);
+    if let Some(error) = find_duplicate_key(file, text) {
+        return Err(error);
     }
     Value { file, reader, known: Rc::default(), key: String::new(), node }.map()
 }
 
-/// For texts that stand alone.
+/// A [`Reader`] that rejects every file, for texts that are not read from a scenario file.
 pub(super) fn no_files(name: &str) -> Result<(String, String), String> {
     Err(format!("{name}: no file can be named here; name it in a scenario file"))
 }
 
-/// A text that is one value.
+/// Parses a text that holds one value. `place` stands in for the file name in error messages.
 pub(super) fn value<'a>(place: &'a str, text: &'a str) -> Result<Value<'a>, String> {
     let mut documents = MarkedYaml::load_from_str(text).map_err(|e| format!("{place}: {text}: {}", e.info()))?;
-    let node =
-        documents.pop().filter(|_| documents.is_empty()).ok_or_else(|| format!("{place}: {text:?} says nothing"))?;
+    let node = documents
+        .pop()
+        .filter(|_| documents.is_empty())
+        .ok_or_else(|| format!("{place}: {text:?} must be exactly one value"))?;
     Ok(Value { file: place, reader: &no_files, known: Rc::default(), key: text.to_owned(), node })
 }
 
@@ -80,72 +82,72 @@ impl<'a> Value<'a> {
         self.node.span.start.line()
     }
 
-    /// The same where this is known.
-    pub(super) fn knowing(self, known: &Rc<Known>) -> Self {
+    /// Attaches the names against which this value and its children are resolved.
+    pub(super) fn with_names(self, known: &Rc<DefinedNames>) -> Self {
         Self { known: Rc::clone(known), ..self }
     }
 
-    /// What each listed host is called; none: by its number.
+    /// Returns the name of each listed host. An unnamed host is `None`.
     pub(super) fn host_names(&self) -> &[Option<String>] {
         &self.known.hosts
     }
 
-    /// The name of a service that the scenario has.
+    /// Parses the name of one of the scenario's services.
     pub(super) fn service(&self) -> Result<String, String> {
         let (name, services) = (self.text()?, &self.known.services);
         if services.contains(&name) {
             return Ok(name);
         }
-        let mut told: Vec<&str> = services.iter().map(String::as_str).take(MOST_TOLD + 1).collect();
-        if let Some(more) = told.get_mut(MOST_TOLD) {
+        let mut listed: Vec<&str> = services.iter().map(String::as_str).take(MAX_LISTED + 1).collect();
+        if let Some(more) = listed.get_mut(MAX_LISTED) {
             *more = "...";
         }
-        let told = if told.is_empty() { "none".to_owned() } else { told.join(", ") };
-        Err(self.refuse(&format!("is no service of this scenario; it has {told}")))
+        let listed = if listed.is_empty() { "none".to_owned() } else { listed.join(", ") };
+        Err(self.error(&format!("is not a service of this scenario; it has {listed}")))
     }
 
-    /// The number of the zone with this letter or name.
+    /// Returns the number of the zone with this letter or name.
     pub(super) fn zone(&self, name: &str) -> Result<u32, String> {
-        let found = numbered(name).or_else(|| self.known.zones.get(name).copied());
+        let found = zone_number(name).or_else(|| self.known.zones.get(name).copied());
         found.ok_or_else(|| {
             let named: String = self.known.zones.keys().map(|name| format!(", zone-{name}")).collect();
-            self.refuse(&format!("must be a zone such as zone-a, zone-b{named}"))
+            self.error(&format!("must be a zone such as zone-a, zone-b{named}"))
         })
     }
 
-    /// A refusal of this value.
-    pub(super) fn refuse(&self, why: &str) -> String {
+    /// Formats an error message that starts with this value's location.
+    pub(super) fn error(&self, why: &str) -> String {
         format!("{}:{}: {}: {why}", self.file, self.line(), self.key)
     }
 
-    /// The refusal of a key that means nothing here.
+    /// Formats the error message for an unknown key.
     fn unknown(&self, known: &str) -> String {
-        self.refuse(&format!("is not known; keys here are {known}"))
+        self.error(&format!("is not known; keys here are {known}"))
     }
 
     pub(super) fn map(self) -> Result<Map<'a>, String> {
         let line = self.line();
-        let refusal = self.refuse("must be a mapping of keys to values");
+        let error = self.error("must be a mapping of keys to values");
         let Self { file, reader, known, key, node } = self;
-        let YamlData::Mapping(mapping) = node.data else { return Err(refusal) };
+        let YamlData::Mapping(mapping) = node.data else { return Err(error) };
         let mut entries = BTreeMap::new();
         for (name, node) in mapping {
-            let Some(text) = scalar_text(&name) else { return Err(refusal) };
+            let Some(text) = scalar_text(&name) else { return Err(error) };
             let path = if key.is_empty() { text.clone() } else { format!("{key}.{text}") };
             entries.insert(text, Value { file, reader, known: Rc::clone(&known), key: path, node });
         }
         Ok(Map { file, key, line, entries })
     }
 
-    /// The values of a list.
+    /// Returns the items of a list without consuming the value.
     pub(super) fn items(&self) -> Result<Vec<Self>, String> {
         self.clone().list()
     }
 
     pub(super) fn list(self) -> Result<Vec<Self>, String> {
-        let refusal = self.refuse("must be a list");
+        let error = self.error("must be a list");
         let Self { file, reader, known, key, node } = self;
-        let YamlData::Sequence(items) = node.data else { return Err(refusal) };
+        let YamlData::Sequence(items) = node.data else { return Err(error) };
         let place = |(index, node)| {
             let (known, key) = (Rc::clone(&known), format!("{key}[{index}]"));
             Self { file, reader, known, key, node }
@@ -166,72 +168,72 @@ impl<'a> Value<'a> {
     }
 
     pub(super) fn text(&self) -> Result<String, String> {
-        scalar_text(&self.node).ok_or_else(|| self.refuse("must be a single value"))
+        scalar_text(&self.node).ok_or_else(|| self.error("must be a single value"))
     }
 
-    /// Finds files that are named further below.
+    /// Returns the reader, for loading files that nested content refers to.
     pub(super) const fn reader(&self) -> Reader<'a> {
         self.reader
     }
 
-    /// The file that this value names: under which path it was found, and what it says.
+    /// Loads the file that this value names. Returns its resolved path and its content.
     pub(super) fn file(&self) -> Result<(String, String), String> {
-        (self.reader)(&self.text()?).map_err(|why| self.refuse(&why))
+        (self.reader)(&self.text()?).map_err(|why| self.error(&why))
     }
 
     pub(super) fn number(&self) -> Result<u64, String> {
-        self.text()?.parse().map_err(|_| self.refuse("must be a whole number"))
+        self.text()?.parse().map_err(|_| self.error("must be a whole number"))
     }
 
-    /// `200us`, `5ms`, `3s`, `2m`.
+    /// Parses `200us`, `5ms`, `3s` or `2m`.
     pub(super) fn time(&self) -> Result<Nanos, String> {
         let text = self.text()?;
         let parsed = parse_time(&text);
-        parsed.ok_or_else(|| self.refuse("must be a time such as 200us, 5ms, 3s or 2m"))
+        parsed.ok_or_else(|| self.error("must be a time such as 200us, 5ms, 3s or 2m"))
     }
 
-    /// A time, and whether it lies ahead: `2s`, `-2s`.
+    /// Parses `2s` or `-2s`. The flag is true unless the time is negative.
     pub(super) fn signed_time(&self) -> Result<(bool, Nanos), String> {
         let text = self.text()?;
         let (ahead, amount) = text.strip_prefix('-').map_or((true, text.as_str()), |rest| (false, rest));
         parse_time(amount)
             .map(|time| (ahead, time))
-            .ok_or_else(|| self.refuse("must be a time such as 5ms or 3s, or -3s for backwards"))
+            .ok_or_else(|| self.error("must be a time such as 5ms or 3s, or -3s for backwards"))
     }
 
-    /// `true` or `false`.
-    pub(super) fn yes_or_no(&self) -> Result<bool, String> {
+    /// Parses `true` or `false`.
+    pub(super) fn boolean(&self) -> Result<bool, String> {
         match self.node.data {
             YamlData::Value(Scalar::Boolean(yes)) => Ok(yes),
-            _ => Err(self.refuse("must be true or false")),
+            _ => Err(self.error("must be true or false")),
         }
     }
 
-    /// `100KiB/s`, `1MiB/s`, in bytes a second.
+    /// Parses `100KiB/s` or `1MiB/s` into bytes per second.
     pub(super) fn rate(&self) -> Result<u64, String> {
         let text = self.text()?;
         let parsed = text.strip_suffix("/s").and_then(|size| parse_multiple_of(size, 1 << 10));
-        parsed.ok_or_else(|| self.refuse("must be a rate such as 100KiB/s or 1MiB/s; 0KiB/s for no bound"))
+        parsed.ok_or_else(|| self.error("must be a rate such as 100KiB/s or 1MiB/s; 0KiB/s for no limit"))
     }
 
-    /// `5%` or `0.5%`.
+    /// Parses `5%` or `0.5%`.
     pub(super) fn ratio(&self) -> Result<Ratio, String> {
-        let refusal = || self.refuse("must be a share such as 5% or 0.5%, at most 100%");
+        let error = || self.error("must be a percentage such as 5% or 0.5%, at most 100%");
         let text = self.text()?;
-        let digits = text.strip_suffix('%').ok_or_else(refusal)?;
+        let digits = text.strip_suffix('%').ok_or_else(error)?;
         let (whole, part) = digits.split_once('.').unwrap_or((digits, ""));
-        let scale = u32::try_from(part.len()).ok().and_then(|len| 10_u32.checked_pow(len)).ok_or_else(refusal)?;
-        let whole: u32 = whole.parse().map_err(|_| refusal())?;
-        let part: u32 = if part.is_empty() { 0 } else { part.parse().map_err(|_| refusal())? };
-        let num = whole.checked_mul(scale).and_then(|n| n.checked_add(part)).ok_or_else(refusal)?;
-        let den = scale.checked_mul(100).filter(|den| num <= *den).ok_or_else(refusal)?;
+        let scale = u32::try_from(part.len()).ok().and_then(|len| 10_u32.checked_pow(len)).ok_or_else(error)?;
+        let whole: u32 = whole.parse().map_err(|_| error())?;
+        let part: u32 = if part.is_empty() { 0 } else { part.parse().map_err(|_| error())? };
+        let num = whole.checked_mul(scale).and_then(|n| n.checked_add(part)).ok_or_else(error)?;
+        let den = scale.checked_mul(100).filter(|den| num <= *den).ok_or_else(error)?;
         if num == 0 {
             return Ok(Ratio::ZERO);
         }
         Ok(Ratio::new(num, den))
     }
 
-    /// `3`, `2/host` or `10%`.
+    /// Parses `3`, `2/host` or `10%`.
     pub(super) fn count(&self) -> Result<Count, String> {
         let text = self.text()?;
         let parsed = if let Some(n) = text.strip_suffix("/host") {
@@ -241,19 +243,19 @@ impl<'a> Value<'a> {
         } else {
             text.parse().map(Count::Fixed)
         };
-        parsed.map_err(|_| self.refuse("must be a number such as 3, 2/host or 10% (of the hosts)"))
+        parsed.map_err(|_| self.error("must be a number such as 3, 2/host or 10% (of the hosts)"))
     }
 
-    /// As JSON, for what a type reads by itself. Texts in quotes stay texts.
+    /// Converts the value to JSON, for types that serde deserializes. Quoted scalars stay strings.
     pub(super) fn json(&self) -> Result<Json, String> {
-        plain(&self.node, MOST_DEEP).ok_or_else(|| self.refuse("must be made of lists, mappings and single values"))
+        to_json(&self.node, MAX_DEPTH).ok_or_else(|| self.error("must be made of lists, mappings and single values"))
     }
 
-    /// `64MiB`, `2GiB`.
+    /// Parses `64MiB` or `2GiB`.
     pub(super) fn bytes(&self) -> Result<u64, String> {
         let text = self.text()?;
         let parsed = parse_multiple_of(&text, 1 << 20);
-        parsed.ok_or_else(|| self.refuse("must be an amount such as 64MiB or 2GiB, in whole MiB"))
+        parsed.ok_or_else(|| self.error("must be an amount such as 64MiB or 2GiB, in whole MiB"))
     }
 }
 
@@ -277,17 +279,17 @@ fn scalar_text(node: &MarkedYaml<'_>) -> Option<String> {
     }
 }
 
-/// The values of a node of the file; none if a key is no single value, or something is nested without end.
-fn plain(node: &MarkedYaml<'_>, depth: usize) -> Option<Json> {
+/// Converts a YAML node to JSON. Returns `None` if a key is not a scalar or the nesting exceeds `depth`.
+fn to_json(node: &MarkedYaml<'_>, depth: usize) -> Option<Json> {
     let depth = depth.checked_sub(1)?;
     Some(match &node.data {
         YamlData::Value(Scalar::Null) => Json::Null,
         YamlData::Value(Scalar::Boolean(yes)) => Json::Bool(*yes),
         YamlData::Value(Scalar::Integer(number)) => Json::from(*number),
         YamlData::Value(Scalar::String(text)) => Json::from(text.to_string()),
-        YamlData::Sequence(items) => Json::Array(items.iter().map(|item| plain(item, depth)).collect::<Option<_>>()?),
+        YamlData::Sequence(items) => Json::Array(items.iter().map(|item| to_json(item, depth)).collect::<Option<_>>()?),
         YamlData::Mapping(mapping) => {
-            let entry = |(key, value)| Some((scalar_text(key)?, plain(value, depth)?));
+            let entry = |(key, value)| Some((scalar_text(key)?, to_json(value, depth)?));
             Json::Object(mapping.iter().map(entry).collect::<Option<_>>()?)
         }
         _ => return None,
@@ -295,15 +297,15 @@ fn plain(node: &MarkedYaml<'_>, depth: usize) -> Option<Json> {
 }
 
 impl<'a> Map<'a> {
-    /// The same, if it has no other keys than these. Asked before anything is taken: who misspells a key is told so,
-    /// and not that the right one is missing.
-    pub(super) fn only(self, known: &str) -> Result<Self, String> {
+    /// Fails if the mapping has a key that is not in `known`. Call this before taking keys, so that a misspelt key is
+    /// reported as unknown instead of the correct one as missing.
+    pub(super) fn check_keys(self, known: &str) -> Result<Self, String> {
         let is_known = |key: &str| known.split(", ").any(|one| one == key);
         let other = self.entries.iter().find(|(key, _)| !is_known(key)).map(|(_, value)| value.unknown(known));
         other.map_or(Ok(self), Err)
     }
 
-    /// Every key and its value, in the order of keys.
+    /// Returns all entries, sorted by key.
     pub(super) fn all(self) -> impl Iterator<Item = (String, Value<'a>)> {
         self.entries.into_iter()
     }
@@ -316,14 +318,14 @@ impl<'a> Map<'a> {
         self.entries.remove(name)
     }
 
-    pub(super) fn need(&mut self, name: &str) -> Result<Value<'a>, String> {
+    pub(super) fn require(&mut self, name: &str) -> Result<Value<'a>, String> {
         let (file, line) = (self.file, self.line);
         let path = if self.key.is_empty() { name.to_owned() } else { format!("{}.{name}", self.key) };
         self.take(name).ok_or_else(|| format!("{file}:{line}: {path}: is missing; a scenario needs it"))
     }
 
     /// Applies `read` to a key that may be absent.
-    pub(super) fn maybe<T>(
+    pub(super) fn optional<T>(
         &mut self,
         name: &str,
         default: T,
@@ -332,21 +334,21 @@ impl<'a> Map<'a> {
         self.take(name).map_or(Ok(default), read)
     }
 
-    /// The only key that is left, for mappings that say one thing.
+    /// Returns the one remaining entry. Fails unless exactly one is left.
     pub(super) fn single(mut self, known: &str) -> Result<(String, Value<'a>), String> {
         let place = format!("{}:{}: {}", self.file, self.line, self.key);
         match (self.entries.pop_first(), self.entries.is_empty()) {
             (Some(only), true) => Ok(only),
-            _ => Err(format!("{place}: must say exactly one thing; one of {known}")),
+            _ => Err(format!("{place}: must have exactly one of these keys: {known}")),
         }
     }
 
-    /// Refuses what nobody took: keys that mean nothing beside others.
+    /// Fails if any key was not taken. This rejects keys that are invalid in combination with others.
     pub(super) fn end(self, known: &str) -> Result<(), String> {
         self.entries.values().next().map_or(Ok(()), |value| Err(value.unknown(known)))
     }
 }
 
-pub(super) fn small(value: &Value<'_>) -> Result<u32, String> {
-    u32::try_from(value.number()?).map_err(|_| value.refuse("is too large"))
+pub(super) fn parse_u32(value: &Value<'_>) -> Result<u32, String> {
+    u32::try_from(value.number()?).map_err(|_| value.error("is too large"))
 }

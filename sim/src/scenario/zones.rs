@@ -1,21 +1,22 @@
-//! Zones: how many there are, how far they lie apart, and which letter stands for which name.
+//! Zones: their number, the latencies between them, and the letters assigned to their names.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::latency::{latency, table};
-use super::notation::{MOST_ZONES, numbered, zone_letter};
-use super::yaml::{Value, small, value};
+use super::notation::{MAX_ZONES, zone_letter, zone_number};
+use super::yaml::{Value, parse_u32, value};
 use crate::world::queue::Nanos;
 
-/// Zones.
+/// The `zones` key of a scenario.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Zones {
-    /// How many.
+    /// The number of zones.
     pub count: u32,
-    /// One-way latencies between them, as in [`Conditions::latency`](crate::world::net::Conditions::latency); inside they are the
-    /// network's. Empty: the same.
+    /// One-way latencies between zones, in the format of
+    /// [`Conditions::latency`](crate::world::net::Conditions::latency). The network's latencies apply inside a zone,
+    /// and everywhere if this is empty.
     pub latency: Vec<Nanos>,
-    /// The same between two of them, the lower number first, or inside one, where that was measured.
+    /// Measured latencies for a pair of zones (lower number first) or inside one zone. They override `latency`.
     pub between: BTreeMap<(u32, u32), Vec<Nanos>>,
 }
 
@@ -26,20 +27,20 @@ impl Default for Zones {
 }
 
 impl Zones {
-    /// `{count: 3, latency: metro, between: {a-b: [1ms, 2ms], c-c: loopback}}`
+    /// Parses `{count: 3, latency: metro, between: {a-b: [1ms, 2ms], c-c: loopback}}`.
     pub(super) fn read(value: Value<'_>) -> Result<Self, String> {
-        let mut map = value.map()?.only("count, latency, between")?;
-        let count_value = map.need("count")?;
-        let count = small(&count_value)?;
-        if count == 0 || count > MOST_ZONES {
-            return Err(count_value.refuse("must be from 1 to 26"));
+        let mut map = value.map()?.check_keys("count, latency, between")?;
+        let count_value = map.require("count")?;
+        let count = parse_u32(&count_value)?;
+        if count == 0 || count > MAX_ZONES {
+            return Err(count_value.error("must be from 1 to 26"));
         }
-        let latency_of_all = map.maybe("latency", Vec::new(), latency)?;
-        let between = map.maybe("between", BTreeMap::new(), |v| between(v, count))?;
+        let latency_of_all = map.optional("latency", Vec::new(), latency)?;
+        let between = map.optional("between", BTreeMap::new(), |v| between(v, count))?;
         Ok(Self { count, latency: latency_of_all, between })
     }
 
-    /// As a mapping that reads as the same.
+    /// Formats the value as YAML that parses back to an equal value.
     pub(crate) fn text(&self) -> String {
         let mut parts = vec![format!("count: {}", self.count)];
         if !self.latency.is_empty() {
@@ -54,7 +55,7 @@ impl Zones {
         format!("{{{}}}", parts.join(", "))
     }
 
-    /// The latencies between hosts of two zones; none: those of the network.
+    /// Returns the latencies between hosts in zones `a` and `b`, or `None` if the network's latencies apply.
     pub(crate) fn table(&self, a: u32, b: u32) -> Option<&[Nanos]> {
         let of_pair = if self.between.is_empty() { None } else { self.between.get(&(a.min(b), a.max(b))) };
         let of_all = || Some(&self.latency).filter(|times| a != b && !times.is_empty());
@@ -62,41 +63,41 @@ impl Zones {
     }
 }
 
-/// `{a-b: [1ms, 2ms], c-c: loopback}`
+/// Parses `{a-b: [1ms, 2ms], c-c: loopback}`.
 fn between(value: Value<'_>, count: u32) -> Result<BTreeMap<(u32, u32), Vec<Nanos>>, String> {
     let mut all = BTreeMap::new();
     for (key, times) in value.map()?.all() {
-        let pair = key.split_once('-').and_then(|(a, b)| Some((numbered(a)?, numbered(b)?)));
+        let pair = key.split_once('-').and_then(|(a, b)| Some((zone_number(a)?, zone_number(b)?)));
         let Some((a, b)) = pair.filter(|(a, b)| *a.max(b) < count) else {
             let last = zone_letter(count - 1);
             return Err(
-                times.refuse(&format!("must be two zones, such as a-b, or a-a for one; the last here is {last}"))
+                times.error(&format!("must be two zones, such as a-b, or a-a for one; the last zone is {last}"))
             );
         };
         if all.insert((a.min(b), a.max(b)), latency(times.clone())?).is_some() {
-            return Err(times.refuse("is here the other way round already: both ways take as long"));
+            return Err(times.error("duplicates the reverse pair; both directions have the same latency"));
         }
     }
     Ok(all)
 }
 
-/// Zones, as a scenario file has them.
+/// Parses the value of `zones`.
 pub(crate) fn read_zones(text: &str) -> Result<Zones, String> {
     Zones::read(value("zones", text)?)
 }
 
-/// Which zone each name gets, by its number: one that is called by a letter is that one, the others get what is left, in the order
-/// of their names. None if there are more than there are letters.
+/// Assigns a zone number to each name. A name that is a letter gets that letter's zone. The other names get the
+/// remaining zones in name order. Returns `None` if there are more names than letters.
 #[must_use]
-pub fn zones_named(names: &BTreeSet<String>) -> Option<BTreeMap<String, u32>> {
-    zones_beside(names, BTreeSet::new())
+pub fn number_zones(names: &BTreeSet<String>) -> Option<BTreeMap<String, u32>> {
+    number_zones_except(names, BTreeSet::new())
 }
 
-/// The same where these are taken already.
-pub(super) fn zones_beside(names: &BTreeSet<String>, mut taken: BTreeSet<u32>) -> Option<BTreeMap<String, u32>> {
-    taken.extend(names.iter().filter_map(|name| numbered(name)));
-    let mut left = (0..MOST_ZONES).filter(|zone| !taken.contains(zone));
-    names.iter().map(|name| Some((name.clone(), numbered(name).or_else(|| left.next())?))).collect()
+/// Like [`number_zones`], but skips the zones in `taken`.
+pub(super) fn number_zones_except(names: &BTreeSet<String>, mut taken: BTreeSet<u32>) -> Option<BTreeMap<String, u32>> {
+    taken.extend(names.iter().filter_map(|name| zone_number(name)));
+    let mut left = (0..MAX_ZONES).filter(|zone| !taken.contains(zone));
+    names.iter().map(|name| Some((name.clone(), zone_number(name).or_else(|| left.next())?))).collect()
 }
 
 #[cfg(test)]
@@ -108,40 +109,40 @@ mod tests {
     const REST: &str = "name: x\nabout: y\nhosts: 4\nend: 9s\nsettle: 1s\n";
 
     #[test]
-    fn what_is_known_of_two_zones_stands_before_what_holds_for_all() -> Result<(), String> {
+    fn latency_of_a_zone_pair_overrides_the_common_latency() -> Result<(), String> {
         let text = format!("{REST}zones: {{count: 3, latency: [9ms], between: {{b-a: [2ms, 4ms], c-c: [1ms]}}}}\n");
         let scenario = parse("x", &text)?;
         let zones = &scenario.zones;
         assert_eq!(zones.table(0, 1), Some([2 * MS, 4 * MS].as_slice()));
         assert_eq!(zones.table(1, 0), zones.table(0, 1));
         assert_eq!((zones.table(2, 2), zones.table(0, 2)), (Some([MS].as_slice()), Some([9 * MS].as_slice())));
-        assert_eq!(zones.table(1, 1), None, "inside it is as in the network");
+        assert_eq!(zones.table(1, 1), None, "the network's latency applies inside a zone");
         assert_eq!(parse("x", &scenario.text())?, scenario, "{}", scenario.text());
         Ok(())
     }
 
     #[test]
-    fn pairs_that_make_no_sense_are_refused_with_their_place() {
-        for (between, says) in [
+    fn invalid_zone_pair_is_rejected_with_its_location() {
+        for (between, expected) in [
             ("{a-c: lan}", "x:6: zones.between.a-c: must be two zones"),
             ("{ab: lan}", "x:6: zones.between.ab: must be two zones"),
-            ("{a-b: lan, b-a: lan}", "x:6: zones.between.b-a: is here the other way round"),
+            ("{a-b: lan, b-a: lan}", "x:6: zones.between.b-a: duplicates the reverse pair"),
             ("{a-b: near}", "x:6: zones.between.a-b: must be loopback, lan"),
         ] {
-            let refusal = parse("x", &format!("{REST}zones: {{count: 2, between: {between}}}\n")).expect_err(between);
-            assert!(refusal.starts_with(says), "{refusal}");
+            let error = parse("x", &format!("{REST}zones: {{count: 2, between: {between}}}\n")).expect_err(between);
+            assert!(error.starts_with(expected), "{error}");
         }
     }
 
     #[test]
-    fn a_zone_that_is_called_by_a_letter_keeps_it() {
-        let of = |names: &[&str]| zones_named(&names.iter().map(|name| (*name).to_owned()).collect());
+    fn zone_named_by_a_letter_keeps_that_letter() {
+        let of = |names: &[&str]| number_zones(&names.iter().map(|name| (*name).to_owned()).collect());
         let numbers = |names: &[&str]| of(names).map(|zones| zones.into_values().collect::<Vec<_>>());
         assert_eq!(numbers(&["b", "c"]), Some(vec![1, 2]));
-        // In the order of names: attic, b, cellar.
+        // The result is in name order: attic, b, cellar.
         assert_eq!(numbers(&["cellar", "b", "attic"]), Some(vec![0, 1, 2]));
         assert_eq!(numbers(&["a", "", "attic"]), Some(vec![1, 0, 2]));
         let many: Vec<String> = (0..27).map(|n| format!("z{n}")).collect();
-        assert_eq!(zones_named(&many.into_iter().collect()), None);
+        assert_eq!(number_zones(&many.into_iter().collect()), None);
     }
 }

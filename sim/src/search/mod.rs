@@ -1,4 +1,4 @@
-//! Searches for failing runs: `swarm` draws scenarios, [`shrink`] reduces one, and a [`story`] keeps it as a test.
+//! Searches for failing runs: `swarm` generates scenarios, [`shrink`] reduces one, and a [`story`] keeps it as a test.
 
 pub mod shrink;
 pub mod story;

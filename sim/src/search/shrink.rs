@@ -1,11 +1,11 @@
-//! From a failing run to a small one that breaks the same promise: fewer faults, fewer hosts, fewer replicas, a plainer
-//! network, earlier moments. Delta debugging (Zeller and Hildebrandt, 2002) over the lines of the script, then one simpler
-//! thing after the other, until nothing can be left out any more.
+//! Reduces a failing run to a small one that breaks the same invariant: fewer faults, hosts and replicas, a simpler
+//! network and earlier times. It applies delta debugging (Zeller and Hildebrandt, 2002) to the steps of the script,
+//! then tries one simplification after another until none succeeds.
 //!
-//! A candidate is kept if it breaks the same promise with the seed or with one of a few others: leaving something out moves
-//! everything that comes after it, and a rare moment with it. Shrinking must never demand more than the run did: the time to
-//! settle stays, whatever ends a fault stays (best of all a calm, which ends all of them), and a fault that meets nothing is
-//! not a failure here.
+//! A candidate is kept if it breaks the same invariant with the current seed or one of a few others. Other seeds are
+//! needed because each removal shifts all later events, which can hide a rare race. Shrinking never demands more than
+//! the original run did: the settle time stays, steps that end a fault stay (preferably a calm phase, which ends all),
+//! and a fault without effect is not a failure.
 
 use std::sync::Arc;
 
@@ -18,41 +18,41 @@ use crate::world::World;
 use crate::world::net::{Conditions, HostNo};
 use crate::world::queue::{MS, Nanos, SECOND};
 
-/// Seeds that are tried in addition to the last that failed.
+/// How many seeds are tried besides the last one that failed.
 const OTHER_SEEDS: u64 = 4;
-/// What lies between two lines once gaps are closed.
+/// The gaps between steps that shrinking tries, shortest first.
 const GAPS: &[Nanos] = &[100 * MS, SECOND, 5 * SECOND];
-/// A world goes on for so long after it must have settled, so that what does not last is seen.
+/// A run continues this long after it must have settled, to catch invariants that break again.
 const AFTER: Nanos = 10 * SECOND;
-/// Of fewer hosts one is half of all: its loss is made good late, whatever else is wrong.
-const TAKE_OVER: u32 = 3;
+/// With fewer hosts than this, one host is half of the cluster, and its loss always causes a slow failover.
+const MIN_FAILOVER_HOSTS: u32 = 3;
 
-/// What shrinking has come to.
+/// The result of shrinking.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Shrunk {
-    /// The small scenario, with what a run of it shows.
+    /// The reduced scenario, with its recorded result.
     pub scenario: Scenario,
-    /// The promise that it breaks.
+    /// The violation that it causes.
     pub violation: Violation,
     /// How many runs it took.
     pub runs: u64,
 }
 
-/// Where shrinking is.
+/// The progress of shrinking.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Progress {
     /// Runs so far.
     pub runs: u64,
-    /// Lines of the smallest script so far.
+    /// The number of steps in the smallest script so far.
     pub lines: usize,
-    /// Hosts of it.
+    /// The number of hosts in that script.
     pub hosts: u32,
 }
 
-/// Makes a failing run small. After `budget` runs it stops where it is.
+/// Shrinks a failing run. Stops after `budget` runs.
 ///
 /// # Errors
-/// The run does not break a promise.
+/// The run breaks no invariant.
 pub fn shrink(
     scenario: &Scenario,
     seed: u64,
@@ -61,24 +61,24 @@ pub fn shrink(
 ) -> Result<Shrunk, String> {
     let mut world = World::new(Arc::new(scenario.clone()), Seed(seed));
     world.run();
-    let Some((violation, sought)) = world.checks.violations.first().cloned().zip(Sought::of(&world, 0)) else {
-        return Err(format!("seed {seed} of {} keeps every promise: there is nothing to make smaller", scenario.name));
+    let Some((violation, failure)) = world.checks.violations.first().cloned().zip(Failure::of(&world, 0)) else {
+        return Err(format!("seed {seed} of {} keeps every promise: there is nothing to shrink", scenario.name));
     };
     let mut first = with_script(scenario, &world);
     first.may_miss = violation.invariant != "fault";
-    let mut search = Search { sought, budget, runs: 1, seed, best: None, progress };
+    let mut search = Search { failure, budget, runs: 1, seed, best: None, progress };
     let as_it_was = Scenario { may_miss: first.may_miss, ..scenario.clone() };
     if !search.keep(with_calm(first.clone())) && !search.keep(first) && !search.keep(as_it_was) {
-        // The choices alone do not bring it about again: the run as it was is the smallest that is known.
+        // No candidate reproduces the failure, so the original run is the smallest known.
         let recorded = Some(recorded(&world, seed));
         return Ok(Shrunk { scenario: Scenario { recorded, ..scenario.clone() }, violation, runs: search.runs });
     }
-    search.until_nothing_helps();
+    search.run_to_fixpoint();
     let Some(best) = search.best.take() else { return Err("nothing was tried".to_owned()) };
     Ok(Shrunk { scenario: best.scenario, violation: best.violation, runs: search.runs })
 }
 
-/// What a run has shown, to be kept with its scenario.
+/// The seed and result of a run, to be stored with its scenario.
 pub(crate) fn recorded(world: &World, seed: u64) -> Recorded {
     let mut breaks: Vec<String> = world.checks.violations.iter().map(|v| v.invariant.clone()).collect();
     breaks.sort();
@@ -86,7 +86,7 @@ pub(crate) fn recorded(world: &World, seed: u64) -> Recorded {
     Recorded { seed, trace_hash: format!("{:016x}", world.trace), breaks }
 }
 
-/// The scenario with every choice made as a run of it made it.
+/// The scenario with all random choices fixed as in the given run.
 fn with_script(scenario: &Scenario, world: &World) -> Scenario {
     let hosts = scenario.hosts;
     let mut scripted = Scenario { timeline: world.faults.script.clone(), churn: None, ..scenario.clone() };
@@ -102,7 +102,7 @@ fn with_script(scenario: &Scenario, world: &World) -> Scenario {
     scripted
 }
 
-/// The scenario with a calm of all at its end, if it has none.
+/// Appends a calm phase for all hosts, unless the scenario has one.
 fn with_calm(mut scenario: Scenario) -> Scenario {
     let has_calm = scenario.timeline.iter().any(|step| matches!(step.action, Action::Calm { .. }));
     let all = (0..scenario.hosts).collect();
@@ -113,7 +113,7 @@ fn with_calm(mut scenario: Scenario) -> Scenario {
     scenario
 }
 
-/// True if a line ends what others began: without it promises could be out of reach.
+/// True if a step ends other steps' faults. Without it, the invariants might be impossible to keep.
 const fn is_needed(action: &Action, has_calm: bool) -> bool {
     match action {
         Action::Calm { .. } => true,
@@ -122,46 +122,46 @@ const fn is_needed(action: &Action, has_calm: bool) -> bool {
     }
 }
 
-/// What must be broken again.
+/// The failure that a candidate has to reproduce.
 #[derive(PartialEq, Eq, Debug)]
-struct Sought {
+struct Failure {
     invariant: String,
-    /// All limits are one promise, and so is all that a scenario itself has to keep: which of it, by its topic.
+    /// The topic of the violation. `limits` and `fault` are one invariant each, so this tells their parts apart.
     which: Option<String>,
-    /// Of a limit, to whose replica it happened, as far as that is told.
+    /// For a limit, the service whose replica exceeded it, if known.
     service: Option<ServiceKey>,
 }
 
-impl Sought {
-    /// What a world has broken, by its place among the broken promises.
+impl Failure {
+    /// The failure of a run's violation with this index.
     fn of(world: &World, index: usize) -> Option<Self> {
         let Violation { invariant, topic, .. } = world.checks.violations.get(index)?;
         let is_limit = invariant == "limits";
 
-        let concern = world.checks.concerns.iter().find(|concern| concern.violation == index).filter(|_| is_limit);
-        let service = concern.and_then(|concern| concern.replicas.first()).map(|replica| replica.service.clone());
+        let scope = world.checks.scopes.iter().find(|scope| scope.violation == index).filter(|_| is_limit);
+        let service = scope.and_then(|scope| scope.replicas.first()).map(|replica| replica.service.clone());
         Some(Self { invariant: invariant.clone(), which: topic.clone(), service })
     }
 
-    /// So many hosts must be left, or it breaks for another reason.
+    /// The minimum number of hosts. With fewer, the same limit would be exceeded for another reason.
     fn least_hosts(&self) -> u32 {
         let is_outage = matches!(self.which.as_deref(), Some("failover" | "dark"));
-        if is_outage { TAKE_OVER } else { 1 }
+        if is_outage { MIN_FAILOVER_HOSTS } else { 1 }
     }
 }
 
-struct Kept {
+struct BestRun {
     scenario: Scenario,
     violation: Violation,
 }
 
 struct Search<'a> {
-    sought: Sought,
+    failure: Failure,
     budget: u64,
     runs: u64,
-    /// The last that failed.
+    /// The last seed that failed.
     seed: u64,
-    best: Option<Kept>,
+    best: Option<BestRun>,
     progress: &'a mut dyn FnMut(Progress),
 }
 
@@ -170,7 +170,7 @@ impl Search<'_> {
         self.best.as_ref().map(|best| best.scenario.clone())
     }
 
-    /// Tries a candidate; true, and it is the best from now on, if it breaks the same promise.
+    /// Runs a candidate. If it reproduces the failure, keeps it as the best and returns true.
     fn keep(&mut self, mut candidate: Scenario) -> bool {
         if self.best.as_ref().is_some_and(|best| best.scenario == candidate) {
             return false;
@@ -184,13 +184,13 @@ impl Search<'_> {
             self.runs += 1;
             let mut world = World::new(Arc::clone(&candidate), Seed(seed));
             world.run();
-            let is_meant = |index: &usize| Sought::of(&world, *index).as_ref() == Some(&self.sought);
+            let is_meant = |index: &usize| Failure::of(&world, *index).as_ref() == Some(&self.failure);
             let broken = (0..world.checks.violations.len()).find(is_meant);
             if let Some(violation) = broken.and_then(|index| world.checks.violations.get(index)).cloned() {
                 let recorded = Some(recorded(&world, seed));
                 let scenario = Scenario { recorded, ..candidate.as_ref().clone() };
                 (self.progress)(Progress { runs: self.runs, lines: scenario.timeline.len(), hosts: scenario.hosts });
-                self.best = Some(Kept { scenario, violation });
+                self.best = Some(BestRun { scenario, violation });
                 self.seed = seed;
                 return true;
             }
@@ -198,7 +198,7 @@ impl Search<'_> {
         false
     }
 
-    /// Tries what a change makes of the best; a change that does not apply answers none.
+    /// Tries a change to the best scenario. `change` returns `None` if it does not apply.
     fn change(&mut self, change: impl FnOnce(&mut Scenario) -> Option<()>) -> bool {
         let Some(mut candidate) = self.scenario() else { return false };
         candidate.recorded = None;
@@ -206,21 +206,21 @@ impl Search<'_> {
         change(&mut candidate).is_some() && candidate != before && self.keep(candidate)
     }
 
-    fn until_nothing_helps(&mut self) {
+    fn run_to_fixpoint(&mut self) {
         loop {
             let mut helped = self.fewer_lines();
             helped |= self.fewer_hosts();
             helped |= self.smaller_lines();
             helped |= self.smaller_services();
-            helped |= self.plainer_world();
-            helped |= self.closer_moments();
+            helped |= self.simplify_world();
+            helped |= self.shorten_gaps();
             if !helped || self.runs >= self.budget {
                 return;
             }
         }
     }
 
-    /// Leaves out runs of lines, long ones first, and then single ones.
+    /// Removes blocks of steps, from long blocks down to single steps.
     fn fewer_lines(&mut self) -> bool {
         let mut helped = false;
         let mut length = self.lines().div_ceil(2);
@@ -237,7 +237,7 @@ impl Search<'_> {
                     Some(())
                 });
                 helped |= left_out;
-                // What is needed stays in the way: go past it.
+                // If the block has to stay, move past it.
                 from += if left_out { 0 } else { length };
             }
             length /= 2;
@@ -249,9 +249,9 @@ impl Search<'_> {
         self.best.as_ref().map_or(0, |best| best.scenario.timeline.len())
     }
 
-    /// Half of the hosts, then one after the other.
+    /// Removes half of the hosts at a time, then single hosts.
     fn fewer_hosts(&mut self) -> bool {
-        let (mut helped, least) = (false, self.sought.least_hosts());
+        let (mut helped, least) = (false, self.failure.least_hosts());
         while self.change(|scenario| {
             let keep = scenario.hosts.div_ceil(2).max(least);
             (keep..scenario.hosts).rev().try_for_each(|host| without_host(scenario, host))
@@ -266,7 +266,7 @@ impl Search<'_> {
         helped
     }
 
-    /// Lines about fewer hosts.
+    /// Removes single hosts from the target of each step.
     fn smaller_lines(&mut self) -> bool {
         let mut helped = false;
         for line in 0..self.lines() {
@@ -316,7 +316,7 @@ impl Search<'_> {
             }
             helped |= self.change(|scenario| {
                 let line = scenario.services.get_mut(service)?;
-                line.behaviour = line.usual();
+                line.behaviour = line.default_behaviour();
                 Some(())
             });
             for divide in [|_: u32| 1, |n: u32| n / 2, |n: u32| n.saturating_sub(1)] {
@@ -332,8 +332,8 @@ impl Search<'_> {
         helped
     }
 
-    /// One property of the world after the other becomes the ordinary one.
-    fn plainer_world(&mut self) -> bool {
+    /// Resets the network, zone and clock settings to their defaults, one at a time.
+    fn simplify_world(&mut self) -> bool {
         type Change = fn(&mut Scenario);
         let changes: &[Change] = &[
             |s| s.network = Conditions::default(),
@@ -353,7 +353,7 @@ impl Search<'_> {
                 Some(())
             });
         }
-        // A flock that begins cold is the least plain; of the other two none is plainer.
+        // A cold start is the most complex. The other two are equally simple.
         for start in [Start::Warm, Start::Joined] {
             helped |= self.change(|scenario| {
                 let is_cold = matches!(scenario.start, Start::Cold { .. });
@@ -364,8 +364,8 @@ impl Search<'_> {
         helped
     }
 
-    /// Gaps between lines become short, all at once or one by one, and moments round.
-    fn closer_moments(&mut self) -> bool {
+    /// Rounds the times of the steps down to seconds, and shortens the gaps between them.
+    fn shorten_gaps(&mut self) -> bool {
         let mut helped = self.change(|scenario| {
             scenario.timeline.iter_mut().for_each(|step| step.at -= step.at % SECOND);
             Some(())
@@ -388,7 +388,7 @@ impl Search<'_> {
     }
 }
 
-/// Takes a host away; those after it move up. None if a world would have no host, or a line nobody to be about.
+/// Removes a host and renumbers the later ones. `None` if the world or a calm phase would have no host left.
 fn without_host(scenario: &mut Scenario, gone: HostNo) -> Option<()> {
     if scenario.hosts <= 1 {
         return None;
@@ -421,24 +421,24 @@ mod tests {
     use crate::scenario::parse;
 
     #[test]
-    fn a_limit_is_made_small_with_the_service_that_broke_it() -> Result<(), String> {
+    fn shrinking_limit_violation_keeps_service_that_caused_it() -> Result<(), String> {
         let text = "name: x\nabout: y\nhosts: 2\nstart: running\nservices:\n  - {name: api, replicas: 1, ready: 2s}\n  \
                     - {name: db, replicas: 1, ready: 4s}\ntimeline: [{at: 2s, kill-processes: 100%}]\n\
                     limits: {dark: 1s}\nsettle: 10s\nend: 13s\n";
         let scenario = parse("x", text)?;
         let mut world = World::new(Arc::new(scenario.clone()), Seed(1));
         world.run();
-        let sought = Sought::of(&world, 0).ok_or("it keeps all promises")?;
-        let service = sought.service.as_ref().map(ToString::to_string);
-        assert_eq!((sought.which.as_deref(), service.as_deref()), (Some("dark"), Some("sim/db")));
+        let failure = Failure::of(&world, 0).ok_or("it keeps all promises")?;
+        let service = failure.service.as_ref().map(ToString::to_string);
+        assert_eq!((failure.which.as_deref(), service.as_deref()), (Some("dark"), Some("sim/db")));
         let mut unseen = |_: Progress| {};
-        let mut search = Search { sought, budget: 10, runs: 0, seed: 1, best: None, progress: &mut unseen };
+        let mut search = Search { failure, budget: 10, runs: 0, seed: 1, best: None, progress: &mut unseen };
         let only = |name: &str| {
             let mut less = scenario.clone();
             less.services.retain(|line| line.name == name);
             less
         };
-        assert!(!search.keep(only("api")), "that breaks the same limit, but it is another story");
+        assert!(!search.keep(only("api")), "api exceeds the same limit, but that is another failure");
         assert!(search.keep(only("db")));
         Ok(())
     }

@@ -1,9 +1,9 @@
-//! Stories: scenarios told in ten verbs, short enough to be read like the report of an incident. `flock` begins one; `deploy`,
-//! `scale`, `remove`, `crash`, `restart`, `cut`, `heal` and `spoil` are what happens; `settle` ends it, with the promises
-//! that must hold then. Everything else is an adverb: `at` which moment, with which `seed`, `start`, `network`, `service`.
+//! Stories: scenarios written as short builder chains that read like an incident report. `cluster` starts one.
+//! `deploy`, `scale`, `remove`, `crash`, `restart`, `cut`, `heal` and `spoil` add steps. `settle` runs it and checks
+//! the invariants. Methods such as `at`, `seed`, `start`, `network` and `service` set times and options.
 //!
-//! A story is a scenario: whatever it can say a scenario file can, and a failure that was made small is printed as one
-//! ([`tell`]), ready to be kept among the tests. A story must never say anything that depends on who runs it.
+//! A story can express only what a scenario file can. [`tell`] prints a shrunk failure as a story, ready to be added to
+//! the tests. A story must not depend on the machine that runs it.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ pub use dunlin_gossip::model::TaintEffect;
 use dunlin_gossip::rng::{Ratio, Seed};
 pub use dunlin_gossip::wire::WireVersion;
 
-pub use crate::scenario::{Crash, Cut, DiskFate, Order, RolloutWord, Spoil, Start, Swallowed, Target};
+pub use crate::scenario::{Crash, Cut, DiskState, Order, PoisonStage, RolloutCommand, Spoil, Start, Target};
 
 use crate::scenario::{
     Action, Count, Files, Limits, Recorded, Scenario, Step, Zones, conditions_text, read_conditions, read_limits,
@@ -22,22 +22,22 @@ use crate::world::World;
 use crate::world::net::{Conditions, HostNo};
 use crate::world::queue::{MS, Nanos, SECOND};
 
-/// A moment after everything must have settled, so that what does not last is seen.
+/// A run continues this long after it must have settled, to catch invariants that break again.
 const AFTER: Nanos = 10 * SECOND;
 
-/// So many milliseconds.
+/// Converts milliseconds to nanoseconds.
 #[must_use]
 pub const fn ms(number: u64) -> u64 {
     number * MS
 }
 
-/// So many in a hundred.
+/// A percentage as a ratio.
 #[must_use]
 pub const fn percent(number: u32) -> Ratio {
     Ratio::percent(number)
 }
 
-/// So many, drawn when it happens.
+/// A target of this many, picked at random when the step runs.
 #[must_use]
 pub const fn some(number: u32) -> Target {
     Target::Count(Count::Fixed(number))
@@ -49,11 +49,11 @@ impl<const N: usize> From<[HostNo; N]> for Target {
     }
 }
 
-/// Where something is deployed: at each of these nodes another version, or, with [`Same`], the same file.
+/// The nodes that receive a deploy. Each gets a different version, unless they are wrapped in [`Same`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Deployment(Vec<HostNo>, Files);
 
-/// The same file at each of these nodes.
+/// Deploys the same file at each of these nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Same<const N: usize>(pub [HostNo; N]);
 
@@ -69,7 +69,7 @@ impl<const N: usize> From<Same<N>> for Deployment {
     }
 }
 
-/// A story that is being told. Moments and services are text as in scenario files; what is wrong with them is said at the end.
+/// A scenario builder. Times and services are written as in scenario files. `settle` reports any parse error.
 #[derive(Clone, Debug)]
 pub struct Story {
     scenario: Scenario,
@@ -79,9 +79,9 @@ pub struct Story {
 }
 
 impl Story {
-    /// So many hosts, all rostered, that boot at about the same moment.
+    /// Starts a story with this many admitted hosts, which boot at about the same time.
     #[must_use]
-    pub fn flock(hosts: u32) -> Self {
+    pub fn cluster(hosts: u32) -> Self {
         let scenario = Scenario {
             name: "story".to_owned(),
             about: "told by a test".to_owned(),
@@ -109,25 +109,25 @@ impl Story {
         Self { scenario, seed: 1, now: 0, wrong: None }
     }
 
-    fn understood<T>(&mut self, read: Result<T, String>) -> Option<T> {
+    fn ok_or_record<T>(&mut self, read: Result<T, String>) -> Option<T> {
         read.map_err(|text| self.wrong.get_or_insert(text).clone()).ok()
     }
 
-    /// With this seed.
+    /// Sets the seed.
     #[must_use]
     pub const fn seed(mut self, seed: u64) -> Self {
         self.seed = seed;
         self
     }
 
-    /// The flock begins so.
+    /// Sets how the cluster starts.
     #[must_use]
     pub const fn start(mut self, start: Start) -> Self {
         self.scenario.start = start;
         self
     }
 
-    /// Clocks are off by up to so many milliseconds, and run fast or slow by up to so many millionths.
+    /// Sets the maximum clock skew in milliseconds, and the maximum drift in parts per million.
     #[must_use]
     pub const fn clocks(mut self, skew_ms: u64, drift_ppm: u64) -> Self {
         self.scenario.skew_ms = skew_ms;
@@ -135,204 +135,204 @@ impl Story {
         self
     }
 
-    /// Hosts that came take so many replicas a minute from fuller ones.
+    /// Sets how many replicas per minute a new or returned host takes from fuller ones.
     #[must_use]
     pub const fn rebalance(mut self, a_minute: u32) -> Self {
         self.scenario.rebalance = a_minute;
         self
     }
 
-    /// Nodes that are away for so long are forgotten.
+    /// Sets how long a node may be absent before it is forgotten.
     #[must_use]
     pub fn forget(mut self, after: &str) -> Self {
-        if let Some(after) = self.understood(read_time(after)) {
+        if let Some(after) = self.ok_or_record(read_time(after)) {
             self.scenario.forget = Some(after);
         }
         self
     }
 
-    /// In such zones: `{count: 3, latency: metro}`, with the keys of scenario files.
+    /// Sets the zones, as in a scenario file: `{count: 3, latency: metro}`.
     #[must_use]
     pub fn zones(mut self, text: &str) -> Self {
-        if let Some(zones) = self.understood(read_zones(text)) {
+        if let Some(zones) = self.ok_or_record(read_zones(text)) {
             self.scenario.zones = zones;
         }
         self
     }
 
-    /// What each host has.
+    /// Sets the capacity of each host.
     #[must_use]
     pub const fn capacity(mut self, cpu_milli: u64, memory_mib: u64) -> Self {
         self.scenario.capacity = Resources { cpu_milli, memory_bytes: memory_mib << 20 };
         self
     }
 
-    /// The flock has such hosts: `{count: 3, zone: a}`, with the keys of scenario files.
+    /// Adds a group of hosts, as in a scenario file: `{count: 3, zone: a}`.
     #[must_use]
     pub fn node(mut self, line: &str) -> Self {
-        if let Some(node) = self.understood(read_node(line, self.scenario.capacity)) {
+        if let Some(node) = self.ok_or_record(read_node(line, self.scenario.capacity)) {
             self.scenario.nodes.push(node);
         }
         self
     }
 
-    /// The stack has this service: `{name: web, replicas: 3}`, with the keys of scenario files.
+    /// Adds a service to the stack, as in a scenario file: `{name: web, replicas: 3}`.
     #[must_use]
     pub fn service(mut self, line: &str) -> Self {
-        if let Some(service) = self.understood(read_service(line)) {
+        if let Some(service) = self.ok_or_record(read_service(line)) {
             self.scenario.services.push(service);
         }
         self
     }
 
-    /// Its figures may come to this: `{left-out: 2}`, with the keys of scenario files.
+    /// Sets the limits, as in a scenario file: `{left-out: 2}`.
     #[must_use]
     pub fn limits(mut self, text: &str) -> Self {
-        if let Some(limits) = self.understood(read_limits(text)) {
+        if let Some(limits) = self.ok_or_record(read_limits(text)) {
             self.scenario.limits = limits;
         }
         self
     }
 
-    /// It is about what is refused: what has no effect proves something as well.
+    /// Allows faults without effect, for stories that test a refusal.
     #[must_use]
     pub fn faults_may_miss(mut self) -> Self {
         self.scenario.may_miss = true;
         self
     }
 
-    /// Its deploys go to so many hosts first, and to the others when all was well there for so long: `{first: 2, wait: 5s}`.
+    /// Deploys in waves: to `first` hosts, then to the rest after `wait` without failure: `{first: 2, wait: 5s}`.
     #[must_use]
     pub fn waves(mut self, text: &str) -> Self {
         let waves = read_waves(text);
-        self.scenario.waves = self.understood(waves);
+        self.scenario.waves = self.ok_or_record(waves);
         self
     }
 
-    /// The network is like this from this moment on: `{latency: metro, loss: 10%}`.
+    /// Sets the network conditions from the current time on: `{latency: metro, loss: 10%}`.
     #[must_use]
     pub fn network(mut self, text: &str) -> Self {
-        let Some(conditions) = self.understood(read_conditions(text, &Conditions::default())) else { return self };
+        let Some(conditions) = self.ok_or_record(read_conditions(text, &Conditions::default())) else { return self };
         if self.scenario.timeline.is_empty() && self.now == 0 {
             self.scenario.network = conditions;
             return self;
         }
-        self.happens(Action::Network(conditions))
+        self.add_step(Action::Network(conditions))
     }
 
-    /// From here on at this moment.
+    /// Sets the time of the following steps.
     #[must_use]
     pub fn at(mut self, moment: &str) -> Self {
-        if let Some(now) = self.understood(read_time(moment)) {
+        if let Some(now) = self.ok_or_record(read_time(moment)) {
             self.now = now;
         }
         self
     }
 
-    fn happens(mut self, action: Action) -> Self {
+    fn add_step(mut self, action: Action) -> Self {
         self.scenario.timeline.push(Step { at: self.now, action });
         self
     }
 
-    /// The stack is deployed at these nodes.
+    /// Deploys the stack at these nodes.
     #[must_use]
     pub fn deploy(self, deployment: impl Into<Deployment>) -> Self {
         let Deployment(hosts, files) = deployment.into();
-        self.happens(Action::Deploy { at: Target::Hosts(hosts), files })
+        self.add_step(Action::Deploy { at: Target::Hosts(hosts), files })
     }
 
-    /// A service gets another number of replicas, said at these nodes.
+    /// Scales a service at these nodes.
     #[must_use]
     pub fn scale(self, service: &str, replicas: u32, at: impl Into<Vec<HostNo>>) -> Self {
         let (service, replicas) = (service.to_owned(), Count::Fixed(replicas));
-        self.happens(Action::Scale { service, replicas, at: Target::Hosts(at.into()) })
+        self.add_step(Action::Scale { service, replicas, at: Target::Hosts(at.into()) })
     }
 
-    /// Something is said about a service's rollout at these nodes.
+    /// Sends a rollout command for a service to these nodes.
     #[must_use]
-    pub fn rollout(self, service: &str, order: RolloutWord, at: impl Into<Vec<HostNo>>) -> Self {
-        self.happens(Action::Rollout { service: service.to_owned(), order, at: Target::Hosts(at.into()) })
+    pub fn rollout(self, service: &str, order: RolloutCommand, at: impl Into<Vec<HostNo>>) -> Self {
+        self.add_step(Action::Rollout { service: service.to_owned(), order, at: Target::Hosts(at.into()) })
     }
 
-    /// The stack is removed, said at these nodes.
+    /// Removes the stack at these nodes.
     #[must_use]
     pub fn remove(self, at: impl Into<Vec<HostNo>>) -> Self {
-        self.happens(Action::Remove { at: Target::Hosts(at.into()) })
+        self.add_step(Action::Remove { at: Target::Hosts(at.into()) })
     }
 
-    /// A stack over which handlers panic is deployed at these nodes.
+    /// Deploys a stack that makes handlers panic, at these nodes.
     #[must_use]
-    pub fn poison(self, place: Swallowed, at: impl Into<Vec<HostNo>>) -> Self {
-        self.happens(Action::Poison { at: Target::Hosts(at.into()), place, first: None })
+    pub fn poison(self, place: PoisonStage, at: impl Into<Vec<HostNo>>) -> Self {
+        self.add_step(Action::Poison { at: Target::Hosts(at.into()), place, first: None })
     }
 
-    /// The same, on so many nodes first.
+    /// Deploys a stack that makes handlers panic, with a first wave of `first` nodes.
     #[must_use]
-    pub fn poison_in_waves(self, place: Swallowed, first: u32, at: impl Into<Vec<HostNo>>) -> Self {
-        self.happens(Action::Poison { at: Target::Hosts(at.into()), place, first: Some(first) })
+    pub fn poison_in_waves(self, place: PoisonStage, first: u32, at: impl Into<Vec<HostNo>>) -> Self {
+        self.add_step(Action::Poison { at: Target::Hosts(at.into()), place, first: Some(first) })
     }
 
-    /// A program at each of these nodes writes so many KiB in a loop.
+    /// Starts a program at each of these nodes that writes `kib` KiB in a loop.
     #[must_use]
     pub fn write_loop(self, at: impl Into<Vec<HostNo>>, time: Nanos, every: Nanos, kib: u32) -> Self {
-        self.happens(Action::WriteLoop { at: Target::Hosts(at.into()), time, every, kib })
+        self.add_step(Action::WriteLoop { at: Target::Hosts(at.into()), time, every, kib })
     }
 
-    /// Something is ordered of these nodes.
+    /// Gives these nodes an order, such as a drain or a taint.
     #[must_use]
     pub fn order(self, how: Order, hosts: impl Into<Vec<HostNo>>) -> Self {
-        self.happens(Action::Order { how, hosts: Target::Hosts(hosts.into()) })
+        self.add_step(Action::Order { how, hosts: Target::Hosts(hosts.into()) })
     }
 
-    /// Agents or whole hosts die, or all processes on them; or [`some`] processes anywhere.
+    /// Crashes these hosts, their agents or their processes. With [`some`], it crashes random processes anywhere.
     #[must_use]
     pub fn crash(self, what: Crash, hosts: impl Into<Target>) -> Self {
-        self.happens(Action::Crash { what, hosts: hosts.into() })
+        self.add_step(Action::Crash { what, hosts: hosts.into() })
     }
 
-    /// What is dead starts again.
+    /// Restarts crashed hosts or agents.
     #[must_use]
-    pub fn restart(self, disk: DiskFate, hosts: impl Into<Vec<HostNo>>) -> Self {
-        self.happens(Action::Restart { hosts: Some(Target::Hosts(hosts.into())), disk, version: None })
+    pub fn restart(self, disk: DiskState, hosts: impl Into<Vec<HostNo>>) -> Self {
+        self.add_step(Action::Restart { hosts: Some(Target::Hosts(hosts.into())), disk, version: None })
     }
 
-    /// What is dead starts again, with what was safe, as an agent of this version.
+    /// Restarts crashed hosts or agents with their disks intact, at this wire version.
     #[must_use]
     pub fn restart_as(self, version: WireVersion, hosts: impl Into<Vec<HostNo>>) -> Self {
         let hosts = Some(Target::Hosts(hosts.into()));
-        self.happens(Action::Restart { hosts, disk: DiskFate::Kept, version: Some(version) })
+        self.add_step(Action::Restart { hosts, disk: DiskState::Kept, version: Some(version) })
     }
 
-    /// The network gets worse for these hosts.
+    /// Applies a network fault to these hosts.
     #[must_use]
     pub fn cut(self, how: Cut, hosts: impl Into<Vec<HostNo>>) -> Self {
-        self.happens(Action::Cut { how, hosts: Target::Hosts(hosts.into()) })
+        self.add_step(Action::Cut { how, hosts: Target::Hosts(hosts.into()) })
     }
 
-    /// Cuts around these hosts end; around all, if none is named.
+    /// Ends the cuts of these hosts, or all cuts if the list is empty.
     #[must_use]
     pub fn heal(self, hosts: impl Into<Vec<HostNo>>) -> Self {
         let hosts = hosts.into();
-        self.happens(Action::Heal((!hosts.is_empty()).then_some(Target::Hosts(hosts))))
+        self.add_step(Action::Heal((!hosts.is_empty()).then_some(Target::Hosts(hosts))))
     }
 
-    /// These hosts get worse.
+    /// Applies a disk, clock, CPU or driver fault to these hosts.
     #[must_use]
     pub fn spoil(self, how: Spoil, hosts: impl Into<Vec<HostNo>>) -> Self {
-        self.happens(Action::Spoil { how, hosts: Target::Hosts(hosts.into()) })
+        self.add_step(Action::Spoil { how, hosts: Target::Hosts(hosts.into()) })
     }
 
-    /// At this moment these hosts are left alone, without the others, or all if none is named; within so much time they must
-    /// keep every promise, and then go on keeping it.
+    /// Runs the story. From the current time the `core` hosts are on their own; an empty list means all hosts. They
+    /// must keep every invariant within the given time, and keep it afterwards.
     ///
     /// # Errors
-    /// The promises that were broken, or what is wrong with the story itself.
+    /// The violations of the run, or a parse error in the story.
     pub fn settle(mut self, within: &str, core: impl Into<Vec<HostNo>>) -> Result<(), String> {
         let core = core.into();
         if !core.is_empty() {
-            self = self.happens(Action::Calm { core: Target::Hosts(core) });
+            self = self.add_step(Action::Calm { core: Target::Hosts(core) });
         }
-        let Some(within) = self.understood(read_time(within)) else { return Err(self.wrong.unwrap_or_default()) };
+        let Some(within) = self.ok_or_record(read_time(within)) else { return Err(self.wrong.unwrap_or_default()) };
         if let Some(wrong) = self.wrong {
             return Err(wrong);
         }
@@ -346,10 +346,10 @@ impl Story {
     }
 }
 
-/// A scenario as a story: a test for the file in which it belongs.
+/// Prints a scenario as a story, in the form of a test function.
 #[must_use]
 pub fn tell(scenario: &Scenario) -> String {
-    let mut lines = vec![format!("Story::flock({})", scenario.hosts)];
+    let mut lines = vec![format!("Story::cluster({})", scenario.hosts)];
     let mut say = |line: String| lines.push(format!("    .{line}"));
     if let Some(Recorded { seed, .. }) = &scenario.recorded {
         say(format!("seed({seed})"));
@@ -413,13 +413,13 @@ fn verb(action: &Action) -> String {
             format!("scale({service:?}, {replicas}, {})", hosts(at))
         }
         Action::Rollout { service, order, at } => {
-            format!("rollout({service:?}, RolloutWord::{order:?}, {})", hosts(at))
+            format!("rollout({service:?}, RolloutCommand::{order:?}, {})", hosts(at))
         }
         Action::Remove { at } => format!("remove({})", hosts(at)),
         Action::Order { how, hosts: of } => format!("order({}, {})", order(how), hosts(of)),
-        Action::Poison { at, place, first: None } => format!("poison(Swallowed::{place:?}, {})", hosts(at)),
+        Action::Poison { at, place, first: None } => format!("poison(PoisonStage::{place:?}, {})", hosts(at)),
         Action::Poison { at, place, first: Some(first) } => {
-            format!("poison_in_waves(Swallowed::{place:?}, {first}, {})", hosts(at))
+            format!("poison_in_waves(PoisonStage::{place:?}, {first}, {})", hosts(at))
         }
         Action::WriteLoop { at, time, every, kib } => {
             format!("write_loop({}, ms({}), ms({}), {kib})", hosts(at), time / MS, every / MS)
@@ -430,11 +430,11 @@ fn verb(action: &Action) -> String {
             format!("crash(Crash::InTurn {{ within: ms({within}), down: ms({down}), version: {version} }}, {hosts})")
         }
         Action::Crash { what, hosts: of } => format!("crash(Crash::{what:?}, {})", hosts(of)),
-        Action::Restart { hosts: of, disk: DiskFate::Kept, version: Some(version) } => {
+        Action::Restart { hosts: of, disk: DiskState::Kept, version: Some(version) } => {
             format!("restart_as({}, {})", wire(*version), of.as_ref().map_or_else(|| "[]".to_owned(), hosts))
         }
         Action::Restart { hosts: of, disk, version: _ } => {
-            format!("restart(DiskFate::{disk:?}, {})", of.as_ref().map_or_else(|| "[]".to_owned(), hosts))
+            format!("restart(DiskState::{disk:?}, {})", of.as_ref().map_or_else(|| "[]".to_owned(), hosts))
         }
         Action::Cut { how, hosts: of } => format!("cut({}, {})", cut(*how), hosts(of)),
         Action::Heal(of) => format!("heal({})", of.as_ref().map_or_else(|| "[]".to_owned(), hosts)),

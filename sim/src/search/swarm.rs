@@ -1,37 +1,41 @@
-//! Swarm testing: each seed draws a scenario of its own. Whole kinds of fault are switched off, the others get wildly
+//! Swarm testing: each seed generates its own scenario. Whole kinds of fault are switched off and the others get very
 //! different rates, so that no kind hides another (Groce et al., "Swarm Testing", ISSTA 2012).
 //!
-//! A run has two phases, as in TigerBeetle's simulator. In the first faults rage and only what must hold at every moment is
-//! demanded. Then a core is drawn, its faults end, all others stand still for good, and within bounded time the core must
-//! keep every promise by itself. Drawing must never look at anything but the seed.
+//! A run has two phases, as in TigerBeetle's simulator. The first injects faults and checks only the invariants that
+//! must always hold. Then a random core of hosts is healed and all others are paused forever. The core must keep every
+//! invariant by itself within a bounded time. A scenario depends on nothing but its seed.
 
-mod apart;
+mod features;
 
-use apart::{canaries, chores, differ, learnt, lone, marks, patience, priorities, ratios, rules, undone};
 use dunlin_core::jobs::cron::parse;
 use dunlin_gossip::model::{
-    Canary, Cron, FailureAction, Job, Missed, Overlap, Promotion, Resources, RolloutPolicy, UpdateOrder, UpdatePolicy,
+    Canary, Cron, FailureAction, Job, MissedPolicy, Overlap, Promotion, Resources, RolloutPolicy, UpdateOrder,
+    UpdatePolicy,
 };
 use dunlin_gossip::rng::{Ratio, Rng, Seed};
 use dunlin_gossip::time::Duration;
 use dunlin_gossip::wire::WireVersion;
+use features::{
+    add_global_job, add_learnt_usage, add_placement_rule, add_taints_and_labels, add_undo, canaries, limit_job_retries,
+    priorities, require_majority, tolerate_failures, vary_hosts,
+};
 
 use crate::scenario::latency::preset;
 use crate::scenario::{
-    Action, Count, Crash, Cut, DiskFate, Files, Limits, Order, RolloutWord, Scenario, ServiceLine, Spoil, Start, Step,
-    Target, Zones, policy,
+    Action, Count, Crash, Cut, DiskState, Files, Limits, Order, RolloutCommand, Scenario, ServiceLine, Spoil, Start,
+    Step, Target, Zones, policy,
 };
 use crate::world::net::Conditions;
 use crate::world::queue::{MS, Nanos, SECOND};
 use crate::world::workload::Behaviour;
 
-/// The first write.
+/// The time of the first write.
 const FIRST: Nanos = 12 * SECOND;
-/// The core has so long to come to terms, and in addition the time of a rollout. A flock that lost half of its members waits 30 s before it takes over, and the
-/// longest silence in between is that of a sync.
+/// The time that the core has to converge, not counting a rollout. A cluster that lost half of its members waits 30 s
+/// before a takeover, and the longest idle wait besides that is the sync interval.
 const SETTLE: Nanos = 120 * SECOND;
 
-/// What operators say: a process that does not end after so long is killed, and one is probed so often.
+/// The stop grace period and the health check interval of the simulated services.
 const GRACE_MS: u64 = 5_000;
 const PROBED_WITHIN_MS: u64 = 2_000;
 
@@ -83,24 +87,24 @@ enum Kind {
     Operators,
 }
 
-/// What the swarm tries, for listings.
+/// The description of the swarm in scenario listings.
 pub(crate) const ABOUT: &str =
     "every seed draws hosts, network, services and faults of its own; in the end a core must settle without the rest";
 
-/// The scenario of a seed, with at most so many hosts.
+/// Generates the scenario of a seed, with at most `most_hosts` hosts.
 #[must_use]
 pub(crate) fn draw(seed: u64, most_hosts: u32) -> Scenario {
     let mut draw = Draw { rng: Seed(seed).split("swarm").rng(), steps: Vec::new() };
     let mut scenario = draw.scenario(seed, most_hosts.max(1));
-    ratios(&mut scenario.services, Seed(seed).split("ratios").rng());
-    learnt(&mut scenario, Seed(seed).split("learnt").rng());
-    differ(&mut scenario, Seed(seed).split("hosts that differ").rng());
-    rules(&mut scenario, Seed(seed).split("rules").rng());
-    patience(&mut scenario.services, Seed(seed).split("patience").rng());
-    marks(&mut scenario, Seed(seed).split("marks").rng());
+    tolerate_failures(&mut scenario.services, Seed(seed).split("ratios").rng());
+    add_learnt_usage(&mut scenario, Seed(seed).split("learnt").rng());
+    vary_hosts(&mut scenario, Seed(seed).split("hosts that differ").rng());
+    add_placement_rule(&mut scenario, Seed(seed).split("rules").rng());
+    limit_job_retries(&mut scenario.services, Seed(seed).split("patience").rng());
+    add_taints_and_labels(&mut scenario, Seed(seed).split("marks").rng());
     canaries(&mut scenario.services, Seed(seed).split("canaries").rng());
-    chores(&mut scenario, Seed(seed).split("chores").rng());
-    undone(&mut scenario, Seed(seed).split("undone").rng());
+    add_global_job(&mut scenario, Seed(seed).split("chores").rng());
+    add_undo(&mut scenario, Seed(seed).split("undone").rng());
     scenario
 }
 
@@ -120,18 +124,18 @@ impl Draw {
         let zones = self.zones(hosts);
         let network = self.network();
         let mut services = self.services(hosts);
-        let rage = self.rng.range(20..70) * SECOND;
-        self.writes(&services, rage);
-        self.faults(hosts, rage);
-        self.versions(hosts, rage, Seed(seed).split("versions").rng());
+        let fault_time = self.rng.range(20..70) * SECOND;
+        self.writes(&services, fault_time);
+        self.faults(hosts, fault_time);
+        self.versions(hosts, fault_time, Seed(seed).split("versions").rng());
         priorities(&mut services, Seed(seed).split("priorities").rng());
-        self.rollouts(&mut services, rage, Seed(seed).split("rollouts").rng());
+        self.rollouts(&mut services, fault_time, Seed(seed).split("rollouts").rng());
         self.jobs(&mut services, Seed(seed).split("jobs").rng());
         self.crons(&mut services, Seed(seed).split("crons").rng());
-        lone(&mut services, Seed(seed).split("lone").rng());
-        let is_ordered = self.orders(hosts, rage, Seed(seed).split("orders").rng());
-        let calm = FIRST + rage;
-        // What leaves drained hosts does so slot by slot, like a rollout.
+        require_majority(&mut services, Seed(seed).split("lone").rng());
+        let is_ordered = self.orders(hosts, fault_time, Seed(seed).split("orders").rng());
+        let calm = FIRST + fault_time;
+        // Replicas leave drained hosts slot by slot, like a rollout.
         let settle = SETTLE + rollout(&services) * if is_ordered { 2 } else { 1 };
         let core = if self.rng.below(2) == 0 { hosts } else { self.some(hosts) };
         self.push(calm, Action::Calm { core: fixed(core) });
@@ -173,7 +177,7 @@ impl Draw {
         self.steps.push(Step { at, action });
     }
 
-    /// Small flocks break in ways that large ones hide.
+    /// Picks the cluster size. Small clusters are favoured, because they fail in ways that large ones hide.
     fn hosts(&mut self, most: u32) -> u32 {
         let most = u64::from(most);
         let drawn = match self.rng.below(3) {
@@ -184,7 +188,7 @@ impl Draw {
         u32::try_from(drawn.min(most)).unwrap_or(1)
     }
 
-    /// One to all, small numbers more often.
+    /// Picks a number from 1 to `hosts`, favouring small numbers.
     fn some(&mut self, hosts: u32) -> u32 {
         let most = if self.rng.below(2) == 0 { hosts.div_ceil(3) } else { hosts };
         1 + u32::try_from(self.rng.below(u64::from(most))).unwrap_or(0)
@@ -234,10 +238,10 @@ impl Draw {
             .collect()
     }
 
-    fn writes(&mut self, services: &[ServiceLine], rage: Nanos) {
+    fn writes(&mut self, services: &[ServiceLine], fault_time: Nanos) {
         self.push(FIRST, Action::Deploy { at: Target::ONE, files: Files::Different });
         for _ in 0..self.rng.below(6) {
-            let at = FIRST + self.rng.below(rage / MS) * MS;
+            let at = FIRST + self.rng.below(fault_time / MS) * MS;
             let deploy = Action::Deploy { at: Target::ONE, files: Files::Different };
             match self.rng.below(4) {
                 0 => {
@@ -256,13 +260,13 @@ impl Draw {
         }
     }
 
-    /// For each kind that is on, some faults at moments of their own; most end before the calm, some do not.
-    fn faults(&mut self, hosts: u32, rage: Nanos) {
+    /// Adds a few faults of each enabled kind at random times. Most end before the calm phase, but not all.
+    fn faults(&mut self, hosts: u32, fault_time: Nanos) {
         let on = self.rng.range(1..7);
         let kinds: Vec<Kind> = KINDS.iter().copied().filter(|_| self.rng.below(KINDS.len() as u64) < on).collect();
         for kind in kinds {
             for _ in 0..self.rng.range(1..5) {
-                let at = FIRST + self.rng.below(rage / MS) * MS;
+                let at = FIRST + self.rng.below(fault_time / MS) * MS;
                 let lasts = self.pick(&[100, 900, 1_500, 5_000, 20_000, 60_000]) * MS;
                 let some = fixed(self.some(hosts));
                 self.fault(kind, at, lasts, some);
@@ -270,12 +274,12 @@ impl Draw {
         }
     }
 
-    /// In one flock of four agents go to the next version of the wire, some of them back. Drawn apart: whatever else a seed
-    /// draws stays as it was before there were versions.
-    fn versions(&mut self, hosts: u32, rage: Nanos, rng: Rng) {
+    /// In one of four clusters, upgrades agents to the next wire version and downgrades some. It uses a separate
+    /// generator, so it does not affect the seed's other choices.
+    fn versions(&mut self, hosts: u32, fault_time: Nanos, rng: Rng) {
         let mut rng = std::mem::replace(&mut self.rng, rng);
         for _ in 0..self.pick(&[0, 0, 0, 3]) {
-            let at = FIRST + self.rng.below(rage / MS) * MS;
+            let at = FIRST + self.rng.below(fault_time / MS) * MS;
             let version = Some(self.pick(&[WireVersion::NEXT, WireVersion::NEXT, WireVersion::CURRENT]));
             let within = self.pick(&[900, 5_000, 20_000]) * MS;
             let down = self.pick(&[100, 500, 3_000]) * MS;
@@ -285,9 +289,9 @@ impl Draw {
         std::mem::swap(&mut self.rng, &mut rng);
     }
 
-    /// One service of three says how it goes over to a new version, one version may be bad, and people say things about
-    /// rollouts. Drawn apart, likewise.
-    fn rollouts(&mut self, services: &mut [ServiceLine], rage: Nanos, rng: Rng) {
+    /// Gives one in three services a rollout policy, perhaps a bad version, and rollout commands. It uses a separate
+    /// generator.
+    fn rollouts(&mut self, services: &mut [ServiceLine], fault_time: Nanos, rng: Rng) {
         let mut rng = std::mem::replace(&mut self.rng, rng);
         for line in services {
             if self.rng.below(3) > 0 {
@@ -308,21 +312,21 @@ impl Draw {
                 }
                 _ => None,
             };
-            line.rollout = RolloutPolicy { update, rollback: policy::back(update), canary };
+            line.rollout = RolloutPolicy { update, rollback: policy::rollback_policy(update), canary };
             if update.on_failure != FailureAction::Retry {
                 line.behaviour.bad_version = self.pick(&[0, 2, 3]);
             }
             for _ in 0..self.rng.below(3) {
-                let at = FIRST + self.rng.below(rage / MS) * MS;
-                let undo = RolloutWord::Undo { to: None };
-                let order = self.pick(&[RolloutWord::Pause, RolloutWord::Resume, RolloutWord::Promote, undo]);
+                let at = FIRST + self.rng.below(fault_time / MS) * MS;
+                let undo = RolloutCommand::Undo { to: None };
+                let order = self.pick(&[RolloutCommand::Pause, RolloutCommand::Resume, RolloutCommand::Promote, undo]);
                 self.push(at, Action::Rollout { service: line.name.clone(), order, at: Target::ONE });
             }
         }
         std::mem::swap(&mut self.rng, &mut rng);
     }
 
-    /// In one flock of three one service is a job. Drawn apart, likewise.
+    /// In one of three clusters, turns one service into a job. It uses a separate generator.
     fn jobs(&mut self, services: &mut [ServiceLine], rng: Rng) {
         let mut rng = std::mem::replace(&mut self.rng, rng);
         let index = usize::try_from(self.rng.below(9)).unwrap_or(usize::MAX);
@@ -335,7 +339,7 @@ impl Draw {
         std::mem::swap(&mut self.rng, &mut rng);
     }
 
-    /// In one flock of three one service is due each minute. Drawn apart, likewise.
+    /// In one of three clusters, turns one service into a cron that is due each minute. It uses a separate generator.
     fn crons(&mut self, services: &mut [ServiceLine], rng: Rng) {
         let mut rng = std::mem::replace(&mut self.rng, rng);
         let index = usize::try_from(self.rng.below(9)).unwrap_or(usize::MAX);
@@ -345,7 +349,7 @@ impl Draw {
             line.rollout = RolloutPolicy::default();
             line.cron = Some(Cron {
                 overlap: self.pick(&[Overlap::Allow, Overlap::Forbid, Overlap::Replace]),
-                missed: self.pick(&[Missed::RunOnce, Missed::RunOnce, Missed::Skip]),
+                missed: self.pick(&[MissedPolicy::RunOnce, MissedPolicy::RunOnce, MissedPolicy::Skip]),
                 history: self.pick(&[1, 3]),
                 ..Cron::of(calendar, Job::default())
             });
@@ -353,12 +357,12 @@ impl Draw {
         std::mem::swap(&mut self.rng, &mut rng);
     }
 
-    /// In one flock of three hosts are drained and cordoned, and some are not any more later. Drawn apart, like versions.
-    fn orders(&mut self, hosts: u32, rage: Nanos, rng: Rng) -> bool {
+    /// In one of three clusters, drains or cordons hosts and undoes some of that. It uses a separate generator.
+    fn orders(&mut self, hosts: u32, fault_time: Nanos, rng: Rng) -> bool {
         let mut rng = std::mem::replace(&mut self.rng, rng);
         let count = self.pick(&[0, 0, 1, 0, 0, 4]);
         for _ in 0..count {
-            let at = FIRST + self.rng.below(rage / MS) * MS;
+            let at = FIRST + self.rng.below(fault_time / MS) * MS;
             let deadline = self.pick(&[None, None, Some(0), Some(2 * SECOND), Some(20 * SECOND)]);
             let (order, back) = match self.rng.below(4) {
                 0 => (Order::Cordon, Order::Uncordon),
@@ -385,22 +389,22 @@ impl Draw {
         match kind {
             Kind::Agents => {
                 self.push(at, crash(Crash::Agents));
-                self.push(end, restart(DiskFate::Kept));
+                self.push(end, restart(DiskState::Kept));
             }
             Kind::Hosts => {
                 self.push(at, crash(Crash::Hosts));
-                self.push(end, restart(DiskFate::Kept));
+                self.push(end, restart(DiskState::Kept));
             }
             Kind::Processes => self.push(at, crash(Crash::Processes)),
             Kind::OldDisks => {
                 self.push(at, spoil(Spoil::SaveDisk));
                 self.push(end, crash(Crash::Hosts));
-                let disk = self.pick(&[DiskFate::Old, DiskFate::OldAndSlow]);
+                let disk = self.pick(&[DiskState::Old, DiskState::OldAndSlow]);
                 self.push(end + 5 * SECOND, restart(disk));
             }
             Kind::LostDisks => {
                 self.push(at, Action::Crash { what: Crash::Hosts, hosts: Target::ONE });
-                self.push(end, restart(DiskFate::Lost));
+                self.push(end, restart(DiskState::Lost));
             }
             Kind::Partition => self.cut_for(at, end, cut(Cut::Apart)),
             Kind::OneWay => {
@@ -459,7 +463,7 @@ impl Draw {
     }
 }
 
-/// How long a new revision takes at most to go through all slots, one after the other.
+/// The longest time that a rollout takes through all slots, one after another.
 fn rollout(services: &[ServiceLine]) -> Nanos {
     let slots = |line: &ServiceLine| match line.replicas {
         Count::Fixed(count) => u64::from(count),

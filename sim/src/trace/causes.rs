@@ -1,9 +1,9 @@
-//! What led to broken promises: who came to know what of the replicas and hosts that they are about, who did what, and by which messages
-//! they were told.
+//! Finds the causes of broken promises: what each host did or learned about the affected replicas and hosts, and which
+//! messages told it.
 //!
-//! No run keeps this for later: it would be nearly all that is said in a flock. But a seed takes the same course each time. So a run that
-//! broke promises is had once more, and what to look for is known by then. How much is kept depends on that alone, and neither on the
-//! size of the flock nor on how long after its cause a promise was judged.
+//! A run cannot keep this data for later, because it would be nearly all of the cluster's traffic. But runs are
+//! deterministic, so a run that broke promises is repeated, this time tracking only the affected replicas and hosts.
+//! The amount of data depends only on what is tracked, not on the cluster size or on how late a violation was detected.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -19,121 +19,126 @@ use dunlin_names::NameChange;
 use crate::check::answers::Answers;
 use crate::check::truth::Truth;
 use crate::scenario::{Scenario, Target};
-use crate::trace::chronicle::{Kind, Message, Note, Past};
-use crate::trace::concern::Concern;
-use crate::trace::progress::Watch;
+use crate::trace::progress::ProgressCounters;
+use crate::trace::run_log::{Causes, Kind, Message, Note};
+use crate::trace::scope::ViolationScope;
 use crate::world::World;
 use crate::world::event::Event;
 use crate::world::host_names::HostNames;
 use crate::world::net::HostNo;
 use crate::world::queue::{Nanos, SECOND};
 
-/// The last news of each replica or host are kept: ten from each of 10,000 hosts.
-const MAX_NEWS: usize = 100_000;
-/// So many hosts are looked at.
+/// The number of observations kept per replica or host: ten from each of 10,000 hosts.
+const MAX_OBSERVATIONS: usize = 100_000;
+/// The maximum number of tracked hosts.
 const MAX_HOSTS: usize = 64;
-/// Of so many messages it is known when they were sent: those of some seconds.
+/// The number of sent messages that are remembered, which covers a few seconds.
 const MAX_SENT: usize = 1 << 18;
-/// So much is drawn: hosts, of these such as the promise is about, messages, and things that hosts did or came to know.
+/// Limits for one diagram: hosts, affected hosts among them, messages, and notes on what hosts did or learned.
 const LANES: usize = 8;
-const CONCERNED: usize = 5;
+const AFFECTED: usize = 5;
 const MESSAGES: usize = 30;
 const NOTES: usize = 30;
-/// and so many things that were done to them.
-const STRIKES: usize = 10;
-/// Who finds a host silent has asked it in vain so often, and not longer ago than this.
-const ASKED: usize = 2;
-const PATIENCE: Nanos = 3 * SECOND;
+/// The maximum number of faults in one diagram.
+const FAULTS: usize = 10;
+/// When a host finds another unresponsive, the diagram shows this many of its last messages to it, up to this age.
+const UNANSWERED: usize = 2;
+const UNANSWERED_AGE: Nanos = 3 * SECOND;
 
-/// What a host did or came to know.
+/// Something that a host did or learned.
 #[derive(Clone, Debug)]
-struct News {
+struct Observation {
     at: Nanos,
     host: HostNo,
     text: String,
-    /// The message that told it, or those that it had sent in vain.
+    /// The message that the host learned it from, or its own messages that got no reply.
     messages: Vec<Message>,
 }
 
-/// What happened to a replica or a host, by all who heard of it.
+/// The observations of all hosts about one replica or host.
 #[derive(Clone, Debug, Default)]
-struct Tale {
-    news: VecDeque<News>,
-    /// Of a replica: on which hosts it was, and when something was heard of it there last.
-    homes: BTreeMap<HostNo, Nanos>,
+struct History {
+    observations: VecDeque<Observation>,
+    /// For a replica, the hosts that it was on, each with the last time that it was seen there.
+    locations: BTreeMap<HostNo, Nanos>,
 }
 
-impl Tale {
-    fn tell(&mut self, news: News) {
-        if self.news.len() == MAX_NEWS {
-            self.news.pop_front();
+impl History {
+    fn push(&mut self, entry: Observation) {
+        if self.observations.len() == MAX_OBSERVATIONS {
+            self.observations.pop_front();
         }
-        self.news.push_back(news);
+        self.observations.push_back(entry);
     }
 
-    /// Where a replica was: where it was lost, then the last that had it since.
-    fn homes(&self, lost: Nanos) -> Vec<HostNo> {
-        let mut homes: Vec<(Nanos, HostNo)> = self.homes.iter().map(|(host, at)| (*at, *host)).collect();
-        homes.sort_unstable();
-        let before = homes.partition_point(|(at, _)| *at <= lost);
-        let since = homes.split_off(before);
-        homes.last().into_iter().chain(since.iter().rev()).map(|(_, host)| *host).collect()
+    /// Returns the replica's hosts: the one where it was lost, then the later ones, newest first.
+    fn locations(&self, lost: Nanos) -> Vec<HostNo> {
+        let mut locations: Vec<(Nanos, HostNo)> = self.locations.iter().map(|(host, at)| (*at, *host)).collect();
+        locations.sort_unstable();
+        let before = locations.partition_point(|(at, _)| *at <= lost);
+        let since = locations.split_off(before);
+        locations.last().into_iter().chain(since.iter().rev()).map(|(_, host)| *host).collect()
     }
 }
 
-/// All that is looked for, in a run that is had again.
+/// Tracks the affected replicas and hosts during the repeated run.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Trails {
-    /// What was before led to nothing.
+pub(crate) struct CauseTracker {
+    /// Events before this time cannot be a cause and are ignored.
     since: Nanos,
     names: HostNames,
-    replicas: BTreeMap<ReplicaKey, Tale>,
-    hosts: BTreeMap<HostNo, Tale>,
-    /// What was sent last, each with a hash of what it says.
+    replicas: BTreeMap<ReplicaKey, History>,
+    hosts: BTreeMap<HostNo, History>,
+    /// The most recently sent messages, each with a hash of its bytes.
     sent: VecDeque<(u64, Message)>,
-    /// What arrives just now: from whom, unless its link is gone, for whom, and that hash.
+    /// The message being delivered: its sender (unless the link is gone), its receiver and its hash.
     arriving: Option<(Option<HostNo>, HostNo, u64)>,
 }
 
-/// What led to each of the promises that a run broke, by having that run again up to the last of them.
-pub(crate) fn look_back(scenario: Arc<Scenario>, seed: Seed, mut concerns: Vec<Concern>, watch: &Watch) -> Vec<Past> {
-    let Some(last) = concerns.iter().map(|concern| concern.at).max() else { return Vec::new() };
-    concerns.sort_by_key(|concern| concern.at);
-    watch.begins(last);
+/// Repeats a run up to its last broken promise and returns the causes of each one.
+pub(crate) fn find_causes(
+    scenario: Arc<Scenario>,
+    seed: Seed,
+    mut scopes: Vec<ViolationScope>,
+    watch: &ProgressCounters,
+) -> Vec<Causes> {
+    let Some(last) = scopes.iter().map(|scope| scope.at).max() else { return Vec::new() };
+    scopes.sort_by_key(|scope| scope.at);
+    watch.start_seed(last);
     let mut world = World::new(scenario, seed);
-    world.follow(&concerns);
+    world.start_tracking(&scopes);
     let mut pasts = Vec::new();
-    for concern in &concerns {
-        while world.now < concern.at {
+    for scope in &scopes {
+        while world.now < scope.at {
             let before = world.now;
-            world.advance((concern.at - before).min(SECOND));
-            watch.reaches(before, world.now);
+            world.advance((scope.at - before).min(SECOND));
+            watch.advance(before, world.now);
         }
-        pasts.extend(world.led_to(concern));
+        pasts.extend(world.causes_of(scope));
     }
-    pasts.sort_by_key(|past| past.violation);
+    pasts.sort_by_key(|causes| causes.violation);
     pasts
 }
 
 impl World {
-    /// From now on it is noted what these are about.
-    fn follow(&mut self, concerns: &[Concern]) {
-        let mut trails = Trails {
-            since: concerns.iter().map(|concern| concern.since).min().unwrap_or(0),
+    /// Starts tracking the replicas and hosts of these violations.
+    fn start_tracking(&mut self, scopes: &[ViolationScope]) {
+        let mut tracker = CauseTracker {
+            since: scopes.iter().map(|scope| scope.since).min().unwrap_or(0),
             names: HostNames::new(&self.hosts),
-            replicas: concerns.iter().flat_map(|of| &of.replicas).map(|of| (of.clone(), Tale::default())).collect(),
-            hosts: concerns.iter().flat_map(|of| &of.hosts).map(|of| (*of, Tale::default())).collect(),
-            ..Trails::default()
+            replicas: scopes.iter().flat_map(|of| &of.replicas).map(|of| (of.clone(), History::default())).collect(),
+            hosts: scopes.iter().flat_map(|of| &of.hosts).map(|of| (*of, History::default())).collect(),
+            ..CauseTracker::default()
         };
-        trails.find(self.now, &self.truth);
-        self.checks.trails = Some(Box::new(trails));
+        tracker.record_locations(self.now, &self.truth);
+        self.checks.tracker = Some(Box::new(tracker));
     }
 
-    /// Something happens. If a message arrives, what its agent says next is what it was told.
-    pub(crate) fn follow_event(&mut self, event: &Event) {
+    /// Tracks a simulator event. If it delivers a message, the receiver's next outputs are attributed to that message.
+    pub(crate) fn track_event(&mut self, event: &Event) {
         let Self { checks, net, truth, now, .. } = self;
-        let Some(trails) = &mut checks.trails else { return };
-        trails.arriving = match event {
+        let Some(tracker) = &mut checks.tracker else { return };
+        tracker.arriving = match event {
             Event::Packet { from, to, bytes, .. } => Some((Some(*from), *to, hash64(bytes))),
             Event::Frame { link, to, frame } => {
                 let from = net.links.get(*link).map(|link| link.ends[1 - link.end_of(*to)]);
@@ -141,30 +146,30 @@ impl World {
             }
             _ => None,
         };
-        // Whatever is struck now had them until now.
+        // A timeline step may kill replicas, so record where they are first.
         if matches!(event, Event::Step(_)) {
-            trails.find(*now, truth);
+            tracker.record_locations(*now, truth);
         }
     }
 
-    /// A core says something.
-    pub(crate) fn follow_output(&mut self, by: HostNo, output: &Output) {
+    /// Tracks an output of the node on host `by`.
+    pub(crate) fn track_output(&mut self, by: HostNo, output: &Output) {
         let Self { checks, by_id, answers, now, .. } = self;
-        let Some(trails) = &mut checks.trails else { return };
+        let Some(tracker) = &mut checks.tracker else { return };
         match output {
             Output::Event(event) => {
                 let about = event.node.and_then(|node| by_id.get(&node).copied());
-                trails.event(*now, by, about, event);
+                tracker.event(*now, by, about, event);
             }
             Output::Names(change) => {
-                let replicas: Vec<ReplicaKey> = trails.replicas.keys().cloned().collect();
+                let replicas: Vec<ReplicaKey> = tracker.replicas.keys().cloned().collect();
                 for replica in replicas {
-                    for (node, is_told) in changed(answers, by, &replica, change) {
+                    for (node, is_told) in changed_answers(answers, by, &replica, change) {
                         let on =
-                            by_id.get(&node).map_or_else(String::new, |on| format!(" on {}", trails.names.of(*on)));
-                        let word = if is_told { "answers" } else { "answers no more" };
-                        let (text, messages) = (format!("{word} with {replica}{on}"), trails.told(by));
-                        trails.tell_of(&replica, News { at: *now, host: by, text, messages });
+                            by_id.get(&node).map_or_else(String::new, |on| format!(" on {}", tracker.names.of(*on)));
+                        let word = if is_told { "answers" } else { "no longer answers" };
+                        let (text, messages) = (format!("{word} with {replica}{on}"), tracker.incoming_message(by));
+                        tracker.observe_replica(&replica, Observation { at: *now, host: by, text, messages });
                     }
                 }
             }
@@ -172,59 +177,61 @@ impl World {
         }
     }
 
-    /// A message leaves.
-    pub(crate) fn on_its_way(&mut self, bytes: &[u8], message: Message) {
-        let Some(trails) = &mut self.checks.trails else { return };
-        if trails.sent.len() == MAX_SENT {
-            trails.sent.pop_front();
+    /// Records that a message was sent.
+    pub(crate) fn track_send(&mut self, bytes: &[u8], message: Message) {
+        let Some(tracker) = &mut self.checks.tracker else { return };
+        if tracker.sent.len() == MAX_SENT {
+            tracker.sent.pop_front();
         }
-        trails.sent.push_back((hash64(bytes), message));
+        tracker.sent.push_back((hash64(bytes), message));
     }
 
-    /// What arrives just now is taken at this moment, or by nobody, whatever was expected when it left.
-    pub(crate) fn arrives(&mut self, at: Option<Nanos>) {
+    /// Records when the message being delivered is actually received, or `None` if it never is. This replaces the
+    /// estimate made when it was sent.
+    pub(crate) fn track_arrival(&mut self, at: Option<Nanos>) {
         let now = self.now;
-        self.checks.trails.iter_mut().for_each(|trails| trails.arrives(now, at));
+        self.checks.tracker.iter_mut().for_each(|tracker| tracker.track_arrival(now, at));
     }
 
-    /// What has led to a promise's being broken, now that it has come to that.
-    fn led_to(&self, concern: &Concern) -> Option<Past> {
-        let mut past = self.checks.trails.as_ref()?.past(concern);
-        let mut struck: Vec<Note> = Vec::new();
-        for step in self.faults.script.iter().filter(|step| (concern.since..=concern.at).contains(&step.at)) {
+    /// Returns the causes of a violation. Call it once the run has reached the time of the violation.
+    fn causes_of(&self, scope: &ViolationScope) -> Option<Causes> {
+        let mut causes = self.checks.tracker.as_ref()?.collect_causes(scope);
+        let mut fault_notes: Vec<Note> = Vec::new();
+        for step in self.faults.script.iter().filter(|step| (scope.since..=scope.at).contains(&step.at)) {
             let mut action = step.action.clone();
             let text = action.word().to_owned();
             let Some(Target::Hosts(hosts)) = action.target() else { continue };
-            let drawn = hosts.iter().filter(|host| past.hosts.contains(host));
-            struck.extend(drawn.map(|host| Note { at: step.at, host: *host, text: text.clone() }));
+            let drawn = hosts.iter().filter(|host| causes.hosts.contains(host));
+            fault_notes.extend(drawn.map(|host| Note { at: step.at, host: *host, text: text.clone() }));
         }
-        let first = struck.len().saturating_sub(STRIKES);
-        past.notes.extend(struck.drain(first..));
-        past.notes.sort_by_key(|note| note.at);
-        past.messages.sort_by_key(|message| message.sent);
-        let Past { hosts, messages, notes, .. } = &mut past;
+        let first = fault_notes.len().saturating_sub(FAULTS);
+        causes.notes.extend(fault_notes.drain(first..));
+        causes.notes.sort_by_key(|note| note.at);
+        causes.messages.sort_by_key(|message| message.sent);
+        let Causes { hosts, messages, notes, .. } = &mut causes;
         let ends = |host: &HostNo| messages.iter().any(|message| message.from == *host || message.to == *host);
         hosts.retain(|host| ends(host) || notes.iter().any(|note| note.host == *host));
         hosts.sort_unstable();
-        (!past.hosts.is_empty()).then_some(past)
+        (!causes.hosts.is_empty()).then_some(causes)
     }
 }
 
-/// Where a node answers otherwise with a replica than before: on which nodes, and whether it answers with it there now.
-fn changed(answers: &Answers, by: HostNo, replica: &ReplicaKey, change: &NameChange) -> Vec<(NodeId, bool)> {
+/// Returns the nodes whose instance of `replica` a change adds to (true) or removes from (false) the DNS answers of
+/// `by`.
+fn changed_answers(answers: &Answers, by: HostNo, replica: &ReplicaKey, change: &NameChange) -> Vec<(NodeId, bool)> {
     let (service, instances, places) = match change {
         NameChange::Service { service, instances, .. } => (service, instances.as_slice(), None),
-        NameChange::Places { service, places, instances } => (service, instances.as_slice(), Some(places)),
+        NameChange::Partial { service, places, instances } => (service, instances.as_slice(), Some(places)),
         NameChange::ServiceGone(service) => (service, &[][..], None),
         NameChange::Node { .. } | NameChange::NodeGone(_) => return Vec::new(),
     };
     if *service != replica.service {
         return Vec::new();
     }
-    // With what is on a suspect node it answers only while it knows of nobody else.
-    let has_others = instances.iter().any(|of| !of.doubtful)
+    // A node answers with an instance on a suspect node only if it knows no other instance.
+    let has_others = instances.iter().any(|of| !of.is_suspect)
         || answers.by(by, service, ..).any(|place| places.is_some_and(|told| !told.contains(place)));
-    let answered = instances.iter().filter(|of| of.slot == replica.slot && !(of.doubtful && has_others));
+    let answered = instances.iter().filter(|of| of.slot == replica.slot && !(of.is_suspect && has_others));
     let now: BTreeSet<NodeId> = answered.map(|of| of.node).collect();
     let of_slot = |(slot, node): &(Slot, NodeId)| (*slot == replica.slot).then_some(*node);
     let mut nodes: BTreeSet<NodeId> = match places {
@@ -237,86 +244,88 @@ fn changed(answers: &Answers, by: HostNo, replica: &ReplicaKey, change: &NameCha
     told.filter(|(node, is_told)| has(*node) != *is_told).collect()
 }
 
-impl Trails {
-    /// Sees where replicas run.
-    fn find(&mut self, at: Nanos, truth: &Truth) {
+impl CauseTracker {
+    /// Records where the tracked replicas run.
+    fn record_locations(&mut self, at: Nanos, truth: &Truth) {
         let replicas: Vec<ReplicaKey> = self.replicas.keys().cloned().collect();
         for replica in replicas {
             let on = truth.runs.get(&replica).into_iter().flatten();
-            on.for_each(|run| self.is_on(at, &replica, run.host));
+            on.for_each(|run| self.record_location(at, &replica, run.host));
         }
     }
 
-    /// A replica is on a host, which is looked at from now on.
-    fn is_on(&mut self, at: Nanos, replica: &ReplicaKey, host: HostNo) {
-        let Some(tale) = self.replicas.get_mut(replica) else { return };
-        tale.homes.insert(host, at);
+    /// Records that a replica is on a host, and starts tracking that host.
+    fn record_location(&mut self, at: Nanos, replica: &ReplicaKey, host: HostNo) {
+        let Some(history) = self.replicas.get_mut(replica) else { return };
+        history.locations.insert(host, at);
         if self.hosts.len() < MAX_HOSTS {
             self.hosts.entry(host).or_default();
         }
     }
 
-    fn tell_of(&mut self, replica: &ReplicaKey, news: News) {
-        if let Some(tale) = self.replicas.get_mut(replica).filter(|_| news.at >= self.since) {
-            tale.tell(news);
+    fn observe_replica(&mut self, replica: &ReplicaKey, entry: Observation) {
+        if let Some(history) = self.replicas.get_mut(replica).filter(|_| entry.at >= self.since) {
+            history.push(entry);
         }
     }
 
-    /// The message that arrives just now, by its place among those that were sent: of equal ones the last that can be.
+    /// Returns the index in `sent` of the message being delivered. Of identical messages, it is the last that `can_be`
+    /// accepts.
     fn arriving(&self, can_be: impl Fn(&Message) -> bool) -> Option<usize> {
         let (from, to, says) = self.arriving?;
         let is_meant = |message: &Message| message.to == to && from.is_none_or(|from| message.from == from);
         self.sent.iter().rposition(|(hash, message)| *hash == says && is_meant(message) && can_be(message))
     }
 
-    fn arrives(&mut self, now: Nanos, at: Option<Nanos>) {
-        // What was expected by now; or what a cut held up, which counted as not taken until it comes.
+    fn track_arrival(&mut self, now: Nanos, at: Option<Nanos>) {
+        // Match a message that was due by now, or one that a cut delayed and that counted as not received until now.
         let place = self.arriving(|message| message.arrives.map_or_else(|| at.is_some(), |due| due <= now));
         let Some((_, message)) = place.and_then(|place| self.sent.get_mut(place)) else { return };
         let before = *message;
         message.arrives = at;
-        // Who had asked a silent host remembers it already.
-        let news = self.hosts.get_mut(&before.to).into_iter().flat_map(|tale| tale.news.iter_mut().rev());
-        let since = news.take_while(|news| news.at + PATIENCE >= before.sent);
-        since.flat_map(|news| &mut news.messages).filter(|of| **of == before).for_each(|of| of.arrives = at);
+        // Update the copies in the observations of hosts that found the receiver unresponsive.
+        let observations =
+            self.hosts.get_mut(&before.to).into_iter().flat_map(|history| history.observations.iter_mut().rev());
+        let since = observations.take_while(|entry| entry.at + UNANSWERED_AGE >= before.sent);
+        since.flat_map(|entry| &mut entry.messages).filter(|of| **of == before).for_each(|of| of.arrives = at);
     }
 
-    /// The message that a host takes just now.
-    fn told(&self, by: HostNo) -> Vec<Message> {
+    /// Returns the message that host `by` is receiving, if any.
+    fn incoming_message(&self, by: HostNo) -> Vec<Message> {
         let place = self.arriving.filter(|(_, to, _)| *to == by).and_then(|_| self.arriving(|_| true));
         place.and_then(|place| self.sent.get(place)).map(|(_, message)| *message).into_iter().collect()
     }
 
-    /// What a host has sent of late to one that it finds silent.
-    fn asked(&self, at: Nanos, by: HostNo, whom: HostNo) -> Vec<Message> {
+    /// Returns the last messages that host `by` sent to `whom`, which it finds unresponsive.
+    fn unanswered_messages(&self, at: Nanos, by: HostNo, whom: HostNo) -> Vec<Message> {
         let sent = self.sent.iter().rev().map(|(_, message)| *message);
-        let of_late = sent.take_while(|message| message.sent + PATIENCE >= at);
-        of_late.filter(|message| (message.from, message.to) == (by, whom)).take(ASKED).collect()
+        let of_late = sent.take_while(|message| message.sent + UNANSWERED_AGE >= at);
+        of_late.filter(|message| (message.from, message.to) == (by, whom)).take(UNANSWERED).collect()
     }
 
-    /// A core says something; `about` is the host that it names.
+    /// Tracks an event of the node on host `by`. `about` is the host that the event names.
     fn event(&mut self, at: Nanos, by: HostNo, about: Option<HostNo>, event: &CoreEvent) {
         let is_own = about == Some(by);
-        let news = |text: String, messages: Vec<Message>| News { at, host: by, text, messages };
+        let observe = |text: String, messages: Vec<Message>| Observation { at, host: by, text, messages };
         if let Some(replica) = event.replica.as_ref().filter(|replica| self.replicas.contains_key(*replica)) {
             if is_own {
-                self.is_on(at, replica, by);
-                return self.tell_of(replica, news(format!("{replica} {}", event.reason), Vec::new()));
+                self.record_location(at, replica, by);
+                return self.observe_replica(replica, observe(format!("{replica} {}", event.reason), Vec::new()));
             }
             let on = about.map_or_else(String::new, |on| format!(" on {}", self.names.of(on)));
-            let told = self.told(by);
-            return self.tell_of(replica, news(format!("{replica}{on}: {}", event.reason), told));
+            let told = self.incoming_message(by);
+            return self.observe_replica(replica, observe(format!("{replica}{on}: {}", event.reason), told));
         }
         if let Some(service) = event.service.as_ref().filter(|_| event.replica.is_none()) {
             let of_service = self.replicas.keys().filter(|replica| replica.service == *service).cloned();
             for replica in of_service.collect::<Vec<_>>() {
-                let told = self.told(by);
-                self.tell_of(&replica, news(format!("{service} {}", event.reason), told));
+                let told = self.incoming_message(by);
+                self.observe_replica(&replica, observe(format!("{service} {}", event.reason), told));
             }
         }
         let Some(host) = about.filter(|host| at >= self.since && self.hosts.contains_key(host)) else { return };
         let messages = match event.member().map(|change| change.reason) {
-            Some(MemberReason::Silence | MemberReason::Refusal) => self.asked(at, by, host),
+            Some(MemberReason::Silence | MemberReason::Refusal) => self.unanswered_messages(at, by, host),
             Some(
                 MemberReason::Joined
                 | MemberReason::Refuted
@@ -324,75 +333,77 @@ impl Trails {
                 | MemberReason::Left
                 | MemberReason::Forgotten
                 | MemberReason::Removed,
-            ) => self.told(by),
+            ) => self.incoming_message(by),
             None if is_own && matches!(event.reason, EventReason::Node(_)) => Vec::new(),
             None => return,
         };
         let whom = if is_own { String::new() } else { format!("{} ", self.names.of(host)) };
-        let news = news(format!("{whom}{}", event.reason), messages);
-        self.hosts.entry(host).or_default().tell(news);
+        let entry = observe(format!("{whom}{}", event.reason), messages);
+        self.hosts.entry(host).or_default().push(entry);
     }
 }
 
-impl Trails {
-    /// The hosts that a promise is about: those that its text names, those that had its replicas, else who found one of them silent.
-    fn concerned(&self, concern: &Concern) -> Vec<HostNo> {
-        let replicas = concern.replicas.iter().filter_map(|replica| self.replicas.get(replica));
-        let homes = replicas.flat_map(|tale| tale.homes(concern.since));
-        let tales =
-            concern.hosts.iter().filter(|_| concern.replicas.is_empty()).filter_map(|host| self.hosts.get(host));
-        let found_out = |news: &&News| news.messages.iter().any(|message| message.from == news.host);
-        let accusers = tales.flat_map(|tale| tale.news.iter().rev().filter(found_out)).map(|news| news.host);
+impl CauseTracker {
+    /// Returns the hosts that a violation affects: those that it names and those that had its replicas. If it has no
+    /// replicas, the hosts that found a named host unresponsive follow instead.
+    fn affected(&self, scope: &ViolationScope) -> Vec<HostNo> {
+        let replicas = scope.replicas.iter().filter_map(|replica| self.replicas.get(replica));
+        let locations = replicas.flat_map(|history| history.locations(scope.since));
+        let histories =
+            scope.hosts.iter().filter(|_| scope.replicas.is_empty()).filter_map(|host| self.hosts.get(host));
+        let found_out = |entry: &&Observation| entry.messages.iter().any(|message| message.from == entry.host);
+        let accusers =
+            histories.flat_map(|history| history.observations.iter().rev().filter(found_out)).map(|entry| entry.host);
         let mut all: Vec<HostNo> = Vec::new();
-        for host in concern.hosts.iter().copied().chain(homes).chain(accusers) {
-            if all.len() < CONCERNED && !all.contains(&host) {
+        for host in scope.hosts.iter().copied().chain(locations).chain(accusers) {
+            if all.len() < AFFECTED && !all.contains(&host) {
                 all.push(host);
             }
         }
         all
     }
 
-    /// From the end backwards: what the hosts did and came to know that a promise is about, who had told them, and who had told those.
-    fn past(&self, concern: &Concern) -> Past {
-        let concerned = self.concerned(concern);
-        let replicas = concern.replicas.iter().filter_map(|replica| self.replicas.get(replica));
-        let tales = replicas.chain(concerned.iter().filter_map(|host| self.hosts.get(host))).enumerate();
-        let all = tales.flat_map(|(number, tale)| tale.news.iter().map(move |news| (number, news)));
-        let mut all: Vec<_> = all.filter(|(_, news)| (concern.since..=concern.at).contains(&news.at)).collect();
-        all.sort_by_key(|(_, news)| news.at);
-        let (violation, at) = (concern.violation, concern.at);
-        let mut past = Past { violation, at, hosts: concerned.clone(), messages: Vec::new(), notes: Vec::new() };
-        // Who told something counts for that alone, and only until he told it.
-        let mut tellers: BTreeMap<(usize, HostNo), Nanos> = BTreeMap::new();
-        for (tale, news) in all.into_iter().rev() {
-            let until = tellers.get(&(tale, news.host)).copied();
-            let counts = concerned.contains(&news.host) || until.is_some_and(|until| news.at <= until);
-            if !counts || past.notes.len() == NOTES {
+    /// Walks backwards from a violation: what the affected hosts did and learned, who told them, and who told those.
+    fn collect_causes(&self, scope: &ViolationScope) -> Causes {
+        let affected = self.affected(scope);
+        let replicas = scope.replicas.iter().filter_map(|replica| self.replicas.get(replica));
+        let histories = replicas.chain(affected.iter().filter_map(|host| self.hosts.get(host))).enumerate();
+        let all = histories.flat_map(|(number, history)| history.observations.iter().map(move |entry| (number, entry)));
+        let mut all: Vec<_> = all.filter(|(_, entry)| (scope.since..=scope.at).contains(&entry.at)).collect();
+        all.sort_by_key(|(_, entry)| entry.at);
+        let (violation, at) = (scope.violation, scope.at);
+        let mut causes = Causes { violation, at, hosts: affected.clone(), messages: Vec::new(), notes: Vec::new() };
+        // A sender's observations count only for the subject of its message, and only up to the time it was sent.
+        let mut senders: BTreeMap<(usize, HostNo), Nanos> = BTreeMap::new();
+        for (history, entry) in all.into_iter().rev() {
+            let until = senders.get(&(history, entry.host)).copied();
+            let counts = affected.contains(&entry.host) || until.is_some_and(|until| entry.at <= until);
+            if !counts || causes.notes.len() == NOTES {
                 continue;
             }
-            past.notes.push(Note { at: news.at, host: news.host, text: self.names.said(&news.text) });
-            for message in &news.messages {
-                if draw(&mut past, *message) && message.to == news.host {
-                    tellers.entry((tale, message.from)).or_insert(message.sent);
+            causes.notes.push(Note { at: entry.at, host: entry.host, text: self.names.replace_ids(&entry.text) });
+            for message in &entry.messages {
+                if add_message(&mut causes, *message) && message.to == entry.host {
+                    senders.entry((history, message.from)).or_insert(message.sent);
                 }
             }
         }
-        if concern.replicas.is_empty() || past.messages.is_empty() {
-            for message in self.last_to(&concerned, concern) {
-                draw(&mut past, message);
+        if scope.replicas.is_empty() || causes.messages.is_empty() {
+            for message in self.last_to(&affected, scope) {
+                add_message(&mut causes, message);
             }
         }
-        past
+        causes
     }
 
-    /// The last messages to some hosts: those that carry records, if there were any.
-    fn last_to(&self, hosts: &[HostNo], concern: &Concern) -> Vec<Message> {
+    /// Returns the last messages sent to `hosts`. If any carry records, it returns only those.
+    fn last_to(&self, hosts: &[HostNo], scope: &ViolationScope) -> Vec<Message> {
         let last = |has_records: bool| -> Vec<Message> {
             let sent = self.sent.iter().rev().map(|(_, message)| *message);
             let to_them = sent.filter(|message| {
                 matches!(message.kind, Kind::Push | Kind::Sync) == has_records
                     && hosts.contains(&message.to)
-                    && (concern.since..=concern.at).contains(&message.sent)
+                    && (scope.since..=scope.at).contains(&message.sent)
             });
             to_them.take(MESSAGES / 2).collect()
         };
@@ -401,16 +412,16 @@ impl Trails {
     }
 }
 
-/// Draws a message, if there is room for it and for its ends.
-fn draw(past: &mut Past, message: Message) -> bool {
-    let ends = [message.from, message.to].into_iter().filter(|end| !past.hosts.contains(end));
+/// Adds a message to a diagram. Returns false if there is no room for the message or its hosts.
+fn add_message(causes: &mut Causes, message: Message) -> bool {
+    let ends = [message.from, message.to].into_iter().filter(|end| !causes.hosts.contains(end));
     let ends: Vec<HostNo> = ends.collect();
-    if past.messages.len() == MESSAGES || past.hosts.len() + ends.len() > LANES {
+    if causes.messages.len() == MESSAGES || causes.hosts.len() + ends.len() > LANES {
         return false;
     }
-    past.hosts.extend(ends);
-    if !past.messages.contains(&message) {
-        past.messages.push(message);
+    causes.hosts.extend(ends);
+    if !causes.messages.contains(&message) {
+        causes.messages.push(message);
     }
     true
 }
@@ -426,47 +437,57 @@ mod tests {
     use dunlin_gossip::model::{ServiceKey, ServiceName};
 
     #[test]
-    fn what_led_to_a_claim_is_who_told_of_the_death_and_who_had_told_him() {
+    fn causes_of_a_claim_follow_the_messages_that_reported_the_crash() {
         let message = |from, to, sent| Message { from, to, sent, arrives: Some(sent + 1), kind: Kind::Probes };
-        let news = |at, host, text: &str, told| News { at, host, text: text.to_owned(), messages: vec![told] };
+        let observe =
+            |at, host, text: &str, told| Observation { at, host, text: text.to_owned(), messages: vec![told] };
         let service = ServiceKey { stack: stack(), service: ServiceName::new("web").expect("a name") };
         let replica = ReplicaKey { service, slot: Slot::Number(1) };
-        let mut trails = Trails::default();
-        let claimed = News { at: 15, host: 1, text: "claimed".to_owned(), messages: Vec::new() };
-        let homes = BTreeMap::from([(8, 3), (7, 10), (1, 15)]);
-        trails.replicas.insert(replica.clone(), Tale { news: VecDeque::from([claimed]), homes });
+        let mut tracker = CauseTracker::default();
+        let claimed = Observation { at: 15, host: 1, text: "claimed".to_owned(), messages: Vec::new() };
+        let locations = BTreeMap::from([(8, 3), (7, 10), (1, 15)]);
+        tracker.replicas.insert(replica.clone(), History { observations: VecDeque::from([claimed]), locations });
         let death = [
-            news(5, 1, "n7 suspect", message(6, 1, 4)),   // of an earlier time
-            news(11, 3, "n7 suspect", message(3, 7, 10)), // who found out
-            news(12, 2, "n7 suspect", message(3, 2, 11)),
-            news(13, 4, "n7 suspect", message(3, 4, 12)), // who told nobody that matters
-            news(14, 1, "n7 suspect", message(2, 1, 13)),
-            news(16, 2, "n7 down", message(5, 2, 15)), // when it had told already
+            observe(5, 1, "n7 suspect", message(6, 1, 4)),   // before the time span
+            observe(11, 3, "n7 suspect", message(3, 7, 10)), // the host that detected the crash
+            observe(12, 2, "n7 suspect", message(3, 2, 11)),
+            observe(13, 4, "n7 suspect", message(3, 4, 12)), // told no affected host
+            observe(14, 1, "n7 suspect", message(2, 1, 13)),
+            observe(16, 2, "n7 down", message(5, 2, 15)), // after its message was sent
         ];
-        trails.hosts.insert(7, Tale { news: VecDeque::from(death), homes: BTreeMap::new() });
-        let concern = Concern { violation: 0, since: 10, at: 20, hosts: Vec::new(), replicas: vec![replica] };
-        let past = trails.past(&concern);
-        assert_eq!(past.hosts, [7, 1, 2, 3], "where it was lost, who has it, who told");
-        assert_eq!(past.messages, [message(2, 1, 13), message(3, 2, 11), message(3, 7, 10)]);
+        tracker.hosts.insert(7, History { observations: VecDeque::from(death), locations: BTreeMap::new() });
+        let scope = ViolationScope { violation: 0, since: 10, at: 20, hosts: Vec::new(), replicas: vec![replica] };
+        let causes = tracker.collect_causes(&scope);
+        assert_eq!(causes.hosts, [7, 1, 2, 3], "the old owner, the new owner, then the senders");
+        assert_eq!(causes.messages, [message(2, 1, 13), message(3, 2, 11), message(3, 7, 10)]);
         assert_eq!(
-            past.notes.iter().map(|note| (note.at, note.host)).collect::<Vec<_>>(),
+            causes.notes.iter().map(|note| (note.at, note.host)).collect::<Vec<_>>(),
             [(15, 1), (14, 1), (12, 2), (11, 3)]
         );
     }
 
     #[test]
-    fn the_dead_receive_nothing_and_who_was_cut_off_does_so_late() -> Result<(), String> {
+    fn crashed_host_receives_nothing_and_clogged_host_receives_late() -> Result<(), String> {
         let text = "name: x\nabout: y\nhosts: 4\nstart: joined\nservices: [{name: web, replicas: 9}]\ntimeline:\n  \
                     - {at: 10s, crash-hosts: [0]}\n  - {at: 20s, clog: [1]}\n  - {at: 20100ms, deploy: {at: [2]}}\n  \
                     - {at: 21s, heal: }\nsettle: 1s\nend: 60s\n";
         let mut world = World::new(Arc::new(parse("x", text)?), Seed(1));
-        world.follow(&[Concern { violation: 0, since: 0, at: 0, hosts: vec![0, 1], replicas: Vec::new() }]);
-        // When that came which was sent to a host meanwhile, also as those remember it who found that host silent.
+        world.start_tracking(&[ViolationScope {
+            violation: 0,
+            since: 0,
+            at: 0,
+            hosts: vec![0, 1],
+            replicas: Vec::new(),
+        }]);
+        // Returns the arrival times of messages sent to a host in a time span, including the copies in observations.
         let came = |world: &World, to: HostNo, sent: Range<Nanos>| -> Vec<Option<Nanos>> {
-            let trails = world.checks.trails.as_deref();
-            let all = trails.into_iter().flat_map(|trails| trails.sent.iter().map(|(_, message)| message));
-            let news = trails.and_then(|trails| trails.hosts.get(&to)).into_iter().flat_map(|tale| &tale.news);
-            let all = all.chain(news.flat_map(|news| &news.messages)).filter(|message| message.to == to);
+            let tracker = world.checks.tracker.as_deref();
+            let all = tracker.into_iter().flat_map(|tracker| tracker.sent.iter().map(|(_, message)| message));
+            let observations = tracker
+                .and_then(|tracker| tracker.hosts.get(&to))
+                .into_iter()
+                .flat_map(|history| &history.observations);
+            let all = all.chain(observations.flat_map(|entry| &entry.messages)).filter(|message| message.to == to);
             all.filter(|message| sent.contains(&(message.sent / MS))).map(|message| message.arrives).collect()
         };
         world.advance(15 * SECOND);
@@ -483,13 +504,14 @@ mod tests {
     }
 
     #[test]
-    fn where_nobody_learnt_anything_the_last_messages_are_drawn_and_records_before_probes() {
+    fn without_observations_last_messages_are_shown_and_records_preferred() {
         let message = |from, to, sent, kind| Message { from, to, sent, arrives: Some(sent + 1), kind };
         let sent = [message(1, 2, 5, Kind::Sync), message(1, 2, 6, Kind::Probes), message(2, 1, 7, Kind::Push)];
-        let trails = Trails { sent: sent.into_iter().map(|message| (0, message)).collect(), ..Trails::default() };
+        let tracker =
+            CauseTracker { sent: sent.into_iter().map(|message| (0, message)).collect(), ..CauseTracker::default() };
         let of = |host| {
-            let concern = Concern { violation: 0, since: 0, at: 20, hosts: vec![host], replicas: Vec::new() };
-            trails.past(&concern).messages
+            let scope = ViolationScope { violation: 0, since: 0, at: 20, hosts: vec![host], replicas: Vec::new() };
+            tracker.collect_causes(&scope).messages
         };
         assert_eq!((of(2), of(1)), (vec![sent[0]], vec![sent[2]]));
     }

@@ -1,7 +1,7 @@
-//! How replicas came back that the flock had lost: step by step, and what was said of each on its way.
+//! Records the steps of each failover, and the events that delayed it.
 //!
-//! Lost is what died with its host, and what runs on a host that somebody cannot reach and therefore takes over. Only what
-//! happened is kept here, never a judgement; its size is bounded.
+//! A replica is lost if its host crashes, or if another node cannot reach its host and takes it over. This module only
+//! records and checks no promise. Its memory use is bounded.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -10,30 +10,30 @@ use dunlin_gossip::contract::NoticeLevel;
 use dunlin_gossip::model::{ReplicaKey, ServiceKey, Slot};
 
 use crate::check::truth::Instance;
-use crate::trace::chronicle::Note;
-use crate::trace::suspicions::Doubts;
+use crate::trace::run_log::Note;
+use crate::trace::suspicions::SuspicionTable;
 use crate::world::net::HostNo;
 use crate::world::queue::{Nanos, SECOND};
 
-/// So many failovers are kept: those of a third of 10,000 hosts, with room to spare,
+/// The maximum number of failovers kept. It is ample for the loss of a third of 10,000 hosts.
 const MAX_FAILOVERS: usize = 20_000;
-/// so much of what was said of each, and so many cuts and stalls of each host: the newest.
+/// The number of notes kept per failover, and of cuts and stalls per host. The newest are kept.
 const MAX_NOTES: usize = 12;
-const MAX_STRIKES: usize = 8;
-/// For so long it is not counted again how many nodes answer.
-const COUNTED: Nanos = SECOND / 10;
+const MAX_FAULTS: usize = 8;
+/// How long the count of nodes that answer DNS queries is cached.
+const COUNT_CACHE_TIME: Nanos = SECOND / 10;
 
-/// Ordinary failovers are over before anybody asks why they wait.
-const PATIENCE: Nanos = 2 * SECOND;
+/// The delay before a node is asked why a replica waits. A normal failover is over by then.
+const ASK_DELAY: Nanos = 2 * SECOND;
 
-/// How a host was lost with what it runs.
+/// How a host and its replicas were lost.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Loss {
-    /// It died.
+    /// The host crashed.
     Death,
-    /// The network fails between it and others.
+    /// A network fault separates the host from others.
     Cut,
-    /// Its agent stands still.
+    /// The host's agent is paused.
     Stall,
 }
 
@@ -47,43 +47,43 @@ impl Loss {
     }
 }
 
-/// What came before a host ran a replica.
+/// The steps that led to one host running a lost replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Way {
-    /// When it began to doubt the host that was lost, and held it down.
+pub(crate) struct Attempt {
+    /// When this host suspected the lost host, and when it marked it down.
     pub(crate) suspected: Option<Nanos>,
     pub(crate) known: Option<Nanos>,
-    /// When the last claim before its own had come to nothing, here or elsewhere.
+    /// When the last earlier claim failed, on this host or another.
     pub(crate) failed: Option<Nanos>,
     pub(crate) claimed: Option<Nanos>,
-    /// When its agent was there again with a claim from before: nobody else had taken it over.
+    /// When this host's agent restarted with its earlier claim, because no other node had taken over.
     pub(crate) back: Option<Nanos>,
     pub(crate) started: Option<Nanos>,
 }
 
-/// How a replica came back.
+/// The recovery of one lost replica.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Failover {
     pub(crate) replica: ReplicaKey,
     pub(crate) from: HostNo,
     pub(crate) loss: Loss,
     pub(crate) lost: Nanos,
-    /// The host on which it came to be ready; before that, the last that tried.
+    /// The host on which the replica became ready. Until then, the last host that tried.
     pub(crate) to: Option<HostNo>,
-    ways: BTreeMap<HostNo, Way>,
+    attempts: BTreeMap<HostNo, Attempt>,
     failed: Option<Nanos>,
     pub(crate) ready: Option<Nanos>,
-    /// When the first node answered with it, and the last that came to.
+    /// When the first node and the last node added the new instance to their DNS answers.
     pub(crate) named: Option<Nanos>,
     pub(crate) named_by_all: Option<Nanos>,
-    /// What held it up, in the words of those who did.
+    /// The events that delayed the failover, as the nodes reported them.
     pub(crate) notes: Vec<Note>,
     /// True if the last note says why the replica waits. A newer reason replaces that note.
     is_last_note_a_wait: bool,
     answered: Nodes,
 }
 
-/// Nodes, a bit each: thousands of replicas are in the answers of thousands of nodes.
+/// A bit set of nodes. It must be compact, because thousands of nodes answer with thousands of replicas.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 struct Nodes {
     bits: Vec<u64>,
@@ -91,7 +91,7 @@ struct Nodes {
 }
 
 impl Nodes {
-    /// False if it was there.
+    /// Adds a node. Returns false if it was already in the set.
     fn insert(&mut self, no: HostNo) -> bool {
         let (word, bit) = (no as usize / 64, 1_u64 << (no % 64));
         if self.bits.len() <= word {
@@ -112,7 +112,7 @@ impl Failover {
             loss,
             lost,
             to: None,
-            ways: BTreeMap::new(),
+            attempts: BTreeMap::new(),
             failed: None,
             ready: None,
             named: None,
@@ -123,18 +123,19 @@ impl Failover {
         }
     }
 
-    /// The way of the host on which it came to be, or that tried last.
-    pub(crate) fn way(&self) -> Way {
-        self.to.and_then(|to| self.ways.get(&to)).copied().unwrap_or_default()
+    /// Returns the steps of the host on which the replica became ready, or that tried last.
+    pub(crate) fn attempt(&self) -> Attempt {
+        self.to.and_then(|to| self.attempts.get(&to)).copied().unwrap_or_default()
     }
 
-    /// The way of a host. That of one which comes back with its claim begins there: it suspected and claimed nothing.
-    fn way_on(&mut self, on: HostNo) -> &mut Way {
-        let unclaimed = Way { failed: self.failed, ..Way::default() };
-        self.ways.entry(on).or_insert(unclaimed)
+    /// Returns the steps of host `on`. A host that restarts with its old claim gets an entry without suspicion or
+    /// claim.
+    fn attempt_on(&mut self, on: HostNo) -> &mut Attempt {
+        let unclaimed = Attempt { failed: self.failed, ..Attempt::default() };
+        self.attempts.entry(on).or_insert(unclaimed)
     }
 
-    /// A node answers with it; false if it did before.
+    /// Records that a node answers with the new instance. Returns false if it already did.
     fn answered_by(&mut self, at: Nanos, by: HostNo) -> bool {
         let is_new = self.answered.insert(by);
         if is_new {
@@ -148,7 +149,7 @@ impl Failover {
         self.notes.iter().any(|note| note.host == host && note.text == text)
     }
 
-    fn tell(&mut self, at: Nanos, host: HostNo, text: String) {
+    fn add_note(&mut self, at: Nanos, host: HostNo, text: String) {
         if self.has_note(host, &text) {
             return;
         }
@@ -160,48 +161,48 @@ impl Failover {
     }
 
     /// Notes why the replica waits. Of several reasons in a row, only the last is kept.
-    fn tell_wait(&mut self, at: Nanos, host: HostNo, why: &str) {
+    fn add_wait_note(&mut self, at: Nanos, host: HostNo, why: &str) {
         let text = format!("waits: {why}");
         if self.has_note(host, &text) {
             return;
         }
         match self.notes.last_mut().filter(|_| self.is_last_note_a_wait) {
             Some(last) => (last.host, last.text) = (host, text),
-            None => self.tell(at, host, text),
+            None => self.add_note(at, host, text),
         }
         self.is_last_note_a_wait = true;
     }
 }
 
-/// All of them, and what is needed to tell them.
+/// All failovers of a run, and the state needed to track them.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Failovers {
     pub(crate) all: Vec<Failover>,
-    /// How many more there were.
+    /// The number of failovers beyond `MAX_FAILOVERS`.
     pub(crate) left_out: u64,
-    /// Those under way, by their place in the list.
+    /// The failovers in progress, as indices into `all`.
     open: BTreeMap<ReplicaKey, usize>,
-    /// Ready, and not yet in everybody's answers.
+    /// The failovers whose replica is ready but not yet in every node's DNS answers.
     unnamed: BTreeMap<ServiceKey, BTreeMap<Slot, usize>>,
-    /// How many nodes answered when that was counted last.
+    /// The cached number of nodes that answer DNS queries, and when it was counted.
     answering: Option<(Nanos, usize)>,
-    pub(crate) doubts: Doubts,
+    pub(crate) suspicions: SuspicionTable,
     /// For each host, the end of its last pause of takeovers and the note that announced it.
     holds: BTreeMap<HostNo, (Nanos, Note)>,
-    /// The last cuts and stalls that each host was struck by.
-    struck: BTreeMap<HostNo, VecDeque<(Nanos, Loss)>>,
-    /// Of what came back from behind a cut or a stall, the last moment at which it was lost so.
+    /// The last cuts and stalls of each host.
+    faults: BTreeMap<HostNo, VecDeque<(Nanos, Loss)>>,
+    /// For each replica that recovered from a cut or stall, the time of its last such loss.
     back: BTreeMap<ReplicaKey, Nanos>,
     ask_at: Nanos,
 }
 
 impl Failovers {
-    /// Among so many hosts.
+    /// Creates a tracker for a world of `hosts` hosts.
     pub(crate) fn new(hosts: usize) -> Self {
-        Self { doubts: Doubts::new(hosts), ..Self::default() }
+        Self { suspicions: SuspicionTable::new(hosts), ..Self::default() }
     }
 
-    /// A core says something of itself, or of a replica.
+    /// Records a node's event about itself or about a replica.
     pub(crate) fn event(&mut self, at: Nanos, by: HostNo, about: Option<HostNo>, event: &CoreEvent) {
         let Some(replica) = &event.replica else {
             if let EventReason::Node(NodeEvent::Isolated { hold }) = event.reason {
@@ -211,69 +212,71 @@ impl Failovers {
             return;
         };
         match event.reason {
-            EventReason::Claim(ClaimEvent::Claimed { .. }) => return self.claimed(at, by, replica),
-            EventReason::Claim(ClaimEvent::Restored) => self.returned(at, by, replica),
-            // Of an allocation's events, only its owner's warnings explain a delay.
+            EventReason::Claim(ClaimEvent::Claimed { .. }) => return self.record_claim(at, by, replica),
+            EventReason::Claim(ClaimEvent::Restored) => self.record_restart(at, by, replica),
+            // Only the owner's warnings about an allocation explain a delay.
             EventReason::Allocation(_) if event.reason.level() == NoticeLevel::Info || about != Some(by) => return,
             _ => {}
         }
-        let Some(failover) = self.under_way(replica, by) else { return };
+        let Some(failover) = self.open_failover(replica, by) else { return };
         if matches!(event.reason, EventReason::Refusal(_) | EventReason::Claim(ClaimEvent::GivenUp { .. })) {
             failover.failed = Some(at);
         }
-        failover.tell(at, by, event.reason.to_string());
+        failover.add_note(at, by, event.reason.to_string());
     }
 
-    /// A cut or a stall begins for these hosts.
-    pub(crate) fn struck(&mut self, at: Nanos, hosts: &[HostNo], loss: Loss) {
+    /// Records that a cut or stall starts for these hosts.
+    pub(crate) fn record_fault(&mut self, at: Nanos, hosts: &[HostNo], loss: Loss) {
         for host in hosts {
-            let strikes = self.struck.entry(*host).or_default();
-            if strikes.len() == MAX_STRIKES {
+            let strikes = self.faults.entry(*host).or_default();
+            if strikes.len() == MAX_FAULTS {
                 strikes.pop_front();
             }
             strikes.push_back((at, loss));
         }
     }
 
-    /// A replica is claimed by who cannot reach the hosts on which it runs, and holds them down.
-    pub(crate) fn out_of_reach(&mut self, replica: &ReplicaKey, away: &[HostNo], by: HostNo) {
-        let lost = away.iter().filter_map(|from| Some((self.struck_before(*from, by)?, *from)));
-        // It may have been taken over before, by a host that is out of reach now as well: the last loss counts.
+    /// Records that host `by` claims a replica that runs on the `away` hosts, which it cannot reach and has marked
+    /// down.
+    pub(crate) fn record_takeover(&mut self, replica: &ReplicaKey, away: &[HostNo], by: HostNo) {
+        let lost = away.iter().filter_map(|from| Some((self.fault_before(*from, by)?, *from)));
+        // A host that took over earlier may be unreachable too. The latest loss counts.
         let Some(((since, loss), from)) = lost.max_by_key(|((since, _), _)| *since) else { return };
-        // What came back once is claimed anew for a new revision.
+        // If the replica has recovered from this loss, the claim is for a new revision and not a failover.
         if self.back.get(replica).is_none_or(|last| *last < since) {
-            self.lost(since, replica, from, loss);
+            self.record_loss(since, replica, from, loss);
         }
     }
 
-    /// What had struck before one host held the other down. Of a partition one side is named; the other was lost at the same moment.
-    fn struck_before(&self, from: HostNo, by: HostNo) -> Option<(Nanos, Loss)> {
-        let known = self.doubts.of(by, from).down().unwrap_or(Nanos::MAX);
-        let strikes = [from, by].into_iter().filter_map(|host| self.struck.get(&host)).flatten();
+    /// Returns the last cut or stall of either host before `by` marked `from` down. A partition names only one side,
+    /// but separates both at the same time.
+    fn fault_before(&self, from: HostNo, by: HostNo) -> Option<(Nanos, Loss)> {
+        let known = self.suspicions.of(by, from).down().unwrap_or(Nanos::MAX);
+        let strikes = [from, by].into_iter().filter_map(|host| self.faults.get(&host)).flatten();
         strikes.filter(|(at, _)| *at <= known).max_by_key(|(at, _)| *at).copied()
     }
 
-    /// A host dies, and with it what it was about to run.
-    pub(crate) fn host_died(&mut self, at: Nanos, host: HostNo) {
-        // What was known of it before is about an earlier life.
-        self.doubts.forget(host);
+    /// Records a host's crash, which fails the takeovers that it had in progress.
+    pub(crate) fn record_crash(&mut self, at: Nanos, host: HostNo) {
+        // Earlier suspicions of this host have nothing to do with this crash.
+        self.suspicions.forget(host);
         for index in self.open.values() {
             if let Some(failover) = self.all.get_mut(*index).filter(|failover| failover.to == Some(host)) {
                 failover.failed = Some(at);
-                failover.tell(at, host, "had it, and dies as well".to_owned());
+                failover.add_note(at, host, "took over, then crashed too".to_owned());
             }
         }
     }
 
-    /// The flock has lost a replica.
-    pub(crate) fn lost(&mut self, at: Nanos, replica: &ReplicaKey, from: HostNo, loss: Loss) {
+    /// Records the loss of a replica.
+    pub(crate) fn record_loss(&mut self, at: Nanos, replica: &ReplicaKey, from: HostNo, loss: Loss) {
         if let Some(before) = self.open.get(replica).and_then(|index| self.all.get_mut(*index)) {
-            // Who was out of reach may have gone on with it since: its last loss counts.
+            // An unreachable host may have recovered and kept the replica in between. Its latest loss counts.
             if before.loss != Loss::Death && before.from == from && before.lost < at {
                 *before = Failover::new(replica.clone(), from, loss, at);
             } else if before.from != from && before.to == Some(from) && loss != Loss::Death {
                 before.failed = Some(at);
-                before.tell(at, from, format!("had it, and is lost as well ({})", loss.word()));
+                before.add_note(at, from, format!("took over, then was lost too ({})", loss.word()));
             }
             return;
         }
@@ -281,54 +284,59 @@ impl Failovers {
             self.left_out += 1;
             return;
         }
-        let ask_at = at + PATIENCE;
+        let ask_at = at + ASK_DELAY;
         self.ask_at = if self.open.is_empty() { ask_at } else { self.ask_at.min(ask_at) };
         self.open.insert(replica.clone(), self.all.len());
         self.all.push(Failover::new(replica.clone(), from, loss, at));
     }
 
-    /// The failover that something on a host is about. What goes on where nobody sees it brings nothing back.
-    fn under_way(&mut self, replica: &ReplicaKey, on: HostNo) -> Option<&mut Failover> {
+    /// Returns the open failover that an event on host `on` belongs to. Events on the unreachable host itself do not
+    /// count, because the rest of the cluster cannot use that instance.
+    fn open_failover(&mut self, replica: &ReplicaKey, on: HostNo) -> Option<&mut Failover> {
         let failover = self.all.get_mut(*self.open.get(replica)?)?;
         Some(failover).filter(|failover| failover.loss == Loss::Death || failover.from != on)
     }
 
-    fn claimed(&mut self, at: Nanos, by: HostNo, replica: &ReplicaKey) {
-        let Some((from, lost, last, failed)) =
-            self.under_way(replica, by).map(|failover| (failover.from, failover.lost, failover.to, failover.failed))
+    fn record_claim(&mut self, at: Nanos, by: HostNo, replica: &ReplicaKey) {
+        let Some((from, lost, last, failed)) = self
+            .open_failover(replica, by)
+            .map(|failover| (failover.from, failover.lost, failover.to, failover.failed))
         else {
             return;
         };
-        let doubt = self.doubts.of(by, from);
-        let [suspected, known] = [doubt.suspected(), doubt.down()].map(|at| at.filter(|at| *at >= lost));
-        // Who had it last and was lost as well had to be missed first.
-        let missed = last.and_then(|last| self.doubts.of(by, last).down());
+        let suspicion = self.suspicions.of(by, from);
+        let [suspected, known] = [suspicion.suspected(), suspicion.down()].map(|at| at.filter(|at| *at >= lost));
+        // If the previous claimant was lost too, this host first had to mark it down.
+        let missed = last.and_then(|last| self.suspicions.of(by, last).down());
         let failed = failed.map(|failed| missed.map_or(failed, |missed| missed.max(failed)));
         let hold = self.holds.get(&by).filter(|(end, _)| *end > known.unwrap_or(lost)).map(|(_, note)| note.clone());
-        let Some(failover) = self.under_way(replica, by) else { return };
+        let Some(failover) = self.open_failover(replica, by) else { return };
         if let Some(hold) = hold {
-            failover.tell(hold.at, by, hold.text);
+            failover.add_note(hold.at, by, hold.text);
         }
         let suspected = suspected.or(known);
-        failover.ways.insert(by, Way { suspected, known, failed, claimed: Some(at), back: None, started: None });
+        failover
+            .attempts
+            .insert(by, Attempt { suspected, known, failed, claimed: Some(at), back: None, started: None });
         failover.to = Some(by);
     }
 
-    /// An agent is there again with its claim. What it had started before is gone.
-    fn returned(&mut self, at: Nanos, by: HostNo, replica: &ReplicaKey) {
-        let Some(failover) = self.under_way(replica, by) else { return };
-        let way = failover.way_on(by);
-        (way.back, way.started) = (Some(at), None);
+    /// Records that an agent restarted with its claim. The process that it had started earlier is gone.
+    fn record_restart(&mut self, at: Nanos, by: HostNo, replica: &ReplicaKey) {
+        let Some(failover) = self.open_failover(replica, by) else { return };
+        let attempt = failover.attempt_on(by);
+        (attempt.back, attempt.started) = (Some(at), None);
     }
 
-    /// A process of it runs.
+    /// Records that a process of the replica started.
     pub(crate) fn started(&mut self, at: Nanos, replica: &ReplicaKey, on: HostNo) {
-        let Some(failover) = self.under_way(replica, on) else { return };
-        failover.way_on(on).started.get_or_insert(at);
+        let Some(failover) = self.open_failover(replica, on) else { return };
+        failover.attempt_on(on).started.get_or_insert(at);
         failover.to = Some(on);
     }
 
-    /// It is ready, and these nodes answer with it there: of what was back so soon that nobody took it out of the answers, all.
+    /// Records that the replica is ready. `answering` holds the nodes that already answer with this instance. That is
+    /// all of them if it came back before any node removed it.
     pub(crate) fn ready(
         &mut self,
         at: Nanos,
@@ -336,7 +344,7 @@ impl Failovers {
         on: HostNo,
         answering: impl IntoIterator<Item = HostNo>,
     ) {
-        let Some(failover) = self.under_way(replica, on) else { return };
+        let Some(failover) = self.open_failover(replica, on) else { return };
         (failover.to, failover.ready) = (Some(on), Some(at));
         for by in answering {
             failover.answered_by(at, by);
@@ -350,9 +358,9 @@ impl Failovers {
         }
     }
 
-    /// A node's answers about a service changed, at some instances or at any; `answers` tells whether a slot on a host is among them,
-    /// `all` how many nodes answer.
-    pub(crate) fn named(
+    /// Records a change in a node's DNS answers for a service. `changed` lists the affected instances, or is `None` for
+    /// all. `answers` tests whether the node answers with a slot on a host. `all` counts the nodes that answer queries.
+    pub(crate) fn record_dns_change(
         &mut self,
         at: Nanos,
         (by, service): (HostNo, &ServiceKey),
@@ -370,7 +378,7 @@ impl Failovers {
             if !failover.to.is_some_and(|to| answers(slot, to) && failover.answered_by(at, by)) {
                 continue;
             }
-            let known = self.answering.filter(|(then, _)| at < then + COUNTED);
+            let known = self.answering.filter(|(then, _)| at < then + COUNT_CACHE_TIME);
             let (_, all) = *self.answering.insert(known.unwrap_or_else(|| (at, all())));
             if failover.answered.count >= all {
                 failover.answered = Nodes::default();
@@ -382,37 +390,38 @@ impl Failovers {
         }
     }
 
-    /// True if somebody should be asked why replicas wait: the more seldom the longer the last one does.
+    /// True if it is time to ask a node why replicas wait. The interval grows with the age of the newest open failover.
     pub(crate) fn is_time_to_ask(&self, now: Nanos) -> bool {
         !self.open.is_empty() && now >= self.ask_at
     }
 
-    /// What a node answered, by the names of replicas.
-    pub(crate) fn answered(&mut self, at: Nanos, by: HostNo, why: &BTreeMap<String, String>) {
+    /// Records a node's reasons why replicas wait. `why` is keyed by replica name.
+    pub(crate) fn record_wait_reasons(&mut self, at: Nanos, by: HostNo, why: &BTreeMap<String, String>) {
         let mut last = 0;
         for (replica, index) in &self.open {
             let Some(failover) = self.all.get_mut(*index) else { continue };
             last = last.max(failover.lost);
             if let Some(why) = why.get(&replica.to_string()) {
-                failover.tell_wait(at, by, why);
+                failover.add_wait_note(at, by, why);
             }
         }
-        self.ask_at = at + at.saturating_sub(last).max(PATIENCE);
+        self.ask_at = at + at.saturating_sub(last).max(ASK_DELAY);
     }
 
-    /// The run is over. What is not ready and waits for nothing was no failover: nobody wants it any more, or it never left.
+    /// Finishes at the end of the run. It drops each failover whose replica is neither ready nor waiting: that replica
+    /// is no longer wanted, or never moved.
     pub(crate) fn close(&mut self, waits: impl Fn(&ReplicaKey) -> bool) {
         for index in std::mem::take(&mut self.open).into_values() {
-            let Some(failover) = self.all.get_mut(index).filter(|failover| failover.way().claimed.is_none()) else {
+            let Some(failover) = self.all.get_mut(index).filter(|failover| failover.attempt().claimed.is_none()) else {
                 continue;
             };
             let holds = self.holds.values().filter(|(end, _)| *end > failover.lost).map(|(_, note)| note);
             if let Some(first) = holds.min_by_key(|hold| hold.at).cloned() {
-                failover.tell(first.at, first.host, first.text);
+                failover.add_note(first.at, first.host, first.text);
             }
         }
         self.unnamed.clear();
-        self.doubts.close();
+        self.suspicions.close();
         self.all.retain(|failover| failover.ready.is_some() || waits(&failover.replica));
         self.all.iter_mut().for_each(|failover| failover.notes.sort_by_key(|note| note.at));
     }
@@ -433,59 +442,69 @@ mod tests {
         ReplicaKey { service, slot: Slot::Number(1) }
     }
 
-    fn said(reason: impl Into<EventReason>) -> CoreEvent {
+    fn replica_event(reason: impl Into<EventReason>) -> CoreEvent {
         CoreEvent::about_replica(NodeId([1; 16]), &replica(), reason)
     }
 
     fn claimed(epoch: u64) -> CoreEvent {
-        said(ClaimEvent::Claimed { epoch: Epoch(epoch) })
+        replica_event(ClaimEvent::Claimed { epoch: Epoch(epoch) })
     }
 
     #[test]
-    fn a_failover_is_told_step_by_step() {
+    fn failover_records_each_step() {
         let (mut failovers, replica) = (Failovers::default(), replica());
-        failovers.host_died(10, 7);
-        failovers.lost(10, &replica, 7, Loss::Death);
-        failovers.doubts.member(20, 2, 7, MemberState::Suspect);
-        failovers.doubts.member(30, 2, 7, MemberState::Down);
+        failovers.record_crash(10, 7);
+        failovers.record_loss(10, &replica, 7, Loss::Death);
+        failovers.suspicions.record_member_state(20, 2, 7, MemberState::Suspect);
+        failovers.suspicions.record_member_state(30, 2, 7, MemberState::Down);
         failovers.event(40, 2, None, &claimed(5));
         failovers.started(50, &replica, 2);
         failovers.ready(60, &replica, 2, []);
         for (at, by) in [(70, 2), (75, 1), (80, 3)] {
-            failovers.named(at, (by, &replica.service), None, || 3, |slot, host| slot == replica.slot && host == 2);
+            failovers.record_dns_change(
+                at,
+                (by, &replica.service),
+                None,
+                || 3,
+                |slot, host| slot == replica.slot && host == 2,
+            );
         }
-        let (of, way) = (&failovers.all[0], failovers.all[0].way());
-        let steps = [way.suspected, way.known, way.claimed, way.started, of.ready, of.named, of.named_by_all];
+        let (of, attempt) = (&failovers.all[0], failovers.all[0].attempt());
+        let steps =
+            [attempt.suspected, attempt.known, attempt.claimed, attempt.started, of.ready, of.named, of.named_by_all];
         assert_eq!(steps, [20, 30, 40, 50, 60, 70, 80].map(Some));
         assert!(failovers.unnamed.is_empty() && failovers.open.is_empty() && of.notes.is_empty());
     }
 
     #[test]
-    fn a_claim_that_came_to_nothing_has_its_time_and_its_reason() {
+    fn failed_claim_is_recorded_with_time_and_reason() {
         let (mut failovers, replica) = (Failovers::default(), replica());
-        failovers.lost(10, &replica, 7, Loss::Death);
+        failovers.record_loss(10, &replica, 7, Loss::Death);
         failovers.event(20, 1, None, &claimed(5));
         failovers.started(30, &replica, 1);
         let refused =
             RefusalEvent::Refused { reason: RefusalReason::NeverReady, holder: None, backoff: Duration::from_secs(1) };
-        failovers.event(40, 1, None, &said(refused));
+        failovers.event(40, 1, None, &replica_event(refused));
         failovers.event(50, 2, None, &claimed(6));
         failovers.ready(60, &replica, 2, []);
         let of = &failovers.all[0];
-        assert_eq!((of.to, of.way().failed, of.way().claimed, of.way().started), (Some(2), Some(40), Some(50), None));
+        assert_eq!(
+            (of.to, of.attempt().failed, of.attempt().claimed, of.attempt().started),
+            (Some(2), Some(40), Some(50), None)
+        );
         let notes: Vec<_> = of.notes.iter().map(|note| (note.at, note.host)).collect();
         assert_eq!(notes, [(40, 1)]);
     }
 
     #[test]
-    fn who_held_back_is_told_with_what_it_said_and_others_are_not() {
+    fn takeover_pause_is_noted_only_for_the_claiming_host() {
         let (mut failovers, replica) = (Failovers::default(), replica());
         let isolated = NodeEvent::Isolated { hold: Duration::from_secs(30) };
         let (hold, second) = (CoreEvent::about_node(NodeId([1; 16]), isolated), SECOND);
         failovers.event(second, 1, None, &hold);
         failovers.event(2 * second, 2, None, &hold);
-        // Lost while the hold lasts.
-        failovers.lost(5 * second, &replica, 7, Loss::Death);
+        // The replica is lost during the pause.
+        failovers.record_loss(5 * second, &replica, 7, Loss::Death);
         failovers.event(32 * second, 2, None, &claimed(5));
         let hosts = |failovers: &Failovers| failovers.all[0].notes.iter().map(|note| note.host).collect::<Vec<_>>();
         assert_eq!(hosts(&failovers), [2]);
@@ -494,76 +513,83 @@ mod tests {
     }
 
     #[test]
-    fn who_had_it_and_died_as_well_had_to_be_missed_first() {
+    fn claim_of_crashed_host_fails_when_successor_marks_it_down() {
         let (mut failovers, replica) = (Failovers::default(), replica());
-        failovers.lost(10, &replica, 7, Loss::Death);
+        failovers.record_loss(10, &replica, 7, Loss::Death);
         failovers.event(20, 1, None, &claimed(5));
-        failovers.host_died(30, 1);
-        failovers.doubts.member(45, 2, 1, MemberState::Down);
+        failovers.record_crash(30, 1);
+        failovers.suspicions.record_member_state(45, 2, 1, MemberState::Down);
         failovers.event(50, 2, None, &claimed(6));
         let of = &failovers.all[0];
-        assert_eq!((of.way().failed, of.way().claimed), (Some(45), Some(50)));
+        assert_eq!((of.attempt().failed, of.attempt().claimed), (Some(45), Some(50)));
         assert_eq!(of.notes.iter().map(|note| (note.at, note.host)).collect::<Vec<_>>(), [(30, 1)]);
-        failovers.doubts.left_out = 3;
+        failovers.suspicions.left_out = 3;
         failovers.close(|_| true);
-        assert_eq!((failovers.doubts.of(2, 1).down(), failovers.doubts.left_out), (None, 3), "a large table is let go");
+        assert_eq!(
+            (failovers.suspicions.of(2, 1).down(), failovers.suspicions.left_out),
+            (None, 3),
+            "close frees the table"
+        );
     }
 
     #[test]
-    fn what_waits_for_a_host_starts_once_that_is_back() {
+    fn replica_that_waits_for_a_host_starts_after_its_restart() {
         let (mut failovers, replica) = (Failovers::default(), replica());
-        let back = said(ClaimEvent::Restored);
-        failovers.lost(10, &replica, 7, Loss::Death);
+        let back = replica_event(ClaimEvent::Restored);
+        failovers.record_loss(10, &replica, 7, Loss::Death);
         failovers.event(20, 1, None, &claimed(5));
         failovers.started(25, &replica, 1);
-        failovers.host_died(30, 1);
-        let way = |failovers: &Failovers| failovers.all[0].way();
-        // Who had taken it over is the first to be there again.
+        failovers.record_crash(30, 1);
+        let attempt = |failovers: &Failovers| failovers.all[0].attempt();
+        // The host that had taken over restarts first.
         failovers.event(60, 1, Some(1), &back);
         failovers.started(65, &replica, 1);
-        let again = Way { claimed: Some(20), back: Some(60), started: Some(65), ..Way::default() };
-        assert_eq!(way(&failovers), again);
-        // Then the one that it was lost with, which claims nothing.
+        let again = Attempt { claimed: Some(20), back: Some(60), started: Some(65), ..Attempt::default() };
+        assert_eq!(attempt(&failovers), again);
+        // Then the original host restarts. It makes no new claim.
         failovers.event(70, 7, Some(7), &back);
         failovers.started(75, &replica, 7);
         failovers.ready(80, &replica, 7, []);
-        assert_eq!(way(&failovers), Way { failed: Some(30), back: Some(70), started: Some(75), ..Way::default() });
+        assert_eq!(
+            attempt(&failovers),
+            Attempt { failed: Some(30), back: Some(70), started: Some(75), ..Attempt::default() }
+        );
     }
 
     #[test]
-    fn from_behind_each_cut_a_replica_is_taken_over_once() {
+    fn each_cut_causes_one_failover() {
         let (mut failovers, replica) = (Failovers::default(), replica());
-        failovers.struck(10, &[7], Loss::Cut);
-        failovers.doubts.member(30, 1, 7, MemberState::Down);
-        failovers.out_of_reach(&replica, &[7], 1);
+        failovers.record_fault(10, &[7], Loss::Cut);
+        failovers.suspicions.record_member_state(30, 1, 7, MemberState::Down);
+        failovers.record_takeover(&replica, &[7], 1);
         failovers.ready(50, &replica, 1, []);
-        // Claimed again for a new revision.
-        failovers.out_of_reach(&replica, &[7], 1);
+        // A second claim, for a new revision.
+        failovers.record_takeover(&replica, &[7], 1);
         let told =
             |failovers: &Failovers| -> Vec<_> { failovers.all.iter().map(|of| (of.from, of.lost, of.ready)).collect() };
         assert_eq!(told(&failovers), [(7, 10, Some(50))]);
-        // The next cut is around its new host, while the first still stands; whoever comes after it has missed both.
-        failovers.struck(70, &[1], Loss::Cut);
-        failovers.doubts.member(30, 2, 7, MemberState::Down);
-        failovers.doubts.member(80, 2, 1, MemberState::Down);
-        failovers.out_of_reach(&replica, &[7, 1], 2);
+        // A second cut isolates the new host while the first cut lasts. The next claimant has marked both hosts down.
+        failovers.record_fault(70, &[1], Loss::Cut);
+        failovers.suspicions.record_member_state(30, 2, 7, MemberState::Down);
+        failovers.suspicions.record_member_state(80, 2, 1, MemberState::Down);
+        failovers.record_takeover(&replica, &[7, 1], 2);
         assert_eq!(told(&failovers), [(7, 10, Some(50)), (1, 70, None)]);
-        // What strikes the one that takes over later on is not why it does.
-        failovers.struck(90, &[2], Loss::Stall);
-        assert_eq!(failovers.struck_before(1, 2), Some((70, Loss::Cut)));
+        // A later fault on the claimant is not the cause of the takeover.
+        failovers.record_fault(90, &[2], Loss::Stall);
+        assert_eq!(failovers.fault_before(1, 2), Some((70, Loss::Cut)));
     }
 
     #[test]
-    fn the_last_reason_of_a_wait_counts_and_what_waits_for_nothing_is_dropped() {
+    fn last_wait_reason_is_kept_and_unwanted_replica_is_dropped() {
         let (mut failovers, replica) = (Failovers::default(), replica());
-        failovers.lost(SECOND, &replica, 7, Loss::Cut);
+        failovers.record_loss(SECOND, &replica, 7, Loss::Cut);
         assert!(!failovers.is_time_to_ask(2 * SECOND) && failovers.is_time_to_ask(3 * SECOND));
         for (at, why) in [(3, "no room"), (8, "no disk")] {
-            failovers.answered(at * SECOND, 1, &BTreeMap::from([(replica.to_string(), why.to_owned())]));
+            failovers.record_wait_reasons(at * SECOND, 1, &BTreeMap::from([(replica.to_string(), why.to_owned())]));
         }
         assert!(!failovers.is_time_to_ask(14 * SECOND) && failovers.is_time_to_ask(15 * SECOND));
         assert_eq!(failovers.all[0].notes, [Note { at: 3 * SECOND, host: 1, text: "waits: no disk".to_owned() }]);
-        // Where it was lost it goes on, which brings it back to nobody.
+        // Readiness on the unreachable host does not end the failover.
         failovers.ready(9 * SECOND, &replica, 7, []);
         assert!(failovers.all[0].ready.is_none());
         failovers.close(|_| false);

@@ -4,7 +4,7 @@ use serde::Serialize;
 
 use crate::world::queue::{Nanos, SECOND};
 
-/// Samples of one figure, each with the moment at which it was taken.
+/// The samples of one figure, each with the time at which it was taken.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Samples(Vec<(Nanos, u64)>);
 
@@ -13,67 +13,67 @@ impl Samples {
         self.0.push((at, value));
     }
 
-    /// All of them, for whoever holds several runs together.
+    /// Returns all samples, for callers that merge several runs.
     pub(crate) fn timed(&self) -> Vec<Sample> {
         self.0.iter().map(|(at, value)| Sample { at_s: seconds(*at), value_s: seconds(*value) }).collect()
     }
 
-    /// The smallest sample that is not less than `num` in `den` of all (nearest rank); none without samples.
+    /// Returns the `num`/`den` quantile by the nearest-rank method, or `None` if there are no samples.
     pub(crate) fn quantile(&mut self, num: u64, den: u64) -> Option<u64> {
         self.0.sort_unstable_by_key(|(_, value)| *value);
         let rank = (self.0.len() as u64 * num).div_ceil(den).max(1);
         self.0.get(usize::try_from(rank - 1).unwrap_or(usize::MAX)).map(|(_, value)| *value)
     }
 
-    /// In seconds, for the report.
+    /// Returns the quantiles in seconds, for the report.
     pub(crate) fn seconds(&mut self) -> Quantiles {
         let mut at = |num| self.quantile(num, 100).map(seconds);
         Quantiles { p50: at(50), p90: at(90), p99: at(99), max: at(100) }
     }
 
-    /// As they are, for the report.
+    /// Returns the quantiles without unit conversion, for the report.
     pub(crate) fn plain(&mut self) -> Spread {
         let mut at = |num| self.quantile(num, 100).unwrap_or(0);
         Spread { p50: at(50), p99: at(99), max: at(100) }
     }
 }
 
-/// Nanoseconds as seconds, for people and reports only.
+/// Converts nanoseconds to seconds. Use it only for output.
 #[allow(clippy::cast_precision_loss)]
 pub(crate) fn seconds(nanos: Nanos) -> f64 {
     (nanos / 1_000) as f64 / (SECOND / 1_000) as f64
 }
 
-/// A time that was measured, and when.
+/// A measured duration.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct Sample {
-    /// When it was over, in virtual seconds.
+    /// The end of the duration, in virtual seconds.
     pub at_s: f64,
-    /// How long it took.
+    /// The duration in seconds.
     pub value_s: f64,
 }
 
-/// Quantiles in seconds; all none when nothing was measured.
+/// Quantiles in seconds. All are `None` if nothing was measured.
 #[derive(Clone, Copy, PartialEq, Debug, Default, Serialize)]
 pub struct Quantiles {
-    /// Half of the samples are at most this.
+    /// The median.
     pub p50: Option<f64>,
-    /// 90 of 100 are.
+    /// The 90th percentile.
     pub p90: Option<f64>,
-    /// 99 of 100 are.
+    /// The 99th percentile.
     pub p99: Option<f64>,
-    /// All are.
+    /// The maximum.
     pub max: Option<f64>,
 }
 
-/// Quantiles of a whole number over the nodes.
+/// Quantiles of an integer figure over all nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize)]
 pub struct Spread {
-    /// Half of the nodes are at most at this.
+    /// The median.
     pub p50: u64,
-    /// 99 of 100 are.
+    /// The 99th percentile.
     pub p99: u64,
-    /// All are.
+    /// The maximum.
     pub max: u64,
 }
 

@@ -1,7 +1,7 @@
-//! What a run looked like over time, for the report: a bounded series of samples and where each replica ran.
+//! Records a run over time for the report: a bounded series of samples, and where each replica ran.
 //!
-//! It reads the world between two events and never changes it, puts nothing into the queue and draws nothing: a run takes
-//! the same course, event by event, with it and without it. Its size is bounded whatever the scenario does.
+//! The recorder only reads the world between two events. It queues no events and uses no randomness, so a run is
+//! identical with and without it. Its memory use is bounded for any scenario.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,8 +17,8 @@ use crate::check::answers::{Answers, Place};
 use crate::check::node_view;
 use crate::check::p3_progress;
 use crate::scenario::Step;
-use crate::trace::chronicle::{Chronicle, Kind};
 use crate::trace::measure::seconds;
+use crate::trace::run_log::{Kind, RunLog};
 use crate::trace::stays::Stays;
 use crate::world::World;
 use crate::world::host::Host;
@@ -27,79 +27,79 @@ use crate::world::host_set::HostSet;
 use crate::world::net::{Conditions, HostNo};
 use crate::world::queue::{MS, Nanos, SECOND};
 
-/// At most so many samples are taken of a run, at equal distances.
+/// The maximum number of samples per run. They are evenly spaced.
 const MAX_SAMPLES: u64 = 600;
-/// Not closer to each other than this.
-const LEAST_STEP: Nanos = 10 * MS;
-/// So many nodes are asked whom they hold alive; more would cost more than the run itself.
+/// The minimum interval between two samples.
+const MIN_STEP: Nanos = 10 * MS;
+/// The number of nodes whose membership view is sampled. More would cost more than the run itself.
 const MAX_OBSERVERS: usize = 100;
-/// So many nodes have a row of their own in the map of states.
+/// The number of nodes that get a row in the heat map.
 const MAX_HEAT: usize = 40;
 
-/// Samples at equal distances, a column a figure. Values are those of the moment, those that end in `_per_s` of the time
-/// since the sample before.
+/// Evenly spaced samples, with one column per figure. A column that ends in `_per_s` is a rate since the previous
+/// sample. All others are instantaneous values.
 #[derive(Clone, PartialEq, Debug, Default, Serialize)]
 pub(crate) struct Series {
-    /// When, in virtual seconds.
+    /// The time of the sample, in virtual seconds.
     pub(crate) at_s: Vec<f64>,
-    /// Nodes whose agent runs.
+    /// Nodes whose agent is running.
     pub(crate) nodes_up: Vec<u64>,
-    /// Replicas that should run, as the flock has agreed. Work that ends is among them while it should be under way.
+    /// Replicas that should run, according to the agreed state. Job slots count while they should be in progress.
     pub(crate) wanted: Vec<u64>,
-    /// Of these: run somewhere.
+    /// Wanted replicas that run somewhere.
     pub(crate) running: Vec<u64>,
-    /// Of these: are ready somewhere.
+    /// Wanted replicas that are ready somewhere.
     pub(crate) ready: Vec<u64>,
     /// Processes beyond one for each wanted replica.
     pub(crate) surplus: Vec<u64>,
-    /// How many different states the nodes hold.
+    /// The number of distinct states that the nodes hold.
     pub(crate) states: Vec<u64>,
-    /// How many nodes hold the state that most of them hold.
+    /// The number of nodes that hold the most common state.
     pub(crate) agree: Vec<u64>,
-    /// How many members a node holds alive, itself included: the node that holds the fewest,
+    /// The number of members that a node considers alive, itself included: the minimum over the sampled nodes.
     pub(crate) alive_min: Vec<u64>,
-    /// the one in the middle,
+    /// The median number of members that a node considers alive.
     pub(crate) alive_median: Vec<u64>,
-    /// and the one that holds the most.
+    /// The maximum number of members that a node considers alive.
     pub(crate) alive_max: Vec<u64>,
-    /// What all nodes send, headers included.
+    /// The bytes that all nodes send, headers included. The next five columns split them by kind.
     pub(crate) bytes_per_s: Vec<u64>,
-    /// Of these: probes of membership and what rides on them,
+    /// Membership probes and their piggybacked data.
     pub(crate) probe_bytes_per_s: Vec<u64>,
-    /// greetings and acknowledgements on links,
+    /// Greetings and acknowledgements on links.
     pub(crate) control_bytes_per_s: Vec<u64>,
-    /// fresh records,
+    /// Pushes of new records.
     pub(crate) push_bytes_per_s: Vec<u64>,
-    /// anti-entropy and full copies,
+    /// Anti-entropy and full state transfers.
     pub(crate) sync_bytes_per_s: Vec<u64>,
-    /// and what links cost to make and to keep.
+    /// Link handshakes and keep-alives.
     pub(crate) link_bytes_per_s: Vec<u64>,
-    /// Answers, over all nodes, with an instance that is not ready.
+    /// DNS answers with an instance that is not ready, summed over all nodes.
     pub(crate) stale: Vec<u64>,
-    /// Instances that are ready and missing in a node's answers, over all nodes.
+    /// Ready instances that are missing from a node's DNS answers, summed over all nodes.
     pub(crate) missing: Vec<u64>,
 }
 
-/// Which nodes held the commonest state when: a letter a sample, `.` for those that do, `x` for those that hold another, and a
-/// space while no agent runs there.
+/// A heat map of state convergence, with one character per host and sample: `.` for the most common state, `x` for
+/// another state, and a space if the agent is down.
 #[derive(Clone, PartialEq, Debug, Default, Serialize)]
-pub(crate) struct Heat {
-    /// While a run goes on all hosts, then of many those that held another state longest.
+pub(crate) struct HeatMap {
+    /// All hosts during the run. At the end, only the `MAX_HEAT` hosts that diverged longest.
     pub(crate) hosts: Vec<HostNo>,
-    /// For each of them the letters of all samples.
+    /// The characters of each host in `hosts`.
     pub(crate) letters: Vec<String>,
-    /// How many more held another state, or did not run, at any moment.
+    /// The number of omitted hosts that diverged or were down at any time.
     pub(crate) left_out: usize,
 }
 
-impl Heat {
-    /// Of these hosts.
+impl HeatMap {
+    /// Creates an empty map for `hosts` hosts.
     fn new(hosts: u32) -> Self {
         let hosts: Vec<HostNo> = (0..hosts).collect();
         Self { letters: vec![String::new(); hosts.len()], hosts, left_out: 0 }
     }
 
-    /// Those that held another state longest, in that order; of equals those that did not run longest.
+    /// Keeps the hosts that diverged longest, in that order. Ties go to the host that was down longest.
     fn worst(self) -> Self {
         let count = |letters: &str, of: char| letters.chars().filter(|letter| *letter == of).count();
         let mut rows: Vec<(HostNo, String)> = self.hosts.into_iter().zip(self.letters).collect();
@@ -116,49 +116,49 @@ impl Heat {
 pub(crate) struct Recorder {
     step: Nanos,
     next: Nanos,
-    /// Bytes up to the last sample: all, and by kind.
+    /// The bytes sent up to the last sample, in total and by kind.
     bytes_before: (u64, BTreeMap<Kind, u64>),
     series: Series,
-    heat: Heat,
+    heat: HeatMap,
 }
 
-/// What was recorded of a run.
+/// The recorded data of one run.
 #[derive(Clone, Debug)]
 pub(crate) struct Recording {
-    /// The scenario's line on what it tries.
+    /// The scenario's one-line description.
     pub(crate) about: String,
     pub(crate) end: Nanos,
-    /// The network at the beginning.
+    /// The initial network conditions.
     pub(crate) network: Conditions,
-    /// From here on nothing disturbs,
+    /// The time at which the last fault or write is over.
     pub(crate) quiet_from: Nanos,
-    /// and from here on everything must be settled.
+    /// The time by which the cluster must have settled.
     pub(crate) settle_by: Nanos,
     pub(crate) series: Series,
-    pub(crate) heat: Heat,
+    pub(crate) heat: HeatMap,
     pub(crate) stays: Stays,
-    /// What passed between hosts.
-    pub(crate) chronicle: Chronicle,
-    /// The timeline as it happened.
+    /// The traffic, false positives, failovers and causes of violations.
+    pub(crate) run_log: RunLog,
+    /// The timeline as it ran, with all random choices resolved.
     pub(crate) script: Vec<Step>,
-    /// What the hosts are called.
+    /// The names of the hosts.
     pub(crate) names: HostNames,
 }
 
 impl Recorder {
-    /// For a run of such a length.
+    /// Creates a recorder for a run that lasts until `end`.
     pub(crate) fn new(end: Nanos, hosts: u32) -> Self {
-        let step = end.div_ceil(MAX_SAMPLES).next_multiple_of(LEAST_STEP).max(LEAST_STEP);
-        let (series, heat) = (Series::default(), Heat::new(hosts));
+        let step = end.div_ceil(MAX_SAMPLES).next_multiple_of(MIN_STEP).max(MIN_STEP);
+        let (series, heat) = (Series::default(), HeatMap::new(hosts));
         Self { step, next: step, bytes_before: (0, BTreeMap::new()), series, heat }
     }
 }
 
 impl World {
-    /// From now on it is recorded what happens.
+    /// Starts recording the run.
     pub(crate) fn start_recording(&mut self) {
         self.recorder = Some(Recorder::new(self.scenario.end, self.scenario.hosts));
-        self.chronicle = Some(Box::new(Chronicle::new(self.hosts.len())));
+        self.run_log = Some(Box::new(RunLog::new(self.hosts.len())));
         let mut stays = Stays::default();
         for (replica, run) in
             self.truth.runs.iter().flat_map(|(replica, runs)| runs.iter().map(move |run| (replica, run)))
@@ -171,72 +171,72 @@ impl World {
         self.truth.stays = Some(stays);
     }
 
-    /// Takes the samples that are due before something happens at `at`.
+    /// Takes the samples that are due before the event at time `at`.
     pub(crate) fn record_until(&mut self, at: Nanos) {
         let Some(mut recorder) = self.recorder.take_if(|recorder| recorder.next <= at) else { return };
         while recorder.next <= at {
             self.sample(&mut recorder);
-            if self.chronicle.as_ref().is_some_and(|chronicle| chronicle.failovers.is_time_to_ask(recorder.next)) {
-                self.ask_why(recorder.next);
+            if self.run_log.as_ref().is_some_and(|run_log| run_log.failovers.is_time_to_ask(recorder.next)) {
+                self.query_wait_reasons(recorder.next);
             }
             recorder.next += recorder.step;
         }
         self.recorder = Some(recorder);
     }
 
-    /// A core says something.
+    /// Records an event of the node on host `by`.
     pub(crate) fn record_event(&mut self, by: HostNo, event: &CoreEvent) {
-        let Self { chronicle, by_id, truth, net, hosts, now, .. } = self;
-        let Some(chronicle) = chronicle else { return };
+        let Self { run_log, by_id, truth, net, hosts, now, .. } = self;
+        let Some(run_log) = run_log else { return };
         let about = event.node.and_then(|node| by_id.get(&node).copied());
         if let Some(replica) = event.replica.as_ref().filter(|_| matches!(event.reason, EventReason::Claim(_))) {
-            // Who claims what runs on a host that it cannot reach, and holds down, takes it over. Who has not missed that host yet
-            // claims it for a new revision.
+            // A claim is a takeover if the replica runs on a host that the claimant cannot reach and has marked down.
+            // If it has not marked that host down, the claim is for a new revision.
             let is_away = |host: HostNo| net.is_parted(host, by) || hosts[host as usize].paused_until > *now;
             let node = hosts[by as usize].node.as_ref();
             let holds = |host: HostNo| node.and_then(|node| node_view::member(node, hosts[host as usize].id));
             let on = truth.runs.get(replica).into_iter().flatten().map(|run| run.host).filter(|host| *host != by);
             let away: Vec<HostNo> =
                 on.filter(|host| is_away(*host) && holds(*host) == Some(MemberState::Down)).collect();
-            chronicle.failovers.out_of_reach(replica, &away, by);
+            run_log.failovers.record_takeover(replica, &away, by);
         }
-        chronicle.event(*now, by, about, event);
+        run_log.event(*now, by, about, event);
     }
 
-    /// A replica is ready on a host.
+    /// Records that a replica became ready on a host.
     pub(crate) fn record_ready(&mut self, on: HostNo, replica: &ReplicaKey) {
-        let Self { chronicle: Some(chronicle), hosts, answers, now, .. } = self else { return };
+        let Self { run_log: Some(run_log), hosts, answers, now, .. } = self else { return };
         let answering = answers.answering(&replica.service, &(replica.slot, hosts[on as usize].id));
-        chronicle.failovers.ready(*now, replica, on, answering.into_iter().flat_map(HostSet::iter));
+        run_log.failovers.ready(*now, replica, on, answering.into_iter().flat_map(HostSet::iter));
     }
 
-    /// Asks a node that is well why replicas wait which the flock has lost.
-    fn ask_why(&mut self, at: Nanos) {
-        let judged: Vec<HostNo> = self.judged().filter(|host| host.is_up()).map(|host| host.no).collect();
+    /// Asks a healthy node why the lost replicas are still waiting.
+    fn query_wait_reasons(&mut self, at: Nanos) {
+        let judged: Vec<HostNo> = self.checked_hosts().filter(|host| host.is_up()).map(|host| host.no).collect();
         let well = judged.iter().copied().find(|no| self.is_healthy(*no, 0)).or_else(|| judged.first().copied());
         let Some(node) = well.and_then(|no| self.hosts[no as usize].node.as_ref()) else { return };
         let why = node_view::waiting(node);
         let by = well.unwrap_or_default();
-        self.chronicle.iter_mut().for_each(|chronicle| chronicle.failovers.answered(at, by, &why));
+        self.run_log.iter_mut().for_each(|run_log| run_log.failovers.record_wait_reasons(at, by, &why));
     }
 
-    /// True if the flock wants a replica that is ready nowhere.
-    fn lacks(&self, replica: &ReplicaKey) -> bool {
-        let node = self.judged().find_map(|host| host.node.as_ref());
+    /// True if the cluster wants a replica that is ready nowhere.
+    fn is_missing(&self, replica: &ReplicaKey) -> bool {
+        let node = self.checked_hosts().find_map(|host| host.node.as_ref());
         let is_ready = self.truth.runs.get(replica).into_iter().flatten().any(|run| run.ready);
         !is_ready && node.is_none_or(|node| node_view::wants(node, replica) && !node_view::is_finished(node, replica))
     }
 
-    /// What was recorded, once the run is over.
+    /// Returns the recording at the end of the run.
     pub(crate) fn take_recording(&mut self) -> Option<Recording> {
         let recorder = self.recorder.take()?;
-        self.ask_why(self.now);
-        let mut chronicle = self.chronicle.take().map(|chronicle| *chronicle).unwrap_or_default();
-        chronicle.failovers.close(|replica| self.lacks(replica));
+        self.query_wait_reasons(self.now);
+        let mut run_log = self.run_log.take().map(|run_log| *run_log).unwrap_or_default();
+        run_log.failovers.close(|replica| self.is_missing(replica));
         let names = HostNames::new(&self.hosts);
-        let notes = chronicle.failovers.all.iter_mut().flat_map(|failover| &mut failover.notes);
-        notes.for_each(|note| note.text = names.said(&note.text));
-        chronicle.concerns = std::mem::take(&mut self.checks.concerns);
+        let notes = run_log.failovers.all.iter_mut().flat_map(|failover| &mut failover.notes);
+        notes.for_each(|note| note.text = names.replace_ids(&note.text));
+        run_log.scopes = std::mem::take(&mut self.checks.scopes);
         let quiet_from = self.scenario.quiet_from();
         Some(Recording {
             about: self.scenario.about.clone(),
@@ -246,7 +246,7 @@ impl World {
             settle_by: quiet_from + self.scenario.settle,
             series: recorder.series,
             heat: recorder.heat.worst(),
-            chronicle,
+            run_log,
             stays: self.truth.stays.take().unwrap_or_default(),
             script: self.faults.script.clone(),
             names,
@@ -264,7 +264,7 @@ impl World {
 
     fn sample_bytes(&self, recorder: &mut Recorder) {
         let all = self.hosts.iter().map(|host| host.sent(self.checks.looked)).sum::<u64>();
-        let sent = self.chronicle.as_ref().map(|chronicle| chronicle.sent.clone()).unwrap_or_default();
+        let sent = self.run_log.as_ref().map(|run_log| run_log.sent.clone()).unwrap_or_default();
         let (before, sent_before) = std::mem::replace(&mut recorder.bytes_before, (all, sent.clone()));
         let a_second = |bytes: u64| bytes * (SECOND / MS) / (recorder.step / MS);
         let of = |kind| a_second(sent.get(&kind).copied().unwrap_or(0) - sent_before.get(&kind).copied().unwrap_or(0));
@@ -292,7 +292,8 @@ impl World {
             processes += judged().count() as u64;
             running += u64::from(is_running);
             ready += u64::from(is_wanted && judged().any(|run| run.ready));
-            // Where nobody has heard yet that it is over it still runs, and must not make up for what is missing.
+            // A finished slot still runs on nodes that have not heard of its end. Count it as wanted too, so that it
+            // does not hide a missing replica.
             if let Some(slots) = due.get_mut(&replica.service).filter(|_| is_running) {
                 slots.insert(replica.slot);
             }
@@ -307,8 +308,8 @@ impl World {
         series.surplus.push(processes - running);
     }
 
-    /// Of work that ends the slots that should be under way, as a node sees it that holds the commonest state: behind a
-    /// cut nobody hears of an end. Asked once for all slots, of which there may be thousands.
+    /// Returns the job slots that should be in progress. It asks a node with the most common state, because a
+    /// partitioned node does not hear of completions. One query covers all slots, as there may be thousands.
     fn due(&self, services: &BTreeMap<ServiceKey, Mode>) -> BTreeMap<ServiceKey, BTreeSet<Slot>> {
         let commonest = self.states().into_values().max_by_key(|(nodes, _)| *nodes);
         let Some((_, node)) = commonest else { return BTreeMap::new() };
@@ -316,17 +317,17 @@ impl World {
         jobs.map(|(service, _)| (service.clone(), node_view::open_slots(node, service))).collect()
     }
 
-    /// The states that nodes hold: by how many each, and one of these.
+    /// Maps each state hash to the number of nodes that hold it and one of those nodes.
     fn states(&self) -> BTreeMap<u64, (u64, &Node)> {
         let mut states = BTreeMap::new();
-        for node in self.judged().filter_map(|host| host.node.as_deref()) {
+        for node in self.checked_hosts().filter_map(|host| host.node.as_deref()) {
             states.entry(node_view::state_hash(node)).or_insert((0, node)).0 += 1;
         }
         states
     }
 
-    fn sample_agreement(&self, series: &mut Series, heat: &mut Heat) {
-        let nodes: Vec<_> = self.judged().filter_map(|host| host.node.as_ref()).collect();
+    fn sample_agreement(&self, series: &mut Series, heat: &mut HeatMap) {
+        let nodes: Vec<_> = self.checked_hosts().filter_map(|host| host.node.as_ref()).collect();
         let states = self.states();
         let commonest = states.iter().max_by_key(|(_, (nodes, _))| *nodes).map(|(state, _)| *state);
         for (no, letters) in heat.hosts.iter().zip(&mut heat.letters) {
@@ -350,11 +351,11 @@ impl World {
         series.alive_max.push(alive.last().copied().unwrap_or(0));
     }
 
-    /// Nodes that answer alike are counted once and multiplied: while nothing changes, all do.
+    /// Samples stale and missing DNS answers. Nodes with equal answers are evaluated once; at rest, that is all nodes.
     fn sample_names(&self, series: &mut Series) {
         let ready = self.ready_places();
         let mut groups: BTreeMap<u64, (HostNo, u64)> = BTreeMap::new();
-        for host in self.judged().filter(|host: &&Host| host.is_up()) {
+        for host in self.checked_hosts().filter(|host: &&Host| host.is_up()) {
             groups.entry(self.answers.digest(host.no)).or_insert((host.no, 0)).1 += 1;
         }
         let (mut stale, mut missing) = (0, 0);
@@ -367,7 +368,7 @@ impl World {
         series.missing.push(missing);
     }
 
-    /// What names should answer with.
+    /// Returns the ready instances of each service, which DNS should answer with.
     fn ready_places(&self) -> BTreeMap<&ServiceKey, BTreeSet<Place>> {
         let mut ready: BTreeMap<&ServiceKey, BTreeSet<Place>> = BTreeMap::new();
         for (replica, runs) in &self.truth.runs {
@@ -380,7 +381,7 @@ impl World {
     }
 }
 
-/// How many of a host's answers are not ready, and how many instances that are ready are not among them.
+/// Returns how many of a host's DNS answers are not ready, and how many ready instances they lack.
 fn difference(answers: &Answers, host: HostNo, ready: &BTreeMap<&ServiceKey, BTreeSet<Place>>) -> (u64, u64) {
     let (mut stale, mut right) = (0, 0);
     for service in answers.services(host) {
@@ -405,7 +406,7 @@ mod tests {
     use crate::scenario::parse;
 
     #[test]
-    fn work_that_ends_is_wanted_while_it_should_be_under_way() -> Result<(), String> {
+    fn job_slots_count_as_wanted_while_due() -> Result<(), String> {
         let text = "name: x\nabout: y\nhosts: 3\nstart: joined\nservices:\n  - {name: web, replicas: 2}\n  \
                     - {name: sum, replicas: 3, finish-after: 5s, parallelism: 2}\n  \
                     - {name: tidy, replicas: 1, finish-after: 25s, schedule: {cron: \"* * * * *\"}}\n\
@@ -423,19 +424,19 @@ mod tests {
     }
 
     #[test]
-    fn a_slot_of_which_a_host_behind_a_cut_knows_nothing_is_not_too_many() -> Result<(), String> {
+    fn slot_unknown_to_partitioned_host_is_not_surplus() -> Result<(), String> {
         let text = "name: x\nabout: y\nstart: joined\nnodes: [{cordoned: true}, {count: 4}]\n\
                     services: [{name: sum, replicas: 3, finish-after: 8s, parallelism: 1}]\n\
                     timeline: [{at: 12s, deploy: }, {at: 14s, partition: [0]}]\nsettle: 1s\nend: 60s\n";
         let mut world = World::new(Arc::new(parse("x", text)?), Seed(1));
         let mut series = Series::default();
-        // The second slot runs, and the first host has not heard that the first one is over.
+        // The second slot runs, and host 0 has not heard that the first slot finished.
         world.advance(24 * SECOND);
         world.sample_replicas(&mut series);
         let second = world.truth.runs.clone();
         world.advance(26 * SECOND);
         world.sample_replicas(&mut series);
-        // As if somebody went on with it who has not heard either.
+        // Simulate a node that has not heard of the completion either and still runs the slot.
         world.truth.runs = second;
         world.sample_replicas(&mut series);
         assert_eq!([&series.wanted, &series.running, &series.ready], [&[1, 0, 1]; 3]);
@@ -444,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn work_is_wanted_where_it_may_run_whether_there_is_room_or_not() -> Result<(), String> {
+    fn job_is_wanted_on_eligible_hosts_even_without_room() -> Result<(), String> {
         let text = r#"
 name: x
 about: y
@@ -474,17 +475,17 @@ end: 100s
     }
 
     #[test]
-    fn one_host_of_a_thousand_that_holds_another_state_is_seen() {
-        let mut heat = Heat::new(1_000);
+    fn heat_map_keeps_one_diverging_host_of_a_thousand() {
+        let mut heat = HeatMap::new(1_000);
         heat.letters.iter_mut().for_each(|letters| letters.push_str("......"));
         for (host, letters) in [(333, ".x...."), (777, "..xxx."), (998, ".   ..")] {
             heat.letters[host] = letters.to_owned();
         }
-        let Heat { hosts, letters, left_out } = heat.worst();
+        let HeatMap { hosts, letters, left_out } = heat.worst();
         assert_eq!((hosts.len(), letters.len()), (MAX_HEAT, MAX_HEAT));
         assert_eq!(hosts[..4], [777, 333, 998, 0]);
         assert_eq!(letters[..2], ["..xxx.", ".x...."]);
-        let all = Heat { letters: vec!["x".to_owned(); 1_000], ..Heat::new(1_000) };
+        let all = HeatMap { letters: vec!["x".to_owned(); 1_000], ..HeatMap::new(1_000) };
         assert_eq!((left_out, all.worst().left_out), (0, 1_000 - MAX_HEAT));
     }
 }

@@ -7,10 +7,10 @@ use dunlin_gossip::model::{AllocId, ReplicaKey};
 use crate::world::net::HostNo;
 use crate::world::queue::Nanos;
 
-/// So many stays are kept; a scenario whose processes crash all the time has more.
+/// The maximum number of stays kept. A scenario whose processes keep crashing exceeds it.
 const MAX_STAYS: usize = 50_000;
 
-/// One process from its start to its end.
+/// The lifetime of one process.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Stay {
     pub(crate) alloc: AllocId,
@@ -20,7 +20,7 @@ pub(crate) struct Stay {
     pub(crate) to: Option<Nanos>,
 }
 
-/// Where each replica ran, in order of the starts.
+/// The processes of each replica, in start order.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Stays {
     pub(crate) of: BTreeMap<ReplicaKey, Vec<Stay>>,
@@ -29,7 +29,7 @@ pub(crate) struct Stays {
 }
 
 impl Stays {
-    /// A process runs.
+    /// Records that a process started.
     pub(crate) fn started(&mut self, at: Nanos, replica: &ReplicaKey, host: HostNo, alloc: AllocId) {
         if self.kept == MAX_STAYS {
             self.left_out += 1;
@@ -40,14 +40,14 @@ impl Stays {
         self.of.entry(replica.clone()).or_default().push(stay);
     }
 
-    /// It would pass its probe.
+    /// Records that a process would pass its health check.
     pub(crate) fn ready(&mut self, at: Nanos, replica: &ReplicaKey, alloc: AllocId) {
         if let Some(stay) = self.open(replica, alloc) {
             stay.ready.get_or_insert(at);
         }
     }
 
-    /// It is gone.
+    /// Records that a process exited.
     pub(crate) fn ended(&mut self, at: Nanos, replica: &ReplicaKey, alloc: AllocId) {
         if let Some(stay) = self.open(replica, alloc) {
             stay.to = Some(at);

@@ -1,4 +1,4 @@
-//! The start and the end of an agent on its host.
+//! Handles the start and the exit of an agent on its host.
 
 use dunlin_core::contract::{DriverEvent, Input};
 
@@ -6,7 +6,7 @@ use crate::world::World;
 use crate::world::net::HostNo;
 
 impl World {
-    /// Tells an agent that has just started about its host's routes and what runs there.
+    /// Reports the host's routes and processes to an agent that has just started.
     pub(crate) fn adopt(&mut self, no: HostNo, boot: u32) {
         let host = &mut self.hosts[no as usize];
         if host.boot != boot {
@@ -20,9 +20,9 @@ impl World {
         self.feed(no, Input::Driver(DriverEvent::Adopted(found)));
     }
 
-    /// An agent is gone, its host is not: what it had not made safe is lost, its links are reset, its port refuses.
-    pub(crate) fn agent_ends(&mut self, no: HostNo) {
-        self.hear_last_word(no);
+    /// Stops an agent while its host stays up. Unsynced commits are lost, its links are reset, and its port refuses.
+    pub(crate) fn stop_agent(&mut self, no: HostNo) {
+        self.save_last_wanted(no);
         let host = &mut self.hosts[no as usize];
         let Some(node) = host.node.take() else { return };
         host.network.rules(Some(&node), host.power);
@@ -33,9 +33,9 @@ impl World {
         host.disk.crash(&mut host.rng);
         self.answers.clear(no);
         self.truth.stops_answering(no);
-        self.partings.stops_answering(no);
+        self.withdrawals.stops_answering(no);
         self.operator.forget(no);
-        self.close_door(no);
+        self.close_join_queue(no);
         self.membership_changed();
         self.drop_links(no);
     }

@@ -1,10 +1,11 @@
-//! What waits for an agent that stands still, or still computes what came before.
+//! Holds back the events for an agent that is paused or still busy with an earlier event.
 //!
-//! It waits in its host's own line, of which only the first has an entry in the queue: an agent that stood still for ten seconds
-//! among a thousand finds thousands of messages, and would put all of them into the queue again for each that it takes.
+//! The events wait in the host's own backlog, and only the first has an entry in the event queue. In a cluster of a
+//! thousand, a ten-second pause collects thousands of messages. Without the backlog, all of them would be queued again
+//! each time the agent handles one.
 //!
-//! Never: another order than that in which things came, save that a deadline does not stand in line, and that what a cut held up
-//! stands first.
+//! Events keep their order of arrival, with two exceptions: deadlines bypass the backlog, and frames that a cut held
+//! back go to its front.
 
 use crate::world::World;
 use crate::world::event::Event;
@@ -12,12 +13,12 @@ use crate::world::net::HostNo;
 use crate::world::queue::Nanos;
 
 impl World {
-    /// The event, if it can happen now; else it waits.
-    pub(crate) fn in_time(&mut self, event: Event) -> Option<Event> {
+    /// Returns the event if it can be handled now. Otherwise defers it.
+    pub(crate) fn defer_if_busy(&mut self, event: Event) -> Option<Event> {
         if let Event::Turn { host } = event {
-            return self.next_in_line(host);
+            return self.pop_backlog(host);
         }
-        let Some(no) = event.agent() else { return self.if_awake(event) };
+        let Some(no) = event.agent() else { return self.defer_if_suspended(event) };
         let host = &mut self.hosts[no as usize];
         let until = host.paused_until.max(host.busy_until);
         let is_deadline = matches!(event, Event::Deadline { .. });
@@ -28,21 +29,21 @@ impl World {
             return None;
         }
         if host.paused_until > self.now {
-            self.faults.bite(if host.clock.stands_until > self.now { "suspend" } else { "pause" });
+            self.faults.count_effect(if host.clock.suspended_until > self.now { "suspend" } else { "pause" });
         }
         if is_deadline {
             host.armed = Some(until);
             self.queue.push(until, event);
         } else {
             host.backlog.push_back(event);
-            self.line_up(no);
+            self.schedule_turn(no);
         }
         None
     }
 
-    /// The event, unless it is that of a host which is suspended: then it happens when that goes on.
-    fn if_awake(&mut self, event: Event) -> Option<Event> {
-        let wakes = event.machine().map_or(0, |no| self.hosts[no as usize].clock.stands_until);
+    /// Returns the event, unless its host is suspended. In that case it is queued again for when the host resumes.
+    fn defer_if_suspended(&mut self, event: Event) -> Option<Event> {
+        let wakes = event.machine().map_or(0, |no| self.hosts[no as usize].clock.suspended_until);
         if wakes <= self.now {
             return Some(event);
         }
@@ -50,15 +51,15 @@ impl World {
         None
     }
 
-    /// Puts things in order before all that waits for an agent: they were sent earlier.
-    pub(crate) fn stand_first(&mut self, no: HostNo, events: impl DoubleEndedIterator<Item = Event>) {
+    /// Puts events at the front of an agent's backlog, in order, because they were sent earlier.
+    pub(crate) fn prepend_backlog(&mut self, no: HostNo, events: impl DoubleEndedIterator<Item = Event>) {
         let host = &mut self.hosts[no as usize];
         events.rev().for_each(|event| host.backlog.push_front(event));
-        self.line_up(no);
+        self.schedule_turn(no);
     }
 
-    /// The first that waits for an agent, if that has time now.
-    fn next_in_line(&mut self, no: HostNo) -> Option<Event> {
+    /// Takes the first event of an agent's backlog, if the agent is free.
+    fn pop_backlog(&mut self, no: HostNo) -> Option<Event> {
         let host = &mut self.hosts[no as usize];
         if host.turn != Some(self.now) {
             return None;
@@ -66,13 +67,13 @@ impl World {
         host.turn = None;
         let is_free = host.paused_until.max(host.busy_until) <= self.now;
         let next = if is_free { host.backlog.pop_front() } else { None };
-        // The next one's turn is at this moment too, and is put off then by as long as this one takes.
-        self.line_up(no);
+        // The next turn is queued for now. It is then postponed by as long as this event takes.
+        self.schedule_turn(no);
         next
     }
 
-    /// Puts the turn of the first that waits for an agent into the queue, unless it is there.
-    fn line_up(&mut self, no: HostNo) {
+    /// Queues a turn for the first event of an agent's backlog, unless one is queued already.
+    fn schedule_turn(&mut self, no: HostNo) {
         let host = &mut self.hosts[no as usize];
         let at: Nanos = host.paused_until.max(host.busy_until).max(self.now);
         if !host.backlog.is_empty() && host.turn.is_none_or(|turn| at < turn || turn < self.now) {
@@ -90,11 +91,11 @@ mod tests {
     use crate::scenario;
     use crate::world::queue::SECOND;
 
-    /// Each message was put into the queue again for each that was taken before it: two million times for these.
+    /// Requeueing every waiting message for each handled one would take two million pushes here.
     #[test]
-    fn a_long_line_costs_its_length() {
+    fn backlog_costs_linear_number_of_queue_pushes() {
         let text = "name: x\nabout: y\nhosts: 2\nservices: []\ntimeline: []\nsettle: 1s\nend: 60s\n";
-        let scenario = scenario::parse("x", text).expect("it can be read");
+        let scenario = scenario::parse("x", text).expect("the scenario parses");
         let mut world = World::new(std::sync::Arc::new(scenario), Seed(1));
         world.advance(5 * SECOND);
         world.hosts[0].paused_until = world.now + 10 * SECOND;

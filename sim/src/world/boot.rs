@@ -1,6 +1,5 @@
-//! How an agent starts on a host: in place of the one that ran there before the world began, or by what lies on the
-//! disk. Hosts that come back with a disk on which nothing was written all read the same, and that is done once. Never:
-//! another boot than the disk alone would lead to.
+//! Creates the node of a starting agent: from the initial state on its first boot, otherwise from its disk. Hosts whose
+//! disks are unchanged share one parsed copy. The result is always the same as reading the disk.
 
 use dunlin_core::Node;
 use dunlin_core::contract::{NodeConfig, Outputs};
@@ -11,7 +10,7 @@ use dunlin_gossip::time::{Instant, Wall};
 use crate::world::host::Host;
 use crate::world::start::Past;
 
-/// The agent that starts now.
+/// Creates the node for the agent that starts now.
 pub(crate) fn agent(
     past: Option<&Past>,
     host: &mut Host,
@@ -26,7 +25,7 @@ pub(crate) fn agent(
     }
     let boot = host.disk.image.boot(wall, seed.split("generation").rng().next_u64());
     match past.and_then(|past| past.common(host)) {
-        Some(base) => Node::upon(base, config, Boot { records: Vec::new(), ..boot }, seed, now, wall, out),
+        Some(base) => Node::from_base(base, config, Boot { records: Vec::new(), ..boot }, seed, now, wall, out),
         None => Node::new(config, boot, seed, now, wall, out),
     }
 }
@@ -44,7 +43,7 @@ mod tests {
     use crate::world::past_records::generation;
 
     #[test]
-    fn what_was_read_for_all_is_what_one_would_have_read() -> Result<(), String> {
+    fn boot_from_shared_state_equals_boot_from_disk() -> Result<(), String> {
         let text = "name: x\nabout: y\nhosts: 9\nstart: running\nservices: [{name: web, replicas: 2/host}]\n\
                     timeline: []\nsettle: 1s\nend: 60s\n";
         let mut world = World::new(Arc::new(parse("x", text)?), Seed(3));
@@ -57,11 +56,11 @@ mod tests {
             host.disk.image = image.clone();
             let (config, wall, mut out) = (host.config(world.cluster), host.clock.wall(0), Outputs::default());
             let node = agent(past, host, config, Seed(1), Instant::ZERO, wall, &mut out);
-            // The shell knows by then whom it may talk to.
+            // Gossip events are ignored: the shell already knows whom it may talk to.
             let done = out.list.iter().filter(|output| !matches!(output, Output::Gossip(GossipOutput::Event(_))));
             (format!("{node:?}"), done.map(|output| format!("{output:?}")).collect::<Vec<_>>())
         };
-        assert!(begin(world.past.as_ref()) == begin(None), "a node from the common beginning differs");
+        assert!(begin(world.past.as_ref()) == begin(None), "a node booted from the shared state differs");
         Ok(())
     }
 }

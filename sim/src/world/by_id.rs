@@ -1,12 +1,10 @@
-//! Which host a node is on. Asked for each packet, so that it is no tree.
-//!
-//! Never: two hosts of one node.
+//! Maps each node id to its one host. Every packet needs a lookup, so this is a sorted vector and not a tree.
 
 use dunlin_gossip::id::NodeId;
 
 use crate::world::net::HostNo;
 
-/// Sorted by node. Ids are hashes: where one stands is guessed, and looked for from there.
+/// Sorted by node id. Ids are hashes, so a lookup estimates the position and scans from there.
 #[derive(Debug, Default)]
 pub(crate) struct ById(Vec<(NodeId, HostNo)>);
 
@@ -14,7 +12,7 @@ impl ById {
     fn find(&self, node: &NodeId) -> Result<usize, usize> {
         let Self(all) = self;
         let guess = usize::try_from((u128::from(node.short()) * all.len() as u128) >> 64).unwrap_or(0);
-        // Of all comparisons of ids this one needs no branch.
+        // This is the only comparison of ids that compiles without a branch.
         let is_behind = |(other, _): &&(NodeId, HostNo)| node <= other;
         let before = all[..guess].iter().rev().take_while(is_behind).count();
         let after = all[guess..].iter().take_while(|entry| !is_behind(entry)).count();
@@ -31,7 +29,7 @@ impl ById {
         self.find(node).is_ok()
     }
 
-    /// A host's node is another one.
+    /// Replaces the node of a host.
     pub(crate) fn replace(&mut self, before: &NodeId, node: NodeId, no: HostNo) {
         if let Ok(place) = self.find(before) {
             self.0.remove(place);
@@ -41,7 +39,7 @@ impl ById {
         }
     }
 
-    /// All of them, in the order of their nodes.
+    /// All entries, in order of node ids.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&NodeId, &HostNo)> {
         self.0.iter().map(|(node, no)| (node, no))
     }
@@ -64,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_finds_what_a_tree_would() {
+    fn lookups_match_btree_map() {
         let mut rng = Seed(1).rng();
         let mut node = || NodeId((u128::from(rng.next_u64()) << 64).to_be_bytes());
         let nodes: Vec<NodeId> = (0..300).map(|_| node()).collect();

@@ -1,51 +1,51 @@
-//! The simulated shell around a core: every output is done here, every answer comes back as an event.
+//! The simulated shell around a core: it performs every output and returns each result as an event.
 
-use dunlin_core::contract::{DriverCommand, Event as CoreEvent, Input, Output, Trial};
+use dunlin_core::contract::{DriverCommand, Event as CoreEvent, Input, Output, ProbeRequest};
 use dunlin_gossip::contract::{Frame, GossipEvent, GossipInput, GossipOutput, LinkId, MemberState, REMOVED};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::limits::SEAL_OVERHEAD;
 use dunlin_gossip::model::{AllocId, ReplicaKey, ServiceKey};
 use dunlin_names::NameChange;
 
-use crate::check::answers::{Place, Told};
+use crate::check::answers::{Place, Reported};
 use crate::check::node_view;
 use crate::check::subjects::Subjects;
 use crate::check::{p2_disk_first, p2_unknown_kinds, p8_honest_names};
-use crate::trace::chronicle::{Kind, Message};
+use crate::trace::run_log::{Kind, Message};
 use crate::world::event::{Event, Seal};
 use crate::world::host::RECOVERY;
 use crate::world::net::{CREDIT_PORTION, HostNo, IDLE_TIMEOUT};
 use crate::world::queue::{MS, Nanos};
-use crate::world::{SUPERVISED, World};
+use crate::world::{RESTART_DELAY, World};
 
 /// IP and UDP headers.
 const DATAGRAM_HEADERS: u64 = 28;
-/// QUIC's short header and tag, IP and UDP headers, and the acknowledgement that half a frame draws.
+/// QUIC's short header and tag, IP and UDP headers, and half an acknowledgement (every second frame causes one).
 const FRAME_OVERHEAD: u64 = 80;
-/// What each end of a link sends until it stands, headers included. Measured on two agents, one of which was killed and came
-/// back: 3.3 and 3.6 kB, greetings and a few keep-alives among them.
+/// Bytes that each end sends to establish a link, with headers. Measured on two agents, one of which was killed and
+/// restarted: 3.3 and 3.6 kB, including greetings and a few keep-alives.
 const HANDSHAKE: u64 = 3_300;
-/// A first datagram that nobody answers is padded to 1,200 bytes; within the patience of a dial it is sent four times.
-const KNOCK: u64 = 1_200 + DATAGRAM_HEADERS;
-const KNOCKS: u64 = 4;
+/// The first datagram of a dial is padded to 1,200 bytes. Without a reply it is sent four times before the timeout.
+const DIAL_DATAGRAM: u64 = 1_200 + DATAGRAM_HEADERS;
+const DIAL_ATTEMPTS: u64 = 4;
 
-/// What a packet takes on the wire.
-const fn datagram(bytes: &[u8]) -> u64 {
+/// The size of a packet on the wire.
+const fn datagram_size(bytes: &[u8]) -> u64 {
     (bytes.len() + SEAL_OVERHEAD) as u64 + DATAGRAM_HEADERS
 }
 
-/// What a frame takes there.
-fn framed(frame: &Frame) -> u64 {
+/// The size of a frame on the wire.
+fn frame_size(frame: &Frame) -> u64 {
     frame.bytes().len() as u64 + FRAME_OVERHEAD
 }
 
 impl World {
-    /// Does one thing that a core wants.
+    /// Performs one output of a core.
     pub(crate) fn perform(&mut self, no: HostNo, output: Output) {
-        self.follow_output(no, &output);
+        self.track_output(no, &output);
         match output {
             Output::Gossip(output) => self.perform_gossip(no, output),
-            Output::Reply(id, reply) => self.replied(no, id, reply),
+            Output::Reply(id, reply) => self.handle_reply(no, id, reply),
             Output::Driver(DriverCommand::Probe { alloc, token, trial }) => self.probe(no, alloc, token, &trial),
             Output::Driver(command) => {
                 if let DriverCommand::Start(spec) = &command {
@@ -71,25 +71,25 @@ impl World {
             GossipOutput::Persist { seq, ops } => {
                 p2_disk_first::check_persist(self, no, &ops);
                 let host = &mut self.hosts[no as usize];
-                // What comes after a commit that failed must not be believed.
+                // After a failed commit, all later commits fail too.
                 if host.disk.full || host.disk.failed {
                     host.disk.failed = true;
-                    self.faults.bite("fill-disks");
+                    self.faults.count_effect("fill-disks");
                     let event = GossipInput::PersistFailed("no space left on device".to_owned());
                     self.feed_later(no, Input::Gossip(event));
                 } else if host.disk.take(seq, ops) {
                     if host.disk.slower > 0 {
-                        self.faults.bite("slow-disks");
+                        self.faults.count_effect("slow-disks");
                     }
                     let (sync, after) = host.disk.start(&mut host.rng);
                     self.queue.push(self.now + self.lag + after, Event::Synced { host: no, sync });
                 }
             }
-            GossipOutput::Event(GossipEvent::DiskIsOld { newest }) => {
-                self.faults.bite("old-disk-noticed");
+            GossipOutput::Event(GossipEvent::DiskIsStale { newest }) => {
+                self.faults.count_effect("old-disk-noticed");
                 self.hosts[no as usize].disk.settle();
                 self.hosts[no as usize].disk.image.raise_generation(newest);
-                self.agent_ends(no);
+                self.stop_agent(no);
                 self.count_holders();
                 let power = self.hosts[no as usize].power;
                 self.queue.push(self.now + 50 * MS, Event::AgentStarts { host: no, power });
@@ -99,12 +99,12 @@ impl World {
                 let for_its_disk = std::mem::take(&mut host.disk.failed);
                 let (power, is_removed) = (host.power, host.is_removed);
                 if !for_its_disk && !is_removed {
-                    self.violation("fatal", Subjects::of_hosts([no]), format!("host {no} stops itself: {text}"));
+                    self.violation("fatal", Subjects::of_hosts([no]), format!("host {no} must exit: {text}"));
                 }
-                self.agent_ends(no);
-                // A start would only end in the same way: that is left to the scenario.
+                self.stop_agent(no);
+                // A removed node would only exit again, so only the scenario restarts it.
                 if !is_removed {
-                    self.queue.push(self.now + SUPERVISED, Event::AgentStarts { host: no, power });
+                    self.queue.push(self.now + RESTART_DELAY, Event::AgentStarts { host: no, power });
                 }
             }
             GossipOutput::Event(
@@ -112,7 +112,7 @@ impl World {
                 | GossipEvent::Member { .. }
                 | GossipEvent::Durable { .. }
                 | GossipEvent::Stored { .. }
-                | GossipEvent::Word { .. }
+                | GossipEvent::Direct { .. }
                 | GossipEvent::Synced { .. }
                 | GossipEvent::Peer(_)
                 | GossipEvent::Notice(_),
@@ -120,40 +120,40 @@ impl World {
         }
     }
 
-    /// Tries the health of a process. Probes do not pass through the host's driver, whatever is wrong with that.
-    fn probe(&mut self, no: HostNo, alloc: AllocId, token: u64, trial: &Trial) {
+    /// Probes the health of a process. Probes bypass the host's driver, so driver faults do not affect them.
+    fn probe(&mut self, no: HostNo, alloc: AllocId, token: u64, trial: &ProbeRequest) {
         let host = &mut self.hosts[no as usize];
         let (after, event) = host.processes.probe(alloc, token, trial, self.now, &mut host.rng);
-        self.queue.push(self.now + self.lag + after, Event::Tell { host: no, boot: host.boot, event });
+        self.queue.push(self.now + self.lag + after, Event::Report { host: no, boot: host.boot, event });
     }
 
-    /// Hands a command to a host's driver; one that hangs takes it when it is well again.
+    /// Passes a command to a host's driver. A hung driver runs it after it recovers.
     fn drive(&mut self, no: HostNo, command: DriverCommand) {
         let host = &mut self.hosts[no as usize];
-        if host.careless_until > self.now {
-            return self.faults.bite("lose-commands");
+        if host.drops_commands_until > self.now {
+            return self.faults.count_effect("lose-commands");
         }
         let hangs = host.hung_until > self.now;
         let wait = if hangs { host.hung_until - self.now } else { 0 };
         if hangs {
-            self.faults.bite("hang-drivers");
+            self.faults.count_effect("hang-drivers");
         }
         if let DriverCommand::Stop { alloc, .. } = &command {
-            self.told_to_end(no, *alloc);
+            self.check_stop_signal(no, *alloc);
         }
         let host = &mut self.hosts[no as usize];
         let effects = host.processes.command(command, self.now + wait, host.clock, &mut host.rng);
         self.effects(no, wait, effects);
     }
 
-    /// Inputs must not be fed while outputs are drained: they come with the next event.
+    /// Defers an input to a later event, because a core must not get inputs while its outputs are being performed.
     fn feed_later(&mut self, no: HostNo, input: Input) {
         self.faults.inbox.push_back((no, self.hosts[no as usize].boot, input));
         self.queue.push(self.now + self.lag + 1_000, Event::Inbox);
     }
 
-    /// The oldest input that was put off.
-    pub(crate) fn open_inbox(&mut self) {
+    /// Feeds the oldest deferred input to its agent.
+    pub(crate) fn feed_deferred(&mut self) {
         if let Some((no, boot, input)) = self.faults.inbox.pop_front()
             && self.hosts[no as usize].boot == boot
         {
@@ -162,7 +162,7 @@ impl World {
     }
 
     fn sent(&mut self, no: HostNo, bytes: u64, kind: Kind) {
-        self.chronicle.iter_mut().for_each(|chronicle| chronicle.sent(kind, bytes));
+        self.run_log.iter_mut().for_each(|run_log| run_log.sent(kind, bytes));
         let host = &mut self.hosts[no as usize];
         host.bytes_sent += bytes;
         host.messages_sent += 1;
@@ -170,10 +170,10 @@ impl World {
 
     fn send_packet(&mut self, from: HostNo, to: NodeId, bytes: Vec<u8>) {
         let Some(to) = self.by_id.get(&to).copied() else { return };
-        let size = datagram(&bytes);
+        let size = datagram_size(&bytes);
         self.sent(from, size, Kind::Probes);
         let leaves = self.now + self.lag;
-        if self.net.is_walled(from, to) {
+        if self.net.is_firewalled(from, to) {
             let after = 2 * self.net.latency(from, to);
             self.queue.push(leaves + after, Event::Refused { to: from, about: to });
             return;
@@ -181,7 +181,7 @@ impl World {
         let seal = Seal { by: self.hosts[from as usize].id, keys: self.faults.keys };
         let [first, second] = self.net.packet(leaves, from, to, size);
         let arrives = first.or(second).map(|after| leaves + after);
-        self.on_its_way(&bytes, Message { from, to, sent: leaves, arrives, kind: Kind::Probes });
+        self.track_send(&bytes, Message { from, to, sent: leaves, arrives, kind: Kind::Probes });
         if let Some(after) = second {
             self.queue.push(leaves + after, Event::Packet { from, to, seal, bytes: bytes.clone() });
         }
@@ -190,15 +190,15 @@ impl World {
         }
     }
 
-    /// What was sealed with a key that one end has no more is read by nobody, and never taken for a word of its new owner.
+    /// Delivers a packet. It is dropped if either end has a new key by now, so a new node never gets its predecessor's.
     pub(crate) fn packet_arrives(&mut self, (from, to): (HostNo, HostNo), seal: Seal, bytes: Vec<u8>) {
         let host = &mut self.hosts[to as usize];
         if !host.is_on {
             self.net.counters.black_holed += 1;
         } else if host.is_up() {
-            host.bytes_received += datagram(&bytes);
+            host.bytes_received += datagram_size(&bytes);
             let has_key = |end: HostNo| self.hosts[end as usize].key <= seal.keys;
-            // Mostly there is no later key, and who sent it need not be looked at.
+            // Usually no key has changed, which saves looking up the sender.
             if self.faults.keys == seal.keys || has_key(from) && has_key(to) {
                 return self.feed(to, Input::Gossip(GossipInput::Packet { from: seal.by, bytes }));
             }
@@ -207,7 +207,7 @@ impl World {
             let after = self.net.latency(to, from);
             self.queue.push(self.now + after, Event::Refused { to: from, about: to });
         }
-        self.arrives(None);
+        self.track_arrival(None);
     }
 
     fn dial(&mut self, from: HostNo, peer: NodeId) {
@@ -220,7 +220,7 @@ impl World {
         let time = self.net.handshake(from, to);
         let after = time.unwrap_or(IDLE_TIMEOUT);
         let reachable = !self.net.is_parted(from, to) && self.hosts[to as usize].is_on;
-        let answers = reachable || self.net.is_walled(from, to);
+        let answers = reachable || self.net.is_firewalled(from, to);
         let (after, in_time) = if answers { (after, time.is_some()) } else { (IDLE_TIMEOUT, false) };
         self.queue.push(self.now + self.lag + after, Event::DialEnds { from, boot, to, in_time });
     }
@@ -237,7 +237,7 @@ impl World {
         let (dialler, dialled) = (self.hosts[from as usize].id, self.hosts[to as usize].id);
         let stands = in_time && self.hosts[to as usize].is_up() && !self.net.is_parted(from, to);
         if !stands {
-            self.hosts[from as usize].bytes_sent += if in_time { KNOCK } else { KNOCK * KNOCKS };
+            self.hosts[from as usize].bytes_sent += if in_time { DIAL_DATAGRAM } else { DIAL_DATAGRAM * DIAL_ATTEMPTS };
             let reason = if in_time { "refused" } else { "timed out" }.to_owned();
             self.feed(from, Input::Gossip(GossipInput::LinkDown { link: None, peer: dialled, reason }));
             return;
@@ -256,7 +256,7 @@ impl World {
     }
 
     fn send_frame(&mut self, from: HostNo, number: u64, frame: Frame, kind: Kind) {
-        let size = framed(&frame);
+        let size = frame_size(&frame);
         self.sent(from, size, kind);
         let Some(to) = self.net.links.get(number).map(|link| link.ends[1 - link.end_of(from)]) else { return };
         let leaves = self.now + self.lag;
@@ -265,45 +265,45 @@ impl World {
         let end = link.end_of(to);
         let at = (leaves + delay).max(link.last[end]);
         link.last[end] = at;
-        self.on_its_way(frame.bytes(), Message { from, to, sent: leaves, arrives: Some(at), kind });
+        self.track_send(frame.bytes(), Message { from, to, sent: leaves, arrives: Some(at), kind });
         self.queue.push(at, Event::Frame { link: number, to, frame });
     }
 
     pub(crate) fn frame_arrives(&mut self, number: u64, to: HostNo, frame: Frame) {
-        let Some(link) = self.net.links.get(number) else { return self.arrives(None) };
+        let Some(link) = self.net.links.get(number) else { return self.track_arrival(None) };
         let end = link.end_of(to);
         let (from, open, was_cut) = (link.ends[1 - end], link.open[end], link.cut > 0);
         let cut = self.net.is_parted(from, to);
         if !open || !self.hosts[to as usize].is_on {
-            return self.arrives(None);
+            return self.track_arrival(None);
         }
         if cut || !link.held[end].is_empty() {
             if let Some(link) = self.net.links.get_mut(number) {
                 link.held[end].push_back(frame);
             }
-            return self.arrives(None);
+            return self.track_arrival(None);
         }
-        // It may have waited behind a cut.
+        // A cut may have delayed the frame.
         if was_cut {
-            self.arrives(Some(self.now));
+            self.track_arrival(Some(self.now));
         }
-        self.hosts[to as usize].bytes_received += framed(&frame);
-        self.take_off(number, end, frame.bytes().len() as u64);
-        let before = p2_unknown_kinds::foreign(self, to);
+        self.hosts[to as usize].bytes_received += frame_size(&frame);
+        self.consume_credit(number, end, frame.bytes().len() as u64);
+        let before = p2_unknown_kinds::unreadable_frames(self, to);
         self.feed(to, Input::Gossip(GossipInput::Frame { link: LinkId(number), frame }));
         p2_unknown_kinds::check_frame(self, from, to, before);
     }
 
-    /// What waited behind a cut arrives, unless another one has begun: before all that its host has not yet taken.
+    /// Delivers the frames that a cut held back, ahead of the host's backlog, unless another cut has started.
     pub(crate) fn released(&mut self, number: u64, to: HostNo, cut: u32) {
         let Some(link) = self.net.links.get_mut(number).filter(|link| link.cut == cut) else { return };
         let end = link.end_of(to);
         let held = std::mem::take(&mut link.held[end]);
-        self.stand_first(to, held.into_iter().map(|frame| Event::Frame { link: number, to, frame }));
+        self.prepend_backlog(to, held.into_iter().map(|frame| Event::Frame { link: number, to, frame }));
     }
 
-    /// An end has taken bytes off a link; once they are a portion, the other end may send as many in addition.
-    fn take_off(&mut self, number: u64, end: usize, bytes: u64) {
+    /// Counts bytes that one end has read. At `CREDIT_PORTION` it returns them to the sender as credit.
+    fn consume_credit(&mut self, number: u64, end: usize, bytes: u64) {
         let Some(link) = self.net.links.get_mut(number) else { return };
         link.taken[end] += bytes;
         if link.taken[end] < CREDIT_PORTION {
@@ -333,7 +333,7 @@ impl World {
         self.queue.push(at, Event::LinkLost { link: number, to: peer, reason });
     }
 
-    /// An agent is gone: its peers learn at once if its host can tell them, else after the idle time-out.
+    /// Closes the links of an exited agent. Peers notice at once if its host reaches them, else after the idle timeout.
     pub(crate) fn drop_links(&mut self, no: HostNo) {
         for number in std::mem::take(self.hosts[no as usize].links(self.checks.looked)) {
             let Some(peer) = self.net.links.get(number).map(|link| link.ends[1 - link.end_of(no)]) else { continue };
@@ -357,7 +357,7 @@ impl World {
         }
         if was_open && self.hosts[to as usize].links(self.checks.looked).remove(&number) {
             let peer = self.hosts[other as usize].id;
-            // How a connection was closed tells its other end that it does not belong any more.
+            // The close reason tells the other end that it was removed from the cluster.
             if reason == REMOVED {
                 self.feed(to, Input::Gossip(GossipInput::Expelled { by: peer }));
             }
@@ -381,7 +381,7 @@ impl World {
         }
         if std::mem::take(&mut host.disk.fails) {
             host.disk.fail(&mut host.rng);
-            self.faults.bite("fail-syncs");
+            self.faults.count_effect("fail-syncs");
             let event = GossipInput::PersistFailed("input/output error".to_owned());
             self.feed(no, Input::Gossip(event));
             return;
@@ -404,38 +404,39 @@ impl World {
         }
         match change {
             NameChange::Service { service, about, instances } => {
-                self.partings.named(&service, about.naming);
-                let given_up = self.answers.set(no, &service, &Told::of(&instances));
-                self.answers_changed(no, &service, None, &given_up);
+                self.withdrawals.named(&service, about.naming);
+                let dropped = self.answers.set(no, &service, &Reported::of(&instances));
+                self.answers_changed(no, &service, None, &dropped);
                 p8_honest_names::check(self, no, &service);
             }
-            NameChange::Places { service, places, instances } => {
+            NameChange::Partial { service, places, instances } => {
                 if !self.answers.knows(no, &service) {
-                    let detail = format!("host {no} tells of places of {service}, unknown to names");
+                    let detail = format!("host {no} reports instances of {service}, which its DNS does not know");
                     return self.violation("p8-honest-names", Subjects::of_service(&service, [no]), detail);
                 }
-                let changes_others = self.answers.change(no, &service, &places, &Told::of(&instances));
+                let changes_others = self.answers.change(no, &service, &places, &Reported::of(&instances));
                 self.answers_changed(no, &service, (!changes_others).then_some(&places[..]), &places);
                 p8_honest_names::check_places(self, no, &service, &places);
             }
             NameChange::ServiceGone(service) => {
-                let given_up = self.answers.remove(no, &service);
-                self.answers_changed(no, &service, None, &given_up);
+                let dropped = self.answers.remove(no, &service);
+                self.answers_changed(no, &service, None, &dropped);
             }
             NameChange::Node { .. } | NameChange::NodeGone(_) => {}
         }
     }
 
-    /// A host's answers about a service changed, at some places or at any; those that it has given up are among the last.
+    /// Records a change of a host's answers at the instances `changed` (`None`: any). `before` includes all dropped
+    /// ones.
     fn answers_changed(&mut self, no: HostNo, service: &ServiceKey, changed: Option<&[Place]>, before: &[Place]) {
-        let Self { truth, partings, hosts, answers, now, chronicle, by_id, .. } = self;
+        let Self { truth, withdrawals, hosts, answers, now, run_log, by_id, .. } = self;
         let has = |slot, host: HostNo| answers.has(no, service, &(slot, hosts[host as usize].id));
         let numbered = |place: &Place| Some((place.0, *by_id.get(&place.1)?));
-        // Mostly nobody waits for any of them, and they need no numbers.
+        // Usually none of them is being tracked, so the host numbers are looked up lazily.
         let changed = || changed.map(|places| places.iter().filter_map(numbered));
         truth.names_changed(*now, no, service, changed(), |(slot, host)| has(slot, host));
-        partings.changed(*now, no, service, changed(), |(slot, host)| has(slot, host));
-        // An agent that has not yet found what runs answers with nothing of its own; that is no leaving.
+        withdrawals.changed(*now, no, service, changed(), |(slot, host)| has(slot, host));
+        // An agent that has not adopted its processes yet answers with none of them. That is not a withdrawal.
         let host = &hosts[no as usize];
         let is_own = |(slot, at): &&Place| *at == host.id && host.adopted == host.boot && !has(*slot, no);
         for place in before.iter().filter(is_own) {
@@ -446,17 +447,17 @@ impl World {
                 if !is_well {
                     truth.stale_names(*now, &replica, no, answering.clone());
                 }
-                partings.begins(*now, service, (place.0, no), answering);
+                withdrawals.begins(*now, service, (place.0, no), answering);
             }
         }
-        if let Some(chronicle) = chronicle {
+        if let Some(run_log) = run_log {
             let all = || hosts.iter().filter(|host| host.is_up()).count();
             let changed: Option<Vec<_>> = changed().map(Iterator::collect);
-            chronicle.failovers.named(*now, (no, service), changed.as_deref(), all, has);
+            run_log.failovers.record_dns_change(*now, (no, service), changed.as_deref(), all, has);
         }
     }
 
-    /// A core says that it has changed its mind about a member: right, or wrong?
+    /// Checks whether a core is right to declare a member down, and records the detection time.
     fn core_event(&mut self, no: HostNo, event: &CoreEvent) {
         self.record_event(no, event);
         let (Some(_), Some(about)) = (event.member(), event.node) else { return };
@@ -466,7 +467,7 @@ impl World {
         if node_view::member(node, self.hosts[about as usize].id) != Some(MemberState::Down) {
             return;
         }
-        // That an earlier boot is over is the truth, even to who hears of it when the next one runs.
+        // It is correct to declare an earlier boot down, even when the next boot already runs.
         let is_of_this_boot =
             node_view::boot_of(node, self.hosts[about as usize].id) == self.hosts[about as usize].running();
         if is_of_this_boot
@@ -477,16 +478,16 @@ impl World {
         {
             let (now, both) = (self.now, Subjects::of_hosts([no, about]));
             self.truth.figures.false_positives += 1;
-            self.truth.figures.counted("false-positives", now, both, format!("host {no} held host {about} down"));
-            self.chronicle.iter_mut().for_each(|chronicle| chronicle.accused(now, no, about));
+            self.truth.figures.record_case("false-positives", now, both, format!("host {no} saw host {about} down"));
+            self.run_log.iter_mut().for_each(|run_log| run_log.record_false_positive(now, no, about));
         }
         if let Some(after) = self.faults.detected(no, about, self.now) {
             self.truth.figures.detect.add(self.now, after);
         }
     }
 
-    /// True if a host runs, is [awake](crate::world::host::Host::is_awake), and at least half of the others reach it and are
-    /// reached by it. What such hosts hold of each other is theirs to get right, whatever lies between the two.
+    /// True if a host runs, is [awake](crate::world::host::Host::is_awake), and can talk both ways with at least half
+    /// of the others. Such hosts must not declare each other down, whatever the network between the two does.
     pub(crate) fn is_healthy(&mut self, no: HostNo, awake: Nanos) -> bool {
         let host = &self.hosts[no as usize];
         host.is_up() && host.is_awake(self.now, awake) && self.net.is_connected(no)
@@ -504,8 +505,8 @@ mod tests {
     use crate::world::host::Host;
     use crate::world::queue::SECOND;
 
-    /// What a flock at rest sends in a minute, and what of it arrives.
-    fn in_a_minute(network: &str) -> Result<(u64, u64), String> {
+    /// The bytes that an idle cluster sends and receives in a minute.
+    fn traffic_in_a_minute(network: &str) -> Result<(u64, u64), String> {
         let text = format!(
             "name: x\nabout: y\nhosts: 5\nstart: joined\nnetwork: {{{network}}}\ntimeline: []\nsettle: 1s\nend: 100s\n"
         );
@@ -520,7 +521,7 @@ mod tests {
     }
 
     #[test]
-    fn a_short_standstill_excuses_nobody() -> Result<(), String> {
+    fn host_stays_healthy_during_short_pause_but_not_long_one() -> Result<(), String> {
         let pause = |at: &str, time: &str| format!("{{at: {at}, pause: {{hosts: [1], time: {time}}}}}");
         let text = format!(
             "name: x\nabout: y\nhosts: 3\nstart: joined\ntimeline: [{}, {}]\nsettle: 1s\nend: 60s\n",
@@ -528,7 +529,7 @@ mod tests {
             pause("20s", "1100ms")
         );
         let mut world = World::new(Arc::new(parse("x", &text)?), Seed(1));
-        // Within each standstill, after it, and once all others have heard that it is over.
+        // During and after each pause, and once all other hosts have heard that it is over.
         let healthy = [10_500, 12_000, 20_500, 22_000, 27_000].map(|at| {
             world.advance(at * MS - world.now);
             world.is_healthy(1, RECOVERY)
@@ -538,11 +539,11 @@ mod tests {
     }
 
     #[test]
-    fn what_is_sent_is_received_unless_it_is_lost() -> Result<(), String> {
-        let (sent, received) = in_a_minute("latency: lan")?;
-        // One or the other packet is on its way.
+    fn sent_bytes_are_received_unless_lost() -> Result<(), String> {
+        let (sent, received) = traffic_in_a_minute("latency: lan")?;
+        // A few packets are still in flight.
         assert!(sent > 50_000 && sent.abs_diff(received) < 1_000, "{sent} sent, {received} received");
-        let (sent, received) = in_a_minute("latency: lan, loss: 20%")?;
+        let (sent, received) = traffic_in_a_minute("latency: lan, loss: 20%")?;
         assert!(received * 100 < sent * 95, "{sent} sent, {received} received");
         Ok(())
     }

@@ -1,8 +1,8 @@
-//! A disk: a map from slot to bytes that is safe only after its fsync has answered.
+//! A simulated disk: a map from slot to bytes. A write is durable only after its fsync has returned.
 //!
-//! Commits are grouped as the agent groups them: what arrives while one fsync runs goes with the next. A crash keeps a
-//! prefix of what was under way. Divergence from reality: nothing rots, and a commit is whole or absent (the agent's store
-//! promises that; its own tests cut files at every byte).
+//! Commits are grouped as in the agent: those that arrive during an fsync go with the next one. A crash keeps a prefix
+//! of the commits in flight. Differences from reality: data never corrupts, and a commit is atomic. The agent's store
+//! guarantees the latter, and its own tests truncate files at every byte.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -15,26 +15,26 @@ use dunlin_gossip::wire::{Class, Kind, Record};
 
 use crate::world::queue::{MS, Nanos};
 
-/// So many changes may lie unordered, and in addition as many as there are in order.
+/// The log is compacted when it is this much longer than the map of compacted changes.
 const LOG: usize = 4_096;
 
-/// What lies on a disk. The base is shared between all disks that began alike.
+/// The durable contents of a disk. Disks with the same initial records share `base`.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Image {
     base: Arc<BTreeMap<Vec<u8>, Record>>,
-    /// What was written since, in order of writing; most of it is never read again, so it is put in order only now and then.
+    /// Recent writes, in order. Most are never read again, so they are merged into `changes` only now and then.
     log: Vec<PersistOp>,
     changes: BTreeMap<Vec<u8>, Option<Arc<[u8]>>>,
     generation: Option<Generation>,
 }
 
 impl Image {
-    /// A disk that holds records from the beginning.
+    /// Creates an image with initial records.
     pub(crate) const fn with(base: Arc<BTreeMap<Vec<u8>, Record>>) -> Self {
         Self { base, log: Vec::new(), changes: BTreeMap::new(), generation: None }
     }
 
-    /// Records by slot, from their bytes.
+    /// Parses records and indexes them by slot.
     pub(crate) fn base_of(records: &[Vec<u8>]) -> BTreeMap<Vec<u8>, Record> {
         let records = records.iter().filter_map(|bytes| Record::read(bytes).ok());
         records.map(|record| (record.slot(), record)).collect()
@@ -63,12 +63,12 @@ impl Image {
         kept.chain(written).collect()
     }
 
-    /// True if nothing was written since it held these.
-    pub(crate) fn is_still(&self, base: &Arc<BTreeMap<Vec<u8>, Record>>) -> bool {
+    /// True if the image holds exactly `base`, with no writes since.
+    pub(crate) fn is_unchanged(&self, base: &Arc<BTreeMap<Vec<u8>, Record>>) -> bool {
         Arc::ptr_eq(&self.base, base) && self.log.is_empty() && self.changes.is_empty()
     }
 
-    /// True if a record with a value lies there.
+    /// True if the slot holds a record that is not a tombstone.
     pub(crate) fn has(&self, slot: &[u8]) -> bool {
         let is_value = |bytes: &Arc<[u8]>| Record::read(bytes).is_ok_and(|record| record.payload().is_some());
         let logged = self.log.iter().rev().find_map(|op| match op {
@@ -81,7 +81,7 @@ impl Image {
         }
     }
 
-    /// Who belongs, as far as it holds.
+    /// The members of the cluster, according to this disk.
     pub(crate) fn roster(&mut self) -> BTreeSet<NodeId> {
         let all = self.records();
         let of = |kind: Kind| {
@@ -93,7 +93,7 @@ impl Image {
         of(Kind::ROSTER).filter(|node| !removed.contains(node)).collect()
     }
 
-    /// What the next boot starts from; its generation is on the disk before it does.
+    /// Persists a new generation and returns what the next boot starts from.
     pub(crate) fn boot(&mut self, wall: Wall, chance: u64) -> Boot {
         let first = self.generation.is_none();
         let generation = Generation::next(self.generation, wall.0, chance);
@@ -101,7 +101,7 @@ impl Image {
         Boot { base: None, records: self.records(), first, generation, alive: Vec::new() }
     }
 
-    /// Everything that it holds of the register at that place.
+    /// All records of a register, given its encoded id.
     pub(crate) fn siblings(&mut self, register: &[u8]) -> Vec<Record> {
         self.compact();
         let of_register = |slot: &[u8]| slot.starts_with(register);
@@ -113,14 +113,14 @@ impl Image {
         written.chain(kept).collect()
     }
 
-    /// True if the other does not hold the same.
+    /// True if the two images have different changes.
     pub(crate) fn differs(&mut self, other: &mut Self) -> bool {
         self.compact();
         other.compact();
         self.changes != other.changes
     }
 
-    /// The next boot's generation lies above this one.
+    /// Makes the generation of the next boot higher than `newest`.
     pub(crate) fn raise_generation(&mut self, newest: Generation) {
         self.generation = self.generation.max(Some(newest));
     }
@@ -132,7 +132,7 @@ type Commit = (PersistSeq, Vec<PersistOp>);
 #[derive(Debug, Default)]
 pub(crate) struct Disk {
     pub(crate) image: Image,
-    /// An image taken earlier, for the fault that brings it back.
+    /// An earlier image, which the `old-disk` fault restores.
     pub(crate) saved: Option<Image>,
     waiting: VecDeque<Commit>,
     under_way: VecDeque<Commit>,
@@ -140,24 +140,24 @@ pub(crate) struct Disk {
     pub(crate) full: bool,
     /// Set by a fault: the next fsync fails.
     pub(crate) fails: bool,
-    /// A commit has failed and its agent has not yet ended itself.
+    /// A commit has failed, and the agent has not exited yet.
     pub(crate) failed: bool,
-    /// Set by a fault: each fsync takes so much longer.
+    /// Set by a fault: extra time for each fsync.
     pub(crate) slower: Nanos,
-    /// Numbers the fsyncs, so that an answer that outlived a crash is recognised.
+    /// Numbers the fsyncs, so that a completion from before a crash is ignored.
     pub(crate) sync: u64,
-    /// Commits that a crash swallowed.
+    /// The number of commits lost in crashes.
     pub(crate) lost: u64,
 }
 
 impl Disk {
-    /// Takes a commit; true if an fsync must be started.
+    /// Queues a commit. Returns true if an fsync must be started.
     pub(crate) fn take(&mut self, seq: PersistSeq, ops: Vec<PersistOp>) -> bool {
         self.waiting.push_back((seq, ops));
         self.under_way.is_empty()
     }
 
-    /// Starts an fsync of all that waits: its number and how long it takes.
+    /// Starts an fsync of all waiting commits. Returns its number and its duration.
     pub(crate) fn start(&mut self, rng: &mut Rng) -> (u64, Nanos) {
         self.under_way = std::mem::take(&mut self.waiting);
         self.sync += 1;
@@ -166,7 +166,7 @@ impl Disk {
         (self.sync, rng.range(MS / 2..3 * MS) + slow + self.slower)
     }
 
-    /// An fsync is done: the last commit that is safe now, and whether another one must be started.
+    /// Completes an fsync. Returns the last durable commit, and whether another fsync must be started.
     pub(crate) fn finish(&mut self) -> (Option<PersistSeq>, bool) {
         let mut last = None;
         for (seq, ops) in self.under_way.drain(..) {
@@ -178,7 +178,7 @@ impl Disk {
         (last, !self.waiting.is_empty())
     }
 
-    /// Everything that was handed over becomes safe, as for an agent that waits for its disk before it starts anew.
+    /// Makes all queued commits durable, as when an agent waits for its disk before it restarts.
     pub(crate) fn settle(&mut self) {
         let commits: Vec<Commit> = self.under_way.drain(..).chain(self.waiting.drain(..)).collect();
         for op in commits.into_iter().flat_map(|(_, ops)| ops) {
@@ -187,14 +187,14 @@ impl Disk {
         self.sync += 1;
     }
 
-    /// An fsync fails: a prefix of what it was to make safe may have made it; the kernel drops the rest, and whatever was to
-    /// come after it must not be believed (Rebello et al., "Can Applications Recover from fsync Failures?", 2020).
+    /// Fails an fsync. A prefix of its commits may be durable and the kernel drops the rest. Later commits cannot be
+    /// trusted (Rebello et al., "Can Applications Recover from fsync Failures?", 2020).
     pub(crate) fn fail(&mut self, rng: &mut Rng) {
         self.crash(rng);
         self.failed = true;
     }
 
-    /// Power or process is gone: of what was under way a prefix has made it, the rest is lost.
+    /// Simulates a power loss or crash: a prefix of the commits in flight is durable, and the rest is lost.
     pub(crate) fn crash(&mut self, rng: &mut Rng) {
         let made_it = usize::try_from(rng.below(self.under_way.len() as u64 + 1)).unwrap_or(0);
         self.lost += (self.under_way.len() - made_it + self.waiting.len()) as u64;
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_was_synced_survives() {
+    fn only_synced_commits_survive_crash() {
         let mut rng = Seed(1).rng();
         let mut disk = Disk::default();
         assert!(disk.take(PersistSeq(1), vec![put(1)]));
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn each_boot_has_a_later_generation_even_when_the_clock_goes_back() {
+    fn generation_increases_when_clock_goes_back() {
         let mut image = Image::default();
         let first = image.boot(Wall(50), 3);
         let second = image.boot(Wall(10), 3);

@@ -1,4 +1,4 @@
-//! Everything that can happen in a world, as one closed enum.
+//! All events of the simulated world, as one enum.
 
 use dunlin_core::contract::DriverEvent;
 use dunlin_gossip::contract::Frame;
@@ -10,71 +10,71 @@ use crate::world::net::HostNo;
 use crate::world::queue::Nanos;
 use crate::world::workload::ProcessStep;
 
-/// With what a packet was sealed.
+/// Identifies the keys that sealed a packet.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Seal {
-    /// Whose it is.
+    /// The sender.
     pub(crate) by: NodeId,
-    /// The newest key of any host: one that has a later number by now has none of those.
+    /// The number of the newest key of any host at that time. A host with a higher number cannot open the packet.
     pub(crate) keys: u32,
 }
 
-/// One happening.
+/// An event in the world's queue.
 #[derive(Debug)]
 pub(crate) enum Event {
     /// A node's next deadline may have come.
     Deadline { host: HostNo },
     /// A packet arrives, sealed with the keys that both ends had when it was sent.
     Packet { from: HostNo, to: HostNo, seal: Seal, bytes: Vec<u8> },
-    /// The answer "nobody listens there" arrives.
+    /// A "port unreachable" reply arrives.
     Refused { to: HostNo, about: HostNo },
     /// A frame arrives.
     Frame { link: u64, to: HostNo, frame: Frame },
-    /// The other end has taken bytes off.
+    /// Flow control credit arrives: the other end has read bytes.
     Credit { link: u64, to: HostNo, bytes: u64 },
-    /// A handshake ends, well if the other end is there.
+    /// A handshake ends. It succeeds if the other end is up.
     DialEnds { from: HostNo, boot: u32, to: HostNo, in_time: bool },
     /// An end learns that its link is gone.
     LinkLost { link: u64, to: HostNo, reason: &'static str },
-    /// A link has been cut for the idle time-out.
+    /// A link has been cut for as long as the idle timeout.
     LinkIdle { link: u64, cut: u32 },
-    /// What waited behind that cut arrives.
+    /// The frames that a healed cut held back arrive.
     Released { link: u64, to: HostNo, cut: u32 },
     /// An fsync is done.
     Synced { host: HostNo, sync: u64 },
     /// Something happens to a process.
     Process { host: HostNo, power: u32, alloc: AllocId, attempt: u32, step: ProcessStep },
-    /// A driver answers its agent.
-    Tell { host: HostNo, boot: u32, event: DriverEvent },
-    /// The driver has looked around after the agent's start.
+    /// A driver reports to its agent.
+    Report { host: HostNo, boot: u32, event: DriverEvent },
+    /// The driver reports the processes that it found after the agent's start.
     Adopt { host: HostNo, boot: u32 },
     /// An agent starts.
     AgentStarts { host: HostNo, power: u32 },
     /// A program that writes in a loop writes again.
     WriteAgain { host: HostNo, again: Loop },
-    /// Somebody looks whether this host's node was removed, for which another one was asked.
+    /// An operator checks whether the removal of `host`, requested at `asked`, was confirmed.
     RemoveAgain { host: HostNo, asked: HostNo },
-    /// A newcomer leaves the door of the host that he asked.
-    LeavesDoor { seed: HostNo, newcomer: HostNo },
-    /// The next line of the scenario.
+    /// A joining host frees its place at the seed.
+    JoinEnds { seed: HostNo, newcomer: HostNo },
+    /// The step of the timeline with this index.
     Step(usize),
-    /// A service of the scenario comes or goes, by its line.
-    Visit { line: usize, tries: u32 },
-    /// An input that had to wait for the end of a call.
+    /// A temporary service is due to be scaled up or down. `line` is its index in the scenario.
+    ScaleTemporary { line: usize, tries: u32 },
+    /// An input that was deferred until the end of a call.
     Inbox,
-    /// An agent may have time for what waits for it.
+    /// An agent may be free for the first event of its backlog.
     Turn { host: HostNo },
-    /// The checkers look.
-    Look,
+    /// The periodic checks run.
+    Check,
 }
 
 impl Event {
-    /// The host whose agent takes it (which a pause delays).
+    /// The host whose agent handles the event. A pause of that agent delays it.
     pub(crate) const fn agent(&self) -> Option<HostNo> {
         match self {
             Self::Deadline { host }
             | Self::Synced { host, .. }
-            | Self::Tell { host, .. }
+            | Self::Report { host, .. }
             | Self::Adopt { host, .. } => Some(*host),
             Self::Packet { to, .. }
             | Self::Refused { to, .. }
@@ -88,21 +88,21 @@ impl Event {
             | Self::AgentStarts { .. }
             | Self::WriteAgain { .. }
             | Self::RemoveAgain { .. }
-            | Self::LeavesDoor { .. }
+            | Self::JoinEnds { .. }
             | Self::Step(_)
-            | Self::Visit { .. }
+            | Self::ScaleTemporary { .. }
             | Self::Inbox
             | Self::Turn { .. }
-            | Self::Look => None,
+            | Self::Check => None,
         }
     }
 
-    /// The host that does it without an agent, which is delayed only if the whole host stands still.
+    /// The host on which the event happens without an agent. Only a suspension of that host delays it.
     pub(crate) const fn machine(&self) -> Option<HostNo> {
         if let Self::Process { host, .. } | Self::AgentStarts { host, .. } = self { Some(*host) } else { None }
     }
 
-    /// A hash of what happens, for the trace.
+    /// The event's contribution to the trace hash.
     pub(crate) fn hash(&self, at: Nanos) -> u64 {
         let (kind, a, b) = match self {
             Self::Deadline { host } => (1, u64::from(*host), 0),
@@ -115,18 +115,18 @@ impl Event {
             Self::LinkIdle { link, cut } => (8, *link, u64::from(*cut)),
             Self::Synced { host, sync } => (9, u64::from(*host), *sync),
             Self::Process { host, alloc, attempt, .. } => (10, pair(*host, *attempt), alloc.0),
-            Self::Tell { host, event, .. } => (11, u64::from(*host), told(event)),
+            Self::Report { host, event, .. } => (11, u64::from(*host), hash_driver_event(event)),
             Self::Adopt { host, boot } => (12, pair(*host, *boot), 0),
             Self::AgentStarts { host, power } => (13, pair(*host, *power), 0),
             Self::Step(index) => (14, *index as u64, 0),
-            Self::Look => (15, 0, 0),
+            Self::Check => (15, 0, 0),
             Self::Inbox => (16, 0, 0),
             Self::WriteAgain { host, .. } => (17, u64::from(*host), 0),
             Self::Turn { host } => (18, u64::from(*host), 0),
             Self::Released { link, to, cut } => (19, *link, pair(*to, *cut)),
             Self::RemoveAgain { host, asked } => (20, pair(*host, *asked), 0),
-            Self::LeavesDoor { seed, newcomer } => (21, pair(*seed, *newcomer), 0),
-            Self::Visit { line, tries } => (22, *line as u64, u64::from(*tries)),
+            Self::JoinEnds { seed, newcomer } => (21, pair(*seed, *newcomer), 0),
+            Self::ScaleTemporary { line, tries } => (22, *line as u64, u64::from(*tries)),
         };
         mix(mix(at, kind), mix(a, b))
     }
@@ -136,7 +136,7 @@ fn pair(a: u32, b: u32) -> u64 {
     u64::from(a) << 32 | u64::from(b)
 }
 
-fn told(event: &DriverEvent) -> u64 {
+fn hash_driver_event(event: &DriverEvent) -> u64 {
     match event {
         DriverEvent::Started { alloc, attempt, .. } => mix(alloc.0, u64::from(*attempt)),
         DriverEvent::StartFailed { alloc, attempt, .. } => mix(alloc.0, u64::from(*attempt) + 1_000),

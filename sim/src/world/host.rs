@@ -1,15 +1,17 @@
-//! One machine: its clock, its disk, its processes, and the agent on it, which holds the real core.
+//! A simulated machine: its clock, disk and processes, and the agent that holds the real core.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use dunlin_core::contract::AtHand;
+use dunlin_core::contract::CurrentRecord;
 use dunlin_core::contract::NodeConfig;
 use dunlin_core::{Counts, Node};
 use dunlin_gossip::engine::Timing;
 use dunlin_gossip::hash::mix;
 use dunlin_gossip::id::{ClusterId, Generation, NodeId};
-use dunlin_gossip::model::{AllocId, DriverKind, NodeHeader, NodeName, Platform, Resources, RosterEntry, Supply};
+use dunlin_gossip::model::{
+    AllocId, DriverKind, ExtraCapacity, NodeHeader, NodeName, Platform, Resources, RosterEntry,
+};
 use dunlin_gossip::rng::{Rng, Seed};
 use dunlin_gossip::time::{Instant, Wall};
 use dunlin_gossip::wire::WireVersion;
@@ -24,26 +26,26 @@ use crate::world::net::HostNo;
 use crate::world::queue::{Nanos, SECOND};
 use crate::world::workload::Processes;
 
-/// Each end of a link sends one datagram in this time while nothing else goes over it. Measured on two idle agents: 0.47 a
-/// second and end, of 37 bytes, and IP and UDP headers.
+/// Each end of an idle link sends one datagram in this time. Measured on two idle agents: 0.47 per second and end, each
+/// of 37 bytes plus IP and UDP headers.
 const KEEP_ALIVE: Nanos = 2 * SECOND;
 const KEEP_ALIVE_BYTES: u64 = 37 + 28;
 
-/// Who stands still for no longer is healthy: disks and schedulers do that to anybody.
+/// A host that pauses no longer than this counts as healthy. Disks and schedulers cause such pauses anywhere.
 const SHORT_STALL: Nanos = SECOND;
-/// An agent that is back within the time for which others wait for it was replaced, as by an upgrade: the one before ended in order.
-const REPLACED: Nanos = SECOND;
-/// What others concluded while a host stood still reaches the last of them within this time of its waking.
+/// An agent that is back within this time, while its peers still wait, counts as restarted cleanly, as in an upgrade.
+const CLEAN_RESTART: Nanos = SECOND;
+/// After a pause, what peers concluded about the host reaches all of them within this time.
 pub(crate) const RECOVERY: Nanos = 5 * SECOND;
 
-/// One machine.
+/// A simulated machine.
 ///
-/// Between two events that visit it a thousand others are visited, and its memory is cold again. So what nearly every event
-/// looks at lies side by side, at the beginning.
+/// Between two events for one host a thousand other hosts are visited, so it drops out of the CPU cache. The fields
+/// that nearly every event reads therefore come first, next to each other.
 #[repr(C, align(64))]
 #[derive(Debug)]
 pub(crate) struct Host {
-    /// The agent takes nothing until then.
+    /// The agent handles no events until then.
     pub(crate) paused_until: Nanos,
     /// The agent is still computing until then.
     pub(crate) busy_until: Nanos,
@@ -53,81 +55,81 @@ pub(crate) struct Host {
     pub(crate) due: Option<Instant>,
     /// The agent's core while one runs.
     pub(crate) node: Option<Box<Node>>,
-    /// So many times slower than an ordinary host its agent computes.
+    /// The factor by which its agent computes more slowly than normal.
     pub(crate) slow: u64,
     pub(crate) clock: Clock,
     pub(crate) id: NodeId,
     pub(crate) no: HostNo,
-    /// Counts starts of the agent; what was meant for an earlier one is dropped.
+    /// Changes with each start and exit of the agent. Events for an earlier boot are dropped.
     pub(crate) boot: u32,
-    /// What waits for its agent meanwhile, in order.
+    /// Events that wait while the agent is paused or busy, in order.
     pub(crate) backlog: VecDeque<Event>,
-    /// When the first of that may have its turn.
+    /// When the queued turn for the first event of the backlog is due.
     pub(crate) turn: Option<Nanos>,
-    /// What its clock showed when it was suspended last, if it ever was.
+    /// Its monotonic time at its last suspension, if any.
     pub(crate) suspended: Option<Instant>,
-    /// What its cores sent, headers included.
+    /// Bytes that its agents sent, with headers.
     pub(crate) bytes_sent: u64,
-    /// What reached them, headers included.
+    /// Bytes that its agents received, with headers.
     pub(crate) bytes_received: u64,
     pub(crate) messages_sent: u64,
     pub(crate) is_on: bool,
     pub(crate) name: NodeName,
     pub(crate) address: IpAddr,
     pub(crate) capacity: Resources,
-    /// What the scenario says of it besides, if it lists its hosts.
+    /// Its labels, if the scenario lists its hosts.
     pub(crate) labels: BTreeMap<String, String>,
-    pub(crate) supply: Supply,
-    /// What it was called at first, if it has a name of its own.
+    pub(crate) supply: ExtraCapacity,
+    /// The name that the scenario gives it, if any.
     own_name: Option<NodeName>,
     pub(crate) timing: Timing,
-    /// Replicas a minute that it takes for its share.
+    /// Replicas per minute that it may take over to rebalance.
     pub(crate) rebalance: u32,
-    /// The version of the wire that its agent speaks.
+    /// The wire version of its agent.
     pub(crate) wire: WireVersion,
     pub(crate) disk: Disk,
     pub(crate) processes: Processes,
     pub(crate) network: HostNetwork,
     pub(crate) rng: Rng,
-    /// When the last one ended, until the next one starts.
+    /// When the last agent exited. Cleared when the next one starts.
     pub(crate) ended: Option<Nanos>,
-    /// The last boot whose agent was told what runs.
+    /// The last boot that has adopted the host's processes.
     pub(crate) adopted: u32,
-    /// Counts switching the host on; processes of an earlier time are gone.
+    /// Counts power cycles. Events for processes of an earlier cycle are dropped.
     pub(crate) power: u32,
     /// True once it has a roster to start with.
     pub(crate) is_admitted: bool,
-    /// What its DNS server serves, in worlds small enough.
+    /// The zone that its DNS server serves. Only small worlds have zones.
     pub(crate) zone: Option<Box<Zone>>,
-    /// That has changed since all of its answers were right.
+    /// True if the zone has changed since it last passed its check.
     pub(crate) is_zone_new: bool,
     links: BTreeSet<u64>,
-    /// Hashes of the records of its own that its agent has asked the disk to keep.
+    /// Hashes of the agent's own records that it has sent to the disk.
     pub(crate) asked: BTreeSet<u64>,
-    /// Since when its agent takes nothing, or last did not.
+    /// The start of the current or most recent pause.
     paused_from: Nanos,
-    /// Its drivers do nothing until then.
+    /// Its drivers hang until then.
     pub(crate) hung_until: Nanos,
-    /// Its drivers lose what they are asked until then.
-    pub(crate) careless_until: Nanos,
+    /// Its drivers drop commands until then.
+    pub(crate) drops_commands_until: Nanos,
     /// When its disk was replaced by an older or an empty one; 0 for never.
     pub(crate) disk_replaced: Nanos,
-    /// How often it was set up anew.
-    pub(crate) lives: u32,
-    /// The number of its key: 0 for that of the beginning, and each that was made later has the next one.
+    /// How often it was reinstalled.
+    pub(crate) reinstalls: u32,
+    /// The number of its key: 0 for an initial key. Later keys are numbered across all hosts.
     pub(crate) key: u32,
-    /// How long its links have stood, all together, up to a look of the checkers, and which look that was.
+    /// The total lifetime of its links up to the check time in the next field.
     link_time: Nanos,
     linked: Nanos,
-    /// What agents that are gone put out.
+    /// The output counts of its earlier agents.
     pub(crate) past: Counts,
-    /// Somebody has asked the flock to remove its node for good.
+    /// An operator has requested the removal of its node.
     pub(crate) is_removed: bool,
-    /// What ran on it when that was asked for, until a node that stays has confirmed it.
+    /// The allocations that it ran at that request. Cleared when a remaining node confirms the removal.
     pub(crate) unconfirmed: Option<BTreeSet<AllocId>>,
-    /// Records over which its agents have panicked.
+    /// Records on which its agents have panicked.
     pub(crate) skip: BTreeSet<u64>,
-    pub(crate) at_hand: AtHand,
+    pub(crate) at_hand: CurrentRecord,
 }
 
 impl Host {
@@ -175,9 +177,9 @@ impl Host {
             turn: None,
             slow: 1,
             hung_until: 0,
-            careless_until: 0,
+            drops_commands_until: 0,
             disk_replaced: 0,
-            lives: 0,
+            reinstalls: 0,
             key: 0,
             bytes_sent: 0,
             bytes_received: 0,
@@ -188,18 +190,18 @@ impl Host {
             is_removed: false,
             unconfirmed: None,
             skip: BTreeSet::new(),
-            at_hand: AtHand::default(),
+            at_hand: CurrentRecord::default(),
         }
     }
 
-    /// What it was called at first, and is called by people whatever became of it.
+    /// Its original name. Reports use it even after a reinstall.
     pub(crate) fn first_name(&self) -> NodeName {
         node_name(self.no, 0, self.own_name.as_ref())
     }
 
-    /// True if the agent that starts now comes after one that crashed.
+    /// True if the previous agent counts as crashed. Clears the time of its exit.
     pub(crate) fn has_crashed(&mut self, now: Nanos) -> bool {
-        self.ended.take().is_some_and(|ended| ended + REPLACED < now)
+        self.ended.take().is_some_and(|ended| ended + CLEAN_RESTART < now)
     }
 
     /// True if an agent runs here.
@@ -207,58 +209,58 @@ impl Host {
         self.node.is_some()
     }
 
-    /// True if whoever asks its agent something is answered.
+    /// True if its agent runs and is not paused.
     pub(crate) const fn answers(&self, now: Nanos) -> bool {
         self.is_up() && self.paused_until <= now
     }
 
-    /// The boot of the agent that runs.
+    /// The generation of the running agent.
     pub(crate) fn running(&self) -> Option<Generation> {
         self.node.as_ref().map(|node| node.gossip().generation())
     }
 
-    /// Its links, to change them. Those before have stood up to the last look of the checkers.
+    /// Gives write access to its links, after adding up their lifetime until the last check.
     pub(crate) fn links(&mut self, looked: Nanos) -> &mut BTreeSet<u64> {
-        (self.link_time, self.linked) = (self.stood(looked), looked);
+        (self.link_time, self.linked) = (self.total_link_time(looked), looked);
         &mut self.links
     }
 
-    /// How long its links have stood, all together, up to that look.
-    fn stood(&self, looked: Nanos) -> Nanos {
+    /// The total lifetime of its links until the given check.
+    fn total_link_time(&self, looked: Nanos) -> Nanos {
         self.link_time + self.links.len() as u64 * (looked - self.linked)
     }
 
-    /// Everything that has left it: what its cores sent, and what its links cost at rest, up to that look.
+    /// All bytes sent: its agents' messages, plus keep-alives until the given check.
     pub(crate) fn sent(&self, looked: Nanos) -> u64 {
-        self.bytes_sent + self.at_rest(looked)
+        self.bytes_sent + self.keep_alive_bytes(looked)
     }
 
-    /// Everything that has reached an agent on it. At rest the other ends of its links send what it sends.
+    /// All bytes received. Peers send as many keep-alives as this host does.
     pub(crate) fn received(&self, looked: Nanos) -> u64 {
-        self.bytes_received + self.at_rest(looked)
+        self.bytes_received + self.keep_alive_bytes(looked)
     }
 
-    fn at_rest(&self, looked: Nanos) -> u64 {
-        self.stood(looked) / KEEP_ALIVE * KEEP_ALIVE_BYTES
+    fn keep_alive_bytes(&self, looked: Nanos) -> u64 {
+        self.total_link_time(looked) / KEEP_ALIVE * KEEP_ALIVE_BYTES
     }
 
-    /// What all its agents have put out.
+    /// The output counts of all its agents.
     pub(crate) fn counts(&self) -> Counts {
         self.node.as_ref().map_or(self.past, |node| self.past.plus(&node.counts()))
     }
 
-    /// It is set up from nothing: another key, hence another node; the operator gives it another name.
-    pub(crate) fn set_up_anew(&mut self, seed: Seed) {
-        self.lives += 1;
-        self.id = node_id(seed.split("host").nth(u64::from(self.no)).nth(u64::from(self.lives)));
-        self.name = node_name(self.no, self.lives, self.own_name.as_ref());
+    /// Reinstalls the host. It gets an empty disk and a new key, so it is a new node with a new name.
+    pub(crate) fn reinstall(&mut self, seed: Seed) {
+        self.reinstalls += 1;
+        self.id = node_id(seed.split("host").nth(u64::from(self.no)).nth(u64::from(self.reinstalls)));
+        self.name = node_name(self.no, self.reinstalls, self.own_name.as_ref());
         self.disk = Disk::default();
         self.ended = None;
         self.is_admitted = false;
         (self.is_removed, self.unconfirmed) = (false, None);
     }
 
-    /// It stands still from now on for so long. Soon after another one, that makes one long standstill.
+    /// Pauses the agent for `time`. A pause soon after another one counts as part of the same pause.
     pub(crate) fn pause(&mut self, now: Nanos, time: Nanos) {
         if self.paused_until == 0 || self.paused_until.saturating_add(RECOVERY) <= now {
             self.paused_from = now;
@@ -266,22 +268,22 @@ impl Host {
         self.paused_until = self.paused_until.max(now + time);
     }
 
-    /// True if it has been awake for so long, or stood still for no longer than anybody healthy does.
+    /// True if its last pause ended at least `since` ago, or was short enough to count as healthy.
     pub(crate) const fn is_awake(&self, now: Nanos, since: Nanos) -> bool {
         let stood_still = self.paused_until.saturating_sub(self.paused_from);
         stood_still <= SHORT_STALL || self.paused_until.saturating_add(since) <= now
     }
 
-    /// Whatever was wrong with it is over.
+    /// Ends all faults of the host.
     pub(crate) fn recover(&mut self, now: Nanos) {
         self.paused_until = self.paused_until.min(now);
         self.hung_until = self.hung_until.min(now);
-        self.careless_until = self.careless_until.min(now);
+        self.drops_commands_until = self.drops_commands_until.min(now);
         self.slow = 1;
         (self.disk.full, self.disk.fails, self.disk.slower) = (false, false, 0);
     }
 
-    /// What an agent on this host is configured with.
+    /// The configuration of an agent on this host.
     pub(crate) fn config(&self, cluster: ClusterId) -> NodeConfig {
         NodeConfig {
             me: self.id,
@@ -309,7 +311,7 @@ impl Host {
         }
     }
 
-    /// Its admission. Keys and certificates are not simulated: nothing in the core looks into them.
+    /// Its roster entry. Keys and certificates are not simulated, because the core does not read them.
     pub(crate) fn roster_entry(&self, admitted_by: Option<NodeId>, at: Wall) -> RosterEntry {
         RosterEntry {
             node: self.id,
@@ -332,11 +334,12 @@ fn node_id(own: Seed) -> NodeId {
     NodeId(id)
 }
 
-/// What the operator calls a host in one of its lives.
-fn node_name(no: HostNo, lives: u32, own: Option<&NodeName>) -> NodeName {
+/// The node name of a host after the given number of reinstalls.
+fn node_name(no: HostNo, reinstalls: u32, own: Option<&NodeName>) -> NodeName {
     let first = own.map_or_else(|| format!("n{no}"), ToString::to_string);
-    let name = if lives == 0 { first } else { format!("{first}-{lives}") };
-    // A letter, digits and perhaps a dash between digits are always a name; a long one of its own may leave no room for more.
-    let plain = || NodeName::new(&format!("n{no}-{lives}")).unwrap_or_else(|e| unreachable!("a number is a name: {e}"));
+    let name = if reinstalls == 0 { first } else { format!("{first}-{reinstalls}") };
+    // `n3-1` is always a valid name. A long name from the scenario may be too long with the suffix.
+    let plain =
+        || NodeName::new(&format!("n{no}-{reinstalls}")).unwrap_or_else(|e| unreachable!("a number is a name: {e}"));
     NodeName::new(&name).unwrap_or_else(|_| plain())
 }

@@ -1,5 +1,5 @@
-//! What hosts are called, for whoever reads of them. Inside a world a host is a number, counted from 0; its node has the name that the
-//! scenario or its flock gave it, and that is what people know it by.
+//! Replaces host numbers with names in texts for people. The world numbers its hosts from 0, but people know them by
+//! the node names from the scenario or the real cluster.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,12 +9,12 @@ use serde::Serialize;
 use crate::world::host::Host;
 use crate::world::net::HostNo;
 
-/// The name of each host, by its number. One that was set up anew keeps the name of the machine that it is.
+/// The name of each host, by number. A reinstalled host keeps its original name.
 #[derive(Clone, Debug, Default, Serialize)]
 #[serde(transparent)]
 pub(crate) struct HostNames {
     names: Vec<String>,
-    /// By the ids of their nodes, as nodes write them.
+    /// Host numbers by node id, formatted as nodes print it.
     #[serde(skip)]
     ids: BTreeMap<String, HostNo>,
 }
@@ -25,18 +25,18 @@ impl HostNames {
         Self { names, ids: hosts.iter().map(|host| (format!("{:?}", host.id), host.no)).collect() }
     }
 
-    /// So many hosts.
+    /// The number of hosts.
     pub(crate) const fn count(&self) -> usize {
         self.names.len()
     }
 
-    /// What a host is called.
+    /// The name of a host.
     pub(crate) fn of(&self, no: HostNo) -> Cow<'_, str> {
         let known = usize::try_from(no).ok().and_then(|no| self.names.get(no));
         known.map_or_else(|| Cow::Owned(format!("n{no}")), |name| Cow::Borrowed(name.as_str()))
     }
 
-    /// A text with names where it says `host 3`.
+    /// Replaces the number in each `host 3` with the host's name.
     pub(crate) fn named(&self, text: &str) -> String {
         let mut parts = text.split("host ");
         let mut named = parts.next().unwrap_or_default().to_owned();
@@ -49,21 +49,21 @@ impl HostNames {
         named
     }
 
-    /// What a node said, with names where it has ids of nodes. In the names of replicas (`agent.7f3a01bc`) they stay.
-    pub(crate) fn said(&self, text: &str) -> String {
+    /// Replaces node ids with names in a node's message. Ids in replica names (`agent.7f3a01bc`) are kept.
+    pub(crate) fn replace_ids(&self, text: &str) -> String {
         let is_other = |c: char| !c.is_ascii_alphanumeric();
-        let mut said = String::new();
+        let mut output = String::new();
         for word in text.split_inclusive(is_other) {
             let id = word.trim_end_matches(is_other);
-            match self.ids.get(id).filter(|_| !said.ends_with('.')) {
-                Some(no) => said.push_str(&word.replacen(id, &self.of(*no), 1)),
-                None => said.push_str(word),
+            match self.ids.get(id).filter(|_| !output.ends_with('.')) {
+                Some(no) => output.push_str(&word.replacen(id, &self.of(*no), 1)),
+                None => output.push_str(word),
             }
         }
-        said
+        output
     }
 
-    /// The argument of an action with names where it lists hosts (`[0, 2]`). Texts in quotes stay as they are.
+    /// Replaces lists of hosts (`[0, 2]`) with names in the argument of an action. Quoted text is kept.
     pub(crate) fn listed(&self, argument: &str) -> String {
         let parts = argument.split('"').enumerate();
         let named = parts.map(|(n, part)| if n % 2 == 0 { self.in_lists(part) } else { part.to_owned() });
@@ -81,13 +81,13 @@ impl HostNames {
     }
 }
 
-/// A host without a name of its own is called by its number, and another one may have that as its name: the later one is told by both.
+/// Makes names unique. A default name such as `n2` can clash with a given one; the later host gets its number added.
 fn distinct(names: impl Iterator<Item = String>) -> Vec<String> {
     let mut seen = BTreeSet::new();
-    let told = |(no, name): (usize, String)| {
+    let unique = |(no, name): (usize, String)| {
         if seen.insert(name.clone()) { name } else { format!("{name} (host {no})") }
     };
-    names.enumerate().map(told).collect()
+    names.enumerate().map(unique).collect()
 }
 
 #[cfg(test)]
@@ -95,28 +95,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_two_hosts_are_called_the_same() {
+    fn duplicate_host_names_are_made_unique() {
         let names = ["n2", "oslo", "n2"].map(str::to_owned);
         assert_eq!(distinct(names.into_iter()), ["n2", "oslo", "n2 (host 2)"]);
     }
 
     #[test]
-    fn texts_have_the_names_of_hosts_and_nothing_else_is_changed() {
+    fn only_host_references_are_replaced_by_names() {
         let ids = BTreeMap::from([("7f3a01bc".to_owned(), 1)]);
         let names = HostNames { names: ["oslo", "bergen"].map(str::to_owned).to_vec(), ids };
-        assert_eq!(names.said("sim/a.7f3a01bc: 7f3a01bc, and 7f3a01bd"), "sim/a.7f3a01bc: bergen, and 7f3a01bd");
+        assert_eq!(names.replace_ids("sim/a.7f3a01bc: 7f3a01bc, and 7f3a01bd"), "sim/a.7f3a01bc: bergen, and 7f3a01bd");
         assert_eq!(
             names.named("host 1 and host 0, not host 12 of the hosts 1"),
             "host bergen and host oslo, not host n12 of the hosts 1"
         );
-        for (argument, told) in [
+        for (argument, expected) in [
             ("[0, 1]", "[oslo, bergen]"),
             ("[[0, 1], [1, 2]]", "[[oslo, bergen], [bergen, n2]]"),
             ("{hosts: [1], set: \"a=[1]\"}", "{hosts: [bergen], set: \"a=[1]\"}"),
             ("{latency: [1ms, 2ms]}", "{latency: [1ms, 2ms]}"),
             ("", ""),
         ] {
-            assert_eq!(names.listed(argument), told);
+            assert_eq!(names.listed(argument), expected);
         }
     }
 }

@@ -1,7 +1,7 @@
 //! One host's part of the service network: what its agent has put into the kernel.
 //!
-//! An agent applies each map at once, and the rules outlive it until the host loses power. Few maps are ever looked at, so
-//! the rules are computed when a checker asks for them.
+//! An agent applies each map at once, and the rules outlive it until the host loses power. Few maps are ever checked,
+//! so the rules are computed only when a checker needs them.
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
@@ -59,7 +59,8 @@ impl HostNetwork {
     /// Decides whether the agent that starts now takes part.
     pub(crate) fn start_agent(&mut self, scenario: &Scenario, no: HostNo, now: Nanos) {
         let network = scenario.service_network.as_ref().filter(|network| network.takes_part(no, scenario.hosts, now));
-        self.report = network.map(|it| RouteReport { routes: Vec::new(), wished_pool: it.wished_pool(scenario.hosts) });
+        self.report =
+            network.map(|it| RouteReport { routes: Vec::new(), wished_pool: it.configured_pool(scenario.hosts) });
     }
 
     /// Adds the engine and the tunnel to a header. Keys are not simulated: a peer is known by its node id.
@@ -75,7 +76,7 @@ impl HostNetwork {
         (self.rules, self.power) = (OnceCell::new(), power);
     }
 
-    /// The rules in the kernel. Whoever drops the node calls this first, so that they stay.
+    /// The rules in the kernel. Call this before dropping the node, so that they are computed and kept.
     pub(crate) fn rules(&self, node: Option<&Node>, power: u32) -> Option<&Rules> {
         let compute = || node.filter(|_| self.report.is_some()).and_then(Rules::of).map(Box::new);
         self.rules.get_or_init(compute).as_deref().filter(|_| self.power == power)

@@ -1,14 +1,13 @@
-//! A set of hosts, with a bit for each. There is one for each instance that anybody answers with, and each host that
-//! hears of the instance changes it.
+//! A bit set of hosts. Each instance in any DNS answer has one, and every host that hears of the instance updates it.
 
 use crate::world::net::HostNo;
 
-/// The set.
+/// A set of hosts, one bit each.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct HostSet(Vec<u64>);
 
 impl HostSet {
-    /// In which word a host's bit is, and that bit.
+    /// The word index and the bit mask of a host.
     const fn bit(host: HostNo) -> (usize, u64) {
         ((host / u64::BITS) as usize, 1 << (host % u64::BITS))
     }
@@ -30,7 +29,7 @@ impl HostSet {
         before & bit == 0
     }
 
-    /// Takes a host out; true if it was there.
+    /// Removes a host; true if it was there.
     pub(crate) fn remove(&mut self, host: HostNo) -> bool {
         let (word, bit) = Self::bit(host);
         let Some(bits) = self.0.get_mut(word).filter(|bits| **bits & bit != 0) else { return false };
@@ -43,7 +42,7 @@ impl HostSet {
         self.0.iter().all(|bits| *bits == 0)
     }
 
-    /// All of them, in order.
+    /// All hosts in the set, in order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = HostNo> {
         let hosts = (0..).zip(&self.0).flat_map(|(word, bits)| (0..u64::BITS).map(move |bit| (word, bit, *bits)));
         hosts.filter(|(_, bit, bits)| (bits >> bit) & 1 == 1).map(|(word, bit, _)| word * u64::BITS + bit)
@@ -59,12 +58,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_holds_what_a_tree_would() {
+    fn operations_match_btree_set() {
         let (mut rng, mut hosts, mut tree) = (Seed(1).rng(), HostSet::default(), BTreeSet::new());
         for step in 0..5_000 {
             let host = HostNo::try_from(rng.below(200)).expect("small");
             assert_eq!(hosts.contains(host), tree.contains(&host));
-            // It fills at first, and is emptied then.
+            // The set mostly grows at first and mostly shrinks later.
             if rng.below(5_000) > step {
                 assert_eq!(hosts.insert(host), tree.insert(host));
             } else {

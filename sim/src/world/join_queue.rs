@@ -1,14 +1,14 @@
-//! The doors at which newcomers are admitted. A host serves a few at a time while the others wait, and what a newcomer leaves with
-//! takes the longer the more members there are: as with real agents (`gossip/net/src/gate.rs` and `join.rs`).
+//! Simulates joins. As in real agents (`gossip/net/src/limits.rs` and `join.rs`), a seed serves a few newcomers at a
+//! time while the others wait, and its reply takes longer the more members there are.
 //!
-//! Never: who belongs, which is for the core to say. Nor is anybody sent away for having waited long, as real agents do: he would
-//! knock again at once. Only where the agent stands still for longer than that do all look for another one.
+//! The core decides who is admitted. Real agents turn away a newcomer that has waited too long. This module does not,
+//! because it would retry at once. Newcomers look for another seed only if theirs exits or pauses for longer than that.
 
-pub(crate) mod door;
+pub(crate) mod state;
 
 use std::sync::Arc;
 
-use dunlin_gossip::engine::owed_copy;
+use dunlin_gossip::engine::copy_marker;
 use dunlin_gossip::wire::{Kind, Record};
 
 use crate::world::World;
@@ -16,88 +16,88 @@ use crate::world::disk::Image;
 use crate::world::event::Event;
 use crate::world::net::HostNo;
 use crate::world::queue::{MS, Nanos, SECOND};
-use door::{Door, PLACES};
+use state::{JoinQueue, MAX_CONCURRENT_JOINS};
 
-/// What a member's admission takes in an answer, with the certificate and the keys that records lack here.
+/// Bytes per member in a join reply, including the certificate and keys that simulated records lack.
 const ADMISSION: u64 = 480;
-/// QUIC sends so much before the first acknowledgement, and twice as much after each (RFC 9002 section 7.3.1).
+/// QUIC's initial congestion window. It doubles with each round trip (RFC 9002 section 7.3.1).
 const FIRST_WINDOW: u64 = 12_000;
-/// A newcomer whom nobody admits knocks again after this time.
-const KNOCK_PAUSE: Nanos = 500 * MS;
-/// So long newcomers wait for their turn.
-pub(crate) const TURN: Nanos = 6 * SECOND;
+/// A newcomer that was not admitted retries after this time.
+const JOIN_RETRY: Nanos = 500 * MS;
+/// How long a newcomer waits for its turn.
+pub(crate) const JOIN_TIMEOUT: Nanos = 6 * SECOND;
 
-/// How many round trips an answer of so many bytes takes.
+/// The round trips that a reply of this size takes.
 fn round_trips(bytes: u64) -> u64 {
     u64::from(bytes.div_ceil(FIRST_WINDOW).max(1).ilog2()) + 1
 }
 
 impl World {
-    /// True if a newcomer has a place at a host's door. If not, he is asked in when it is his turn.
-    pub(crate) fn enters(&mut self, seed: HostNo, newcomer: HostNo) -> bool {
-        let door = self.operator.doors.entry(seed).or_default();
-        if door.inside.contains(&newcomer) {
-            // He was set up anew since he came.
-            self.ask_again(newcomer);
+    /// Tries to take a place at a seed. If this fails, the newcomer is queued or retries later.
+    pub(crate) fn try_join(&mut self, seed: HostNo, newcomer: HostNo) -> bool {
+        let joins = self.operator.join_queues.entry(seed).or_default();
+        if joins.inside.contains(&newcomer) {
+            // The newcomer was reinstalled since it took this place.
+            self.retry_join(newcomer);
             return false;
         }
-        if door.inside.len() >= PLACES {
-            door.waiting.push_back(newcomer);
+        if joins.inside.len() >= MAX_CONCURRENT_JOINS {
+            joins.waiting.push_back(newcomer);
             return false;
         }
-        door.inside.insert(newcomer)
+        joins.inside.insert(newcomer)
     }
 
-    /// A newcomer is admitted: he reads who belongs, leaves the door, and starts.
-    pub(crate) fn admitted(&mut self, seed: HostNo, newcomer: HostNo, roster: &[Vec<u8>]) {
+    /// Completes an admission: the newcomer receives the roster, frees its place and starts.
+    pub(crate) fn complete_join(&mut self, seed: HostNo, newcomer: HostNo, roster: &[Vec<u8>]) {
         let bytes = ADMISSION * roster.len() as u64;
         let latency = self.net.latency(seed, newcomer);
         let read = self.now + self.net.frame_waits(self.now, seed, bytes) + 2 * latency * round_trips(bytes);
         self.hosts[seed as usize].bytes_sent += bytes;
-        self.queue.push(read, Event::LeavesDoor { seed, newcomer });
+        self.queue.push(read, Event::JoinEnds { seed, newcomer });
         let host = &mut self.hosts[newcomer as usize];
         host.bytes_received += bytes;
-        // Who asked at two doors has his answer.
+        // The newcomer tried two seeds, and the other one has replied already.
         if host.is_admitted {
             return;
         }
         let mut base = Image::base_of(roster);
-        // Who was set up anew since he asked is somebody else, and asks himself.
+        // A newcomer that was reinstalled since its request is a new node, and sends its own request.
         if base.values().map(Record::id).any(|id| id.kind == Kind::ROSTER && id.key.starts_with(&host.id.0)) {
-            let owed = owed_copy(host.id);
+            let owed = copy_marker(host.id);
             base.insert(owed.slot(), owed);
             host.disk.image = Image::with(Arc::new(base));
             host.is_admitted = true;
-            // With the round trip of the handshake, which came before the question.
+            // Adds the round trip of the handshake, which preceded the request.
             self.queue.push(read + 2 * latency, Event::AgentStarts { host: newcomer, power: host.power });
         }
     }
 
-    pub(crate) fn ask_again(&mut self, newcomer: HostNo) {
+    pub(crate) fn retry_join(&mut self, newcomer: HostNo) {
         let power = self.hosts[newcomer as usize].power;
-        self.queue.push(self.now + KNOCK_PAUSE, Event::AgentStarts { host: newcomer, power });
+        self.queue.push(self.now + JOIN_RETRY, Event::AgentStarts { host: newcomer, power });
     }
 
-    /// A newcomer is not admitted, and tries again.
-    pub(crate) fn turned_away(&mut self, seed: HostNo, newcomer: HostNo) {
-        self.queue.push(self.now, Event::LeavesDoor { seed, newcomer });
-        self.ask_again(newcomer);
+    /// Rejects a newcomer, which retries later.
+    pub(crate) fn reject_join(&mut self, seed: HostNo, newcomer: HostNo) {
+        self.queue.push(self.now, Event::JoinEnds { seed, newcomer });
+        self.retry_join(newcomer);
     }
 
-    /// There is a place for those who wait. Some of them may have died, or found another door.
-    pub(crate) fn leaves_door(&mut self, seed: HostNo, newcomer: HostNo) {
-        if let Some(door) = self.operator.doors.get_mut(&seed) {
-            door.inside.remove(&newcomer);
+    /// Frees a place and lets waiting newcomers in. Some of them may have crashed or joined elsewhere.
+    pub(crate) fn end_join(&mut self, seed: HostNo, newcomer: HostNo) {
+        if let Some(joins) = self.operator.join_queues.get_mut(&seed) {
+            joins.inside.remove(&newcomer);
         }
-        while let Some(next) = self.operator.doors.get_mut(&seed).and_then(Door::turn) {
-            self.agent_starts(next, self.hosts[next as usize].power);
+        while let Some(next) = self.operator.join_queues.get_mut(&seed).and_then(JoinQueue::turn) {
+            self.start_agent(next, self.hosts[next as usize].power);
         }
     }
 
-    /// An agent is gone, and all that stood at its door look for another one.
-    pub(crate) fn close_door(&mut self, seed: HostNo) {
-        let Some(Door { inside, waiting }) = self.operator.doors.remove(&seed) else { return };
-        inside.into_iter().chain(waiting).for_each(|newcomer| self.ask_again(newcomer));
+    /// Makes all newcomers at a seed retry, because its agent has exited or is paused.
+    pub(crate) fn close_join_queue(&mut self, seed: HostNo) {
+        let Some(JoinQueue { inside, waiting }) = self.operator.join_queues.remove(&seed) else { return };
+        inside.into_iter().chain(waiting).for_each(|newcomer| self.retry_join(newcomer));
     }
 }
 
@@ -117,30 +117,30 @@ mod tests {
     }
 
     #[test]
-    fn newcomers_take_turns_and_all_get_in() -> Result<(), String> {
+    fn all_newcomers_join_with_limited_concurrency() -> Result<(), String> {
         let (mut world, mut most) = (crowd()?, 0_usize);
         while !world.hosts.iter().all(Host::is_up) && world.advance(MS) {
-            most = most.max(world.operator.doors.values().map(|door| door.inside.len()).sum());
+            most = most.max(world.operator.join_queues.values().map(|joins| joins.inside.len()).sum());
         }
         assert!(world.hosts.iter().all(Host::is_up), "some were never admitted");
-        assert_eq!(most, PLACES);
+        assert_eq!(most, MAX_CONCURRENT_JOINS);
         Ok(())
     }
 
     #[test]
-    fn whoever_stands_at_a_door_that_closes_finds_another() -> Result<(), String> {
+    fn newcomers_retry_after_seed_exits() -> Result<(), String> {
         let mut world = crowd()?;
         world.advance(5 * MS);
-        assert!(world.operator.doors.get(&0).is_some_and(|door| !door.waiting.is_empty()));
-        world.agent_ends(0);
+        assert!(world.operator.join_queues.get(&0).is_some_and(|joins| !joins.waiting.is_empty()));
+        world.stop_agent(0);
         world.queue.push(world.now + SECOND, Event::AgentStarts { host: 0, power: 0 });
         world.advance(20 * SECOND);
-        assert!(world.hosts.iter().all(Host::is_up), "some wait for ever");
+        assert!(world.hosts.iter().all(Host::is_up), "some newcomers never joined");
         Ok(())
     }
 
     #[test]
-    fn a_large_roster_takes_more_round_trips() {
+    fn larger_roster_takes_more_round_trips() {
         let bytes = [0, 12_000, 12_001, 36_000, 36_001, 1_000 * ADMISSION];
         assert_eq!(bytes.map(round_trips), [1, 1, 2, 2, 3, 6]);
     }

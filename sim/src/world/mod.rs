@@ -1,4 +1,4 @@
-//! A world: hosts, network and time. Events happen in order of (time, sequence); nothing else moves.
+//! The simulated world: hosts, network and time. It changes only through events, in order of (time, sequence).
 
 mod agent;
 pub(crate) mod backlog;
@@ -31,7 +31,7 @@ use dunlin_gossip::model::{AllocId, ReplicaKey};
 use dunlin_gossip::rng::{Rng, Seed};
 
 use crate::check::answers::Answers;
-use crate::check::draining_answers::state::Partings;
+use crate::check::draining_answers::state::Withdrawals;
 use crate::check::node_view;
 use crate::check::state::Checks;
 use crate::check::subjects::Subjects;
@@ -40,8 +40,8 @@ use crate::check::{p3_drain, p4_overcommit, p5_abandoned, p5_jobs, p6_at_most_on
 use crate::fault::state::Faults;
 use crate::operators::Operator;
 use crate::scenario::{Scenario, Start, Step};
-use crate::trace::chronicle::Chronicle;
 use crate::trace::recording::Recorder;
+use crate::trace::run_log::RunLog;
 use crate::world::by_id::ById;
 use crate::world::clock::Clock;
 use crate::world::disk::Image;
@@ -53,12 +53,12 @@ use crate::world::queue::{MS, Nanos, Queue, SECOND};
 use crate::world::start::Past;
 use crate::world::workload::{Behaviour, Effect, ProcessStep};
 
-/// A unit of counted cost is about a microsecond on a fast core.
+/// One unit of the cost that the core counts: about a microsecond on a fast CPU.
 const COST: Nanos = 1_000;
-/// An agent that ends itself is started again after so long, as by systemd.
-pub(crate) const SUPERVISED: Nanos = SECOND;
+/// The delay before the supervisor (such as systemd) restarts an agent that has exited.
+pub(crate) const RESTART_DELAY: Nanos = SECOND;
 
-/// A world.
+/// The whole state of one simulated run.
 #[derive(Debug)]
 pub(crate) struct World {
     pub(crate) scenario: Arc<Scenario>,
@@ -70,32 +70,32 @@ pub(crate) struct World {
     pub(crate) by_id: ById,
     pub(crate) net: Net,
     pub(crate) truth: Truth,
-    /// What each host's names answer with now.
+    /// The current DNS answers of each host.
     pub(crate) answers: Answers,
-    pub(crate) partings: Partings,
+    pub(crate) withdrawals: Withdrawals,
     pub(crate) operator: Operator,
     pub(crate) faults: Faults,
     pub(crate) checks: Checks,
-    /// The scenario's lines, and those that they lead to while it runs.
+    /// The scenario's steps, plus those that they add during the run.
     pub(crate) timeline: Vec<Step>,
-    /// What comes out of the call that is being worked off leaves so much later: the call took that long.
+    /// The duration of the current call into a core. Its outputs are delayed by this much.
     pub(crate) lag: Nanos,
-    /// For what nobody else has a generator for.
+    /// The generator for random choices that have no generator of their own.
     pub(crate) chance: Rng,
     pub(crate) trace: u64,
     pub(crate) events: u64,
-    /// What was before the beginning, if anything was.
+    /// The cluster's history before time 0, if the scenario starts with one.
     pub(crate) past: Option<Past>,
-    /// Only while somebody wants a report.
+    /// Set only if a report was requested.
     pub(crate) recorder: Option<Recorder>,
-    pub(crate) chronicle: Option<Box<Chronicle>>,
+    pub(crate) run_log: Option<Box<RunLog>>,
     outputs: Outputs,
 }
 
 impl World {
-    /// A world at its beginning.
+    /// Creates a world at time 0.
     pub(crate) fn new(scenario: Arc<Scenario>, seed: Seed) -> Self {
-        let scenario = if scenario.churn.is_some() { Arc::new(scenario.with_churn_of(seed)) } else { scenario };
+        let scenario = if scenario.churn.is_some() { Arc::new(scenario.expand_churn(seed)) } else { scenario };
         let mut clocks = seed.split("clocks").rng();
         let mut clock = || {
             let mut off = |by: u64| clocks.below(2 * by + 1).cast_signed() - by.cast_signed();
@@ -112,7 +112,7 @@ impl World {
             net: Net::new(scenario.network.clone(), scenario.zones.clone(), zone_of, seed.split("net").rng()),
             truth: Truth::default(),
             answers: Answers::new(hosts.len()),
-            partings: Partings::default(),
+            withdrawals: Withdrawals::default(),
             operator: Operator::default(),
             faults: Faults::default(),
             checks: Checks::new(&scenario),
@@ -123,7 +123,7 @@ impl World {
             events: 0,
             past: None,
             recorder: None,
-            chronicle: None,
+            run_log: None,
             outputs: Outputs::default(),
             hosts,
             scenario,
@@ -137,8 +137,8 @@ impl World {
         for (index, step) in scenario.timeline.iter().enumerate() {
             self.queue.push(step.at, Event::Step(index));
         }
-        self.expect_visits();
-        self.queue.push(0, Event::Look);
+        self.schedule_temporaries();
+        self.queue.push(0, Event::Check);
         let count = self.hosts.len() as u64;
         match scenario.start {
             Start::Warm => {
@@ -156,12 +156,12 @@ impl World {
                 for host in &mut self.hosts {
                     host.disk.image = Image::with(Arc::clone(past.records()));
                     host.is_admitted = true;
-                    // Before the first probe of any of them, and over a whole period of probes: at whatever moment a fault
-                    // comes, probes are as evenly spread around it as those of agents that started long ago.
+                    // Agents start before anyone's first probe, spread over a whole probe period. Probes are then as
+                    // evenly spread around any fault as in a cluster that started long ago.
                     let at = host.rng.below(500 * MS);
                     self.queue.push(at, Event::AgentStarts { host: host.no, power: 0 });
                 }
-                self.keep_promises(&past);
+                self.register_initial_deploy(&past);
                 self.past = Some(past);
             }
             Start::Cold { within } => {
@@ -176,7 +176,7 @@ impl World {
                 }
             }
         }
-        self.were_ordered();
+        self.register_initial_orders();
     }
 
     /// Runs until the scenario's end.
@@ -184,15 +184,15 @@ impl World {
         while self.advance(self.scenario.end) {}
     }
 
-    /// Lets so much time pass, and judges at the scenario's end; false once that has come.
+    /// Advances by `time`. At the scenario's end it runs the final checks and returns false.
     pub(crate) fn advance(&mut self, time: Nanos) -> bool {
         let end = self.scenario.end;
         let until = end.min(self.now + time);
         while let Some((at, event)) = self.queue.pop(until) {
             self.record_until(at);
             self.now = at;
-            if let Some(event) = self.in_time(event) {
-                self.happen(event);
+            if let Some(event) = self.defer_if_busy(event) {
+                self.handle_event(event);
             }
         }
         self.record_until(until);
@@ -204,13 +204,13 @@ impl World {
         false
     }
 
-    /// Something happens, and its agent, if it is about one, has time for it.
-    pub(crate) fn happen(&mut self, event: Event) {
-        self.follow_event(&event);
+    /// Handles an event. If the event is for an agent, that agent must be neither busy nor paused.
+    pub(crate) fn handle_event(&mut self, event: Event) {
+        self.track_event(&event);
         if let Event::Deadline { host } = event {
             return self.deadline(host);
         }
-        if matches!(event, Event::Look) && !self.is_time_to_look() {
+        if matches!(event, Event::Check) && !self.is_check_due() {
             return;
         }
         self.count(&event);
@@ -233,20 +233,20 @@ impl World {
                     self.process_step(host, alloc, attempt, step);
                 }
             }
-            Event::Tell { host, boot, event } => {
+            Event::Report { host, boot, event } => {
                 if self.hosts[host as usize].boot == boot {
                     self.feed(host, Input::Driver(event));
                 }
             }
             Event::Adopt { host, boot } => self.adopt(host, boot),
-            Event::AgentStarts { host, power } => self.agent_starts(host, power),
+            Event::AgentStarts { host, power } => self.start_agent(host, power),
             Event::Step(index) => self.step(index),
-            Event::Visit { line, tries } => self.visit(line, tries),
-            Event::Inbox => self.open_inbox(),
+            Event::ScaleTemporary { line, tries } => self.scale_temporary(line, tries),
+            Event::Inbox => self.feed_deferred(),
             Event::WriteAgain { host, again } => self.write_again(host, again),
             Event::RemoveAgain { host, asked } => self.remove_again(host, asked),
-            Event::LeavesDoor { seed, newcomer } => self.leaves_door(seed, newcomer),
-            Event::Look => self.look(),
+            Event::JoinEnds { seed, newcomer } => self.end_join(seed, newcomer),
+            Event::Check => self.run_checks(),
         }
     }
 
@@ -255,7 +255,7 @@ impl World {
         self.trace = mix(self.trace, event.hash(self.now));
     }
 
-    /// Deadlines are kept as one entry a host that is moved lazily: one that is no longer the earliest does nothing.
+    /// Handles a deadline event. The queue is updated lazily, so all but the host's earliest entry are ignored.
     fn deadline(&mut self, no: HostNo) {
         let host = &mut self.hosts[no as usize];
         if host.armed != Some(self.now) {
@@ -270,11 +270,11 @@ impl World {
         }
     }
 
-    /// Puts a host's next deadline into the queue, unless an earlier entry will look at it in time.
+    /// Queues a host's next deadline, unless an earlier entry is already queued.
     fn arm(&mut self, no: HostNo) {
         let host = &mut self.hosts[no as usize];
         let Some(due) = host.due else { return };
-        // An immediate deadline still lets a microsecond pass, as on a real machine, so that no host can stop the world.
+        // Even an immediate deadline takes a microsecond, as on a real machine, so that no host can stop time.
         let at = host.clock.world(due).max(self.now + 1_000).max(host.busy_until);
         if host.armed.is_none_or(|armed| at < armed || armed < self.now) {
             host.armed = Some(at);
@@ -282,53 +282,53 @@ impl World {
         }
     }
 
-    /// Gives one input to a host's agent, if there is one, and does what it wants.
+    /// Gives one input to a host's agent, if it runs, and performs the outputs.
     pub(crate) fn feed(&mut self, no: HostNo, input: Input) {
         let host = &mut self.hosts[no as usize];
         let (now, wall) = (host.clock.local(self.now), host.clock.wall(self.now));
         let Some(node) = host.node.as_mut() else { return };
         let outputs = &mut self.outputs;
-        // Whoever panicked is never looked into again: it is dropped, as its host's shell would do.
+        // A node that panics is dropped and never read again, as in the real agent.
         if let Err(why) = catch_unwind(AssertUnwindSafe(|| node.handle(now, wall, input, outputs))) {
             return self.panicked(no, why);
         }
         self.lag = self.outputs.cost * COST * host.slow;
         host.busy_until = self.now + self.lag;
         if host.suspended.is_some() {
-            p6_at_most_one::listen(host, self.now);
+            p6_at_most_one::record_lost_leases(host, self.now);
         }
-        self.drain(no);
+        self.perform_outputs(no);
         self.lag = 0;
     }
 
-    /// A poison that a test has planted ends the node and not the agent: another node is made from the disk, which leaves that
-    /// record's meaning out. Any other panic is a fault of the core, and ends the run.
+    /// Handles a panic. After a poison record that a test planted, the node is rebuilt from its disk and skips that
+    /// record. Any other panic is a bug in the core and aborts the run.
     fn panicked(&mut self, no: HostNo, why: Box<dyn std::any::Any + Send>) {
         let is_poison = why.downcast_ref::<String>().is_some_and(|text| text == dunlin_core::PLANTED_PANIC);
         let host = &mut self.hosts[no as usize];
         let Some(record) = host.at_hand.last().filter(|_| is_poison) else { resume_unwind(why) };
         let (is_new, power) = (host.skip.insert(record), host.power);
         self.outputs = Outputs::default();
-        self.faults.bite("poison");
-        self.agent_ends(no);
+        self.faults.count_effect("poison");
+        self.stop_agent(no);
         if !is_new {
             return self.violation(
                 "panic",
                 Subjects::of_hosts([no]),
-                format!("host {no} panics over a record that it had left out"),
+                format!("host {no} panics on a record that it should skip"),
             );
         }
         self.queue.push(self.now + 50 * MS, Event::AgentStarts { host: no, power });
     }
 
-    fn drain(&mut self, no: HostNo) {
+    fn perform_outputs(&mut self, no: HostNo) {
         self.outputs.cost = 0;
-        // Nearly half of all calls want nothing.
+        // Nearly half of all calls have no outputs.
         if !self.outputs.list.is_empty() {
             let mut list = std::mem::take(&mut self.outputs.list);
             let boot = self.hosts[no as usize].boot;
             for output in list.drain(..) {
-                // What an agent wanted dies with it: a commit that reached the disk now would hold up the next boot's.
+                // Outputs die with their agent: a commit that reached the disk now would delay those of the next boot.
                 if self.hosts[no as usize].boot != boot {
                     break;
                 }
@@ -341,8 +341,8 @@ impl World {
         self.arm(no);
     }
 
-    /// Starts an agent, or first has it admitted.
-    pub(crate) fn agent_starts(&mut self, no: HostNo, power: u32) {
+    /// Starts an agent. A host that is not admitted yet requests admission first.
+    pub(crate) fn start_agent(&mut self, no: HostNo, power: u32) {
         let zone = p8_answers::zone(self.hosts.len());
         let host = &mut self.hosts[no as usize];
         if host.power != power || !host.is_on || host.is_up() {
@@ -353,9 +353,9 @@ impl World {
             return;
         }
         if host.disk.full {
-            // It cannot write its generation, ends, and is started again.
-            self.faults.bite("fill-disks");
-            self.queue.push(self.now + SUPERVISED, Event::AgentStarts { host: no, power });
+            // The agent cannot write its generation, so it exits and is restarted.
+            self.faults.count_effect("fill-disks");
+            self.queue.push(self.now + RESTART_DELAY, Event::AgentStarts { host: no, power });
             return;
         }
         host.boot += 1;
@@ -372,18 +372,18 @@ impl World {
         let node = catch_unwind(AssertUnwindSafe(|| boot::agent(past, host, config, seed, now, wall, outputs)));
         let node = match node {
             Ok(node) => node,
-            // What lies on its disk is poison to it.
+            // Its disk holds a poison record.
             Err(why) => return self.panicked(no, why),
         };
         let host = &mut self.hosts[no as usize];
         host.node = Some(Box::new(node));
-        // Names that an earlier process has told are told to nobody again.
+        // The core does not report names again that the previous process reported, so a new zone would lack them.
         host.zone = zone.filter(|_| self.answers.services(no).next().is_none());
         host.armed = None;
         let look_around = self.now + host.rng.range(2 * MS..10 * MS);
         self.queue.push(look_around, Event::Adopt { host: no, boot: host.boot });
         self.membership_changed();
-        self.drain(no);
+        self.perform_outputs(no);
     }
 
     fn process_step(&mut self, no: HostNo, alloc: AllocId, attempt: u32, step: ProcessStep) {
@@ -396,18 +396,18 @@ impl World {
         let Some(process) = host.processes.all.get(&alloc) else { return };
         let replica = process.replica.clone();
         let behaviour = process.behaviour;
-        if matches!(step, ProcessStep::End(exit) if exit != Exit::Code(0)) && !behaviour.goes_on() {
+        if matches!(step, ProcessStep::End(exit) if exit != Exit::Code(0)) && !behaviour.is_long_running() {
             self.truth.failed.insert((replica.service.clone(), behaviour.version));
         }
         match step {
             ProcessStep::Up => {
                 let (version, reserve) = (behaviour.version, behaviour.reserve);
-                let (boot, is_lone) = (self.hosts[no as usize].boot, behaviour.lone);
-                let run = Run { host: no, alloc, version, reserve, boot, ready: false, is_lone };
-                let is_due = p7_share::note_start(self, &replica, &run) || self.is_sent_away(&replica);
+                let (boot, is_exclusive) = (self.hosts[no as usize].boot, behaviour.lone);
+                let run = Run { host: no, alloc, version, reserve, boot, ready: false, is_exclusive };
+                let is_due = p7_share::note_start(self, &replica, &run) || self.is_evicted(&replica);
                 self.truth.started(self.now, &replica, run, is_due);
                 let now = self.now;
-                self.chronicle.iter_mut().for_each(|chronicle| chronicle.failovers.started(now, &replica, no));
+                self.run_log.iter_mut().for_each(|run_log| run_log.failovers.started(now, &replica, no));
                 p5_jobs::note(self, &replica, &behaviour);
                 p6_at_most_one::check(self, &replica);
                 p4_overcommit::check(self, no, &replica);
@@ -419,8 +419,8 @@ impl World {
             ProcessStep::Hang => {
                 let was_ready = self.truth.is_ready(&replica, alloc);
                 self.truth.hung(self.now, &replica, alloc);
-                if was_ready && behaviour.goes_on() {
-                    self.truth.dims(self.now, &replica.service);
+                if was_ready && behaviour.is_long_running() {
+                    self.truth.check_outage(self.now, &replica.service);
                 }
             }
             ProcessStep::FailsToStart => self.truth.note(self.now, &replica, "a start fails"),
@@ -450,13 +450,13 @@ impl World {
         let Some(event) = event else { return };
         let host = &self.hosts[no as usize];
         if host.paused_until > self.now {
-            self.queue.push(host.paused_until, Event::Tell { host: no, boot: host.boot, event });
+            self.queue.push(host.paused_until, Event::Report { host: no, boot: host.boot, event });
         } else {
             self.feed(no, Input::Driver(event));
         }
     }
 
-    /// A running process is gone, and nobody had asked for it: its service may have nothing else that is ready.
+    /// A running process exited without being stopped. This may start an outage of its service.
     pub(crate) fn process_lost(
         &mut self,
         no: HostNo,
@@ -467,22 +467,22 @@ impl World {
     ) {
         let was_ready = self.truth.is_ready(replica, alloc);
         self.process_ended(no, replica, alloc, why);
-        if was_ready && behaviour.goes_on() {
-            self.truth.dims(self.now, &replica.service);
+        if was_ready && behaviour.is_long_running() {
+            self.truth.check_outage(self.now, &replica.service);
         }
     }
 
-    /// A running process is gone: the truth knows, and who still answers with it is noted.
+    /// Records that a running process has exited, and which hosts still have it in their DNS answers.
     pub(crate) fn process_ended(&mut self, no: HostNo, replica: &ReplicaKey, alloc: AllocId, why: &str) {
         p6_at_most_one::check_end(self, replica);
         self.truth.ended(self.now, replica, alloc, why);
-        self.partings.ends(self.now, replica, no);
+        self.withdrawals.ends(self.now, replica, no);
         let place = (replica.slot, self.hosts[no as usize].id);
         let answering = self.answers.answering(&replica.service, &place).cloned().unwrap_or_default();
         self.truth.stale_names(self.now, replica, no, answering);
     }
 
-    /// Puts what a driver's command leads to into the queue.
+    /// Queues the effects of a driver command.
     pub(crate) fn effects(&mut self, no: HostNo, wait: Nanos, effects: Vec<Effect>) {
         let (power, boot) = (self.hosts[no as usize].power, self.hosts[no as usize].boot);
         for effect in effects {
@@ -490,7 +490,7 @@ impl World {
                 Effect::Step { after, alloc, attempt, step } => {
                     (after, Event::Process { host: no, power, alloc, attempt, step })
                 }
-                Effect::Tell { after, event } => (after, Event::Tell { host: no, boot, event }),
+                Effect::Report { after, event } => (after, Event::Report { host: no, boot, event }),
             };
             self.queue.push(self.now + self.lag + wait + after, event);
         }

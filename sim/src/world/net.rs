@@ -1,8 +1,10 @@
-//! The network: who reaches whom, how late, and what gets lost on the way.
+//! The simulated network: reachability, latency and loss.
 //!
-//! Packets are lost, doubled and overtaken; links are ordered and reliable, so that loss makes them late instead. Divergences
-//! from reality: unless a recording says how far each pair is apart, pairs of hosts share tables of latencies; and a one-way
-//! cut ends a link at both ends after the idle time-out, where QUIC's receiving end would linger for another one.
+//! Packets can be lost, duplicated and reordered. Links are ordered and reliable, so loss delays them instead.
+//!
+//! Differences from reality: all pairs of hosts share latency tables, unless a recording gives each pair its own
+//! latency. A one-way cut closes a link at both ends after the idle timeout, whereas QUIC's receiving end would linger
+//! for a second timeout.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -14,31 +16,31 @@ use crate::scenario::latency::preset;
 use crate::scenario::{Cut, Matrix, Zones};
 use crate::world::queue::{MS, Nanos, SECOND};
 
-/// A link dies after so long without a packet from the other end; also the patience of a dial.
+/// A link closes after this long without a packet from the other end. This is also the timeout of a dial.
 pub(crate) const IDLE_TIMEOUT: Nanos = 10 * SECOND;
-/// Credit goes back in portions of this size, as QUIC's flow control does; far below the credit that a link begins with.
+/// Credit is returned in portions of this size, as in QUIC's flow control. It is far below a link's initial credit.
 pub(crate) const CREDIT_PORTION: u64 = 64 * 1024;
 /// The first retransmission of a handshake packet (QUIC's initial probe time-out, RFC 9002 section 6.2.2).
 const HANDSHAKE_RETRY: Nanos = 999 * MS;
-/// So long is the queue of an ordinary router.
+/// The queue length of an ordinary router.
 const BACKLOG: Nanos = 100 * MS;
 
-/// How packets fare.
+/// Network conditions: latency, loss and bandwidth.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Conditions {
-    /// One-way latencies at evenly spaced quantiles, in nanoseconds, ascending; in between it is interpolated.
+    /// One-way latencies at evenly spaced quantiles, in nanoseconds, ascending. Values in between are interpolated.
     pub latency: Vec<u64>,
-    /// One-way latencies of each pair of hosts instead.
+    /// One-way latencies for each pair of hosts. They take precedence over `latency`.
     pub pairs: Option<Arc<Matrix>>,
-    /// Up to so much is added, evenly, in nanoseconds.
+    /// The most that is added to each latency, in nanoseconds. It is distributed uniformly.
     pub jitter: u64,
-    /// Packets that never arrive.
+    /// The fraction of packets that never arrive.
     pub loss: Ratio,
-    /// Packets that arrive twice.
+    /// The fraction of packets that arrive twice.
     pub duplicate: Ratio,
-    /// Packets that are held back by up to ten latencies, so that later ones overtake them.
+    /// The fraction of packets that are delayed by up to ten latencies, so that later ones overtake them.
     pub reorder: Ratio,
-    /// Bytes that a host can send in a second; 0 for no bound.
+    /// Bytes that a host can send per second; 0 for no limit.
     pub bandwidth: u64,
 }
 
@@ -56,39 +58,39 @@ impl Default for Conditions {
     }
 }
 
-/// Numbers a host.
+/// The index of a host.
 pub(crate) type HostNo = u32;
 
 /// One link between two agents; both know it by the same number.
 #[derive(Debug)]
 pub(crate) struct Link {
-    /// The dialler, then the dialled.
+    /// The host that dialled, then the host that accepted.
     pub(crate) ends: [HostNo; 2],
-    /// Whether the agent at that end still has it.
+    /// Whether the agent at each end still has the link open.
     pub(crate) open: [bool; 2],
-    /// When the last frame towards that end arrives: later ones must not overtake it.
+    /// When the last frame to each end arrives. Later frames must not overtake it.
     pub(crate) last: [Nanos; 2],
-    /// Bytes that this end has taken off and not yet said so.
+    /// Bytes that each end has read and not yet returned as credit.
     pub(crate) taken: [u64; 2],
-    /// Frames that wait behind a cut, towards that end.
+    /// Frames to each end that a cut holds back.
     pub(crate) held: [VecDeque<Frame>; 2],
     /// Whether its ends are cut off from each other.
     pub(crate) parted: bool,
-    /// Changes whenever a cut begins or ends, which voids an idle time-out set before.
+    /// Counts the starts and ends of cuts. A change cancels any idle timeout that was set before.
     pub(crate) cut: u32,
 }
 
 impl Link {
-    /// Which end a host is.
+    /// The index of a host in `ends`.
     pub(crate) fn end_of(&self, host: HostNo) -> usize {
         usize::from(self.ends[0] != host)
     }
 }
 
-/// All links. Their numbers count up, so that each has its place: it is looked for several times a frame.
+/// All links, in a vector indexed by their numbers, because each frame looks its link up several times.
 #[derive(Debug)]
 pub(crate) struct Links {
-    /// By number, from 1 on; none where both ends have lost it.
+    /// Numbers start at 1. An entry is `None` once both ends have closed the link.
     all: Vec<Option<Box<Link>>>,
 }
 
@@ -106,13 +108,13 @@ impl Links {
         place.into_iter().for_each(|link| *link = None);
     }
 
-    /// The numbers of those that are there, in order.
+    /// The numbers of the existing links, in order.
     pub(crate) fn numbers(&self) -> impl Iterator<Item = u64> {
         (0..).zip(&self.all).filter(|(_, link)| link.is_some()).map(|(number, _)| number)
     }
 }
 
-/// What the network has done, to prove that its faults bite.
+/// Counts what the network has done, to prove that its faults had an effect.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct NetCounters {
     pub(crate) packets: u64,
@@ -128,50 +130,50 @@ pub(crate) struct NetCounters {
     pub(crate) dials: u64,
 }
 
-/// What is wrong around one host.
+/// The network faults that affect one host.
 #[derive(Clone, Copy, Debug, Default)]
-struct Around {
-    /// On which side of partitions it is: 0 is that of whom none has named.
+struct HostFaults {
+    /// The host's side of the partitions. Hosts that no partition has named are on side 0.
     side: u32,
     /// Nothing gets out.
     mute: bool,
     /// Nothing gets in.
     deaf: bool,
-    /// Whoever sends there is refused.
-    walled: bool,
-    /// So much of what comes and goes is lost.
+    /// A firewall refuses everything that is sent to the host.
+    firewalled: bool,
+    /// The loss rate of incoming and outgoing traffic.
     loss: Ratio,
 }
 
-/// A host's line out.
+/// A host's outgoing line.
 #[derive(Clone, Copy, Debug, Default)]
 struct Line {
-    /// When all that was sent so far has left.
+    /// When everything that was sent so far has left.
     free_at: Nanos,
-    /// When its packets would have, had no link sent anything.
+    /// When all packets would have left if no link had sent anything.
     packets_at: Nanos,
 }
 
-/// The network.
+/// The state of the network.
 #[derive(Debug)]
 pub(crate) struct Net {
     pub(crate) conditions: Conditions,
     rng: Rng,
-    around: Vec<Around>,
-    /// From whom nothing gets to whom, though both are well; both ways round where a pair lost each other.
+    around: Vec<HostFaults>,
+    /// Pairs (sender, receiver) between which nothing passes. A two-way cut has both directions here.
     severed: BTreeSet<(HostNo, HostNo)>,
-    /// True if nothing is wrong around anybody.
-    whole: bool,
-    /// Who is well connected, as far as that was asked since the last cut or healing.
+    /// True if there is no cut or lossy host.
+    is_healed: bool,
+    /// Caches `is_connected` for each host until the next cut or heal.
     connected: Vec<Option<bool>>,
-    /// The zone of each host, and how far zones lie apart.
+    /// The zone of each host. `zones` has the latencies between them.
     zone_of: Vec<u32>,
     zones: Zones,
-    /// When each host has sent off what it wants to send.
+    /// The outgoing line of each host.
     lines: Vec<Line>,
     pub(crate) links: Links,
     pub(crate) counters: NetCounters,
-    /// Which cuts have kept packets back, by the word that scenario files use.
+    /// How many packets each kind of cut has blocked, by its keyword in scenario files.
     pub(crate) bites: BTreeMap<&'static str, u64>,
 }
 
@@ -181,9 +183,9 @@ impl Net {
         Self {
             conditions,
             rng,
-            around: vec![Around::default(); hosts],
+            around: vec![HostFaults::default(); hosts],
             severed: BTreeSet::new(),
-            whole: true,
+            is_healed: true,
             connected: vec![None; hosts],
             zone_of,
             zones,
@@ -194,28 +196,28 @@ impl Net {
         }
     }
 
-    fn about(&self, host: HostNo) -> Around {
+    fn faults_of(&self, host: HostNo) -> HostFaults {
         self.around.get(host as usize).copied().unwrap_or_default()
     }
 
-    /// True if nothing gets from one to the other.
+    /// True if nothing gets from `from` to `to`.
     pub(crate) fn is_cut(&self, from: HostNo, to: HostNo) -> bool {
-        if self.whole {
+        if self.is_healed {
             return false;
         }
-        let (sender, receiver) = (self.about(from), self.about(to));
+        let (sender, receiver) = (self.faults_of(from), self.faults_of(to));
         sender.side != receiver.side
             || sender.mute
             || receiver.deaf
-            || receiver.walled
+            || receiver.firewalled
             || self.severed.contains(&(from, to))
     }
 
     fn why_cut(&self, from: HostNo, to: HostNo) -> &'static str {
-        let (sender, receiver) = (self.about(from), self.about(to));
+        let (sender, receiver) = (self.faults_of(from), self.faults_of(to));
         match () {
             () if sender.side != receiver.side => "partition",
-            () if receiver.walled => "refuse",
+            () if receiver.firewalled => "refuse",
             () if sender.mute && sender.deaf || receiver.mute && receiver.deaf => "clog",
             () if sender.mute => "mute",
             () if receiver.deaf => "deafen",
@@ -224,18 +226,18 @@ impl Net {
         }
     }
 
-    fn bite(&mut self, word: &'static str) {
+    fn count_effect(&mut self, word: &'static str) {
         *self.bites.entry(word).or_default() += 1;
     }
 
-    /// True if either way is cut.
+    /// True if either direction is cut.
     pub(crate) fn is_parted(&self, a: HostNo, b: HostNo) -> bool {
         self.is_cut(a, b) || self.is_cut(b, a)
     }
 
-    /// True if at least half of the others reach it and are reached by it, and not most of what comes and goes is lost.
+    /// True if the host can talk both ways with at least half of the others, and loses less than half of its traffic.
     pub(crate) fn is_connected(&mut self, host: HostNo) -> bool {
-        if self.whole {
+        if self.is_healed {
             return true;
         }
         if let Some(known) = self.connected.get(host as usize).copied().flatten() {
@@ -243,7 +245,7 @@ impl Net {
         }
         let others = || (0..).zip(&self.around).map(|(other, _)| other).filter(|other| *other != host);
         let reached = others().filter(|other| !self.is_parted(host, *other)).count();
-        let loss = self.about(host).loss;
+        let loss = self.faults_of(host).loss;
         let is_connected = reached * 2 >= others().count() && (loss.num == 0 || loss.num * 2 < loss.den);
         if let Some(slot) = self.connected.get_mut(host as usize) {
             *slot = Some(is_connected);
@@ -251,22 +253,22 @@ impl Net {
         is_connected
     }
 
-    /// True if a firewall answers for that host, and the answer gets through.
-    pub(crate) fn is_walled(&mut self, from: HostNo, to: HostNo) -> bool {
-        if self.whole {
+    /// True if a firewall refuses for `to`, and its refusal reaches `from`.
+    pub(crate) fn is_firewalled(&mut self, from: HostNo, to: HostNo) -> bool {
+        if self.is_healed {
             return false;
         }
-        let (sender, receiver) = (self.about(from), self.about(to));
-        let refuses = receiver.walled && sender.side == receiver.side && !sender.mute;
+        let (sender, receiver) = (self.faults_of(from), self.faults_of(to));
+        let refuses = receiver.firewalled && sender.side == receiver.side && !sender.mute;
         if refuses {
-            self.bite("refuse");
+            self.count_effect("refuse");
         }
         refuses
     }
 
-    /// True if what goes between two hosts is lost more often than elsewhere.
+    /// True if either host has a loss rate of its own.
     pub(crate) fn is_lossy(&self, a: HostNo, b: HostNo) -> bool {
-        !self.whole && (self.about(a).loss.num > 0 || self.about(b).loss.num > 0)
+        !self.is_healed && (self.faults_of(a).loss.num > 0 || self.faults_of(b).loss.num > 0)
     }
 
     fn sever(&mut self, pairs: &[HostNo], both_ways: bool) {
@@ -276,11 +278,11 @@ impl Net {
                 self.severed.insert((pair[1], pair[0]));
             }
         }
-        self.whole &= pairs.is_empty();
+        self.is_healed &= pairs.is_empty();
     }
 
-    /// These are an island from now on. A cut mends nothing: those whom an earlier one keeps apart stay so.
-    fn set_apart(&mut self, hosts: &[HostNo]) {
+    /// Partitions these hosts from the others. Hosts that an earlier partition separates stay separated.
+    fn partition(&mut self, hosts: &[HostNo]) {
         let mut last = self.around.iter().map(|around| around.side).max().unwrap_or(0);
         let mut islands = BTreeMap::new();
         for host in BTreeSet::from_iter(hosts) {
@@ -292,14 +294,14 @@ impl Net {
         }
     }
 
-    /// Makes it worse for some hosts. A cut that takes turns is made of cloggings by whoever keeps the time.
+    /// Applies a cut to some hosts. The caller turns a cut that changes over time into a series of clogs.
     pub(crate) fn cut(&mut self, how: Cut, hosts: &[HostNo]) {
         self.connected.fill(None);
         if matches!(how, Cut::Pairs | Cut::HalfPairs) {
             return self.sever(hosts, how == Cut::Pairs);
         }
         if how == Cut::Apart {
-            self.set_apart(hosts);
+            self.partition(hosts);
         }
         for host in hosts {
             let Some(around) = self.around.get_mut(*host as usize) else { continue };
@@ -308,37 +310,37 @@ impl Net {
                 Cut::Deaf => around.deaf = true,
                 Cut::Clog | Cut::FlipFlop { .. } | Cut::Swizzle { .. } => (around.mute, around.deaf) = (true, true),
                 Cut::Apart | Cut::Pairs | Cut::HalfPairs => {}
-                Cut::Refuse => around.walled = true,
+                Cut::Refuse => around.firewalled = true,
                 Cut::Lossy(loss) => around.loss = loss,
             }
         }
-        self.whole &= hosts.is_empty();
+        self.is_healed &= hosts.is_empty();
     }
 
-    /// Everyone reaches everyone.
+    /// Ends all cuts.
     pub(crate) fn heal(&mut self) {
         self.connected.fill(None);
-        self.around.fill(Around::default());
+        self.around.fill(HostFaults::default());
         self.severed.clear();
-        self.whole = true;
+        self.is_healed = true;
     }
 
-    /// What was wrong around these hosts is over.
+    /// Ends the cuts that affect these hosts.
     pub(crate) fn heal_around(&mut self, hosts: &[HostNo]) {
         self.connected.fill(None);
         for host in hosts {
             if let Some(around) = self.around.get_mut(*host as usize) {
-                *around = Around::default();
+                *around = HostFaults::default();
             }
         }
         self.severed.retain(|(a, b)| !hosts.contains(a) && !hosts.contains(b));
-        let nothing = |around: &Around| {
-            around.side == 0 && !around.mute && !around.deaf && !around.walled && around.loss.num == 0
+        let nothing = |around: &HostFaults| {
+            around.side == 0 && !around.mute && !around.deaf && !around.firewalled && around.loss.num == 0
         };
-        self.whole = self.severed.is_empty() && self.around.iter().all(nothing);
+        self.is_healed = self.severed.is_empty() && self.around.iter().all(nothing);
     }
 
-    /// In which zone a host stands.
+    /// The zone of a host.
     pub(crate) fn zone_of(&self, host: HostNo) -> u32 {
         self.zone_of.get(host as usize).copied().unwrap_or(0)
     }
@@ -356,7 +358,7 @@ impl Net {
         let Some(steps) = table.len().checked_sub(1).filter(|steps| *steps > 0) else {
             return table.first().copied().unwrap_or(MS) + self.jitter();
         };
-        // One draw serves for the place in the table and for the place between two entries.
+        // One random number picks both the table entry and the position between it and the next.
         let draw = self.rng.below(steps as u64 * 1024);
         let index = usize::try_from(draw / 1024).unwrap_or(0);
         let (low, high) = (table[index], table[index + 1]);
@@ -367,7 +369,7 @@ impl Net {
         if self.conditions.jitter > 0 { self.rng.below(self.conditions.jitter) } else { 0 }
     }
 
-    /// How long a link's bytes wait for all those before them to leave the host.
+    /// How long a link's bytes take to leave the host, behind everything that was sent before.
     pub(crate) fn frame_waits(&mut self, now: Nanos, from: HostNo, bytes: u64) -> Nanos {
         let rate = self.conditions.bandwidth;
         let Some(line) = self.lines.get_mut(from as usize).filter(|_| rate > 0) else { return 0 };
@@ -377,8 +379,9 @@ impl Net {
         line.free_at - now
     }
 
-    /// How long a packet waits; none if it is dropped. What links have still to send waits at their sender, whose congestion
-    /// control (RFC 9002 section 7) keeps the router's queue full and no fuller; packets have none, and overflow it.
+    /// How long a packet takes to leave the host, or `None` if it is dropped. Link data waits at the sender, whose
+    /// congestion control (RFC 9002 section 7) fills the router's queue but never overflows it. Packets have no
+    /// congestion control and can overflow it.
     fn packet_waits(&mut self, now: Nanos, from: HostNo, bytes: u64) -> Option<Nanos> {
         let rate = self.conditions.bandwidth;
         let Some(line) = self.lines.get_mut(from as usize).filter(|_| rate > 0) else { return Some(0) };
@@ -393,12 +396,12 @@ impl Net {
         Some(behind.min(BACKLOG).max(before) + takes)
     }
 
-    /// What becomes of a packet: after which times copies of it arrive.
+    /// Sends a packet. Returns the delay of each copy that arrives: none, one or two.
     pub(crate) fn packet(&mut self, now: Nanos, from: HostNo, to: HostNo, bytes: u64) -> [Option<Nanos>; 2] {
         self.counters.packets += 1;
         let Some(wait) = self.packet_waits(now, from, bytes) else { return [None, None] };
         if self.is_cut(from, to) {
-            self.bite(self.why_cut(from, to));
+            self.count_effect(self.why_cut(from, to));
             return [None, None];
         }
         if self.is_lost(from, to) {
@@ -424,10 +427,10 @@ impl Net {
         if !self.is_lossy(from, to) {
             return false;
         }
-        let losses = [self.about(from).loss, self.about(to).loss];
+        let losses = [self.faults_of(from).loss, self.faults_of(to).loss];
         let is_lost = losses.into_iter().any(|loss| self.rng_chance(loss));
         if is_lost {
-            self.bite("lossy");
+            self.count_effect("lossy");
         }
         is_lost
     }
@@ -436,7 +439,7 @@ impl Net {
         ratio.num > 0 && self.rng.chance(ratio)
     }
 
-    /// How long a frame takes: a latency, and for each loss a time-out that doubles.
+    /// How long a frame takes: one latency, plus a timeout for each loss. The timeout doubles each time.
     pub(crate) fn frame(&mut self, now: Nanos, from: HostNo, to: HostNo, bytes: u64) -> Nanos {
         self.counters.frames += 1;
         let mut delay = self.latency(from, to);
@@ -450,7 +453,7 @@ impl Net {
         delay
     }
 
-    /// How long a dial takes: two round trips with the handshake's own, slower, retries; none if patience ends first.
+    /// How long a dial takes: two round trips, with the handshake's slower retries. `None` if it times out.
     pub(crate) fn handshake(&mut self, from: HostNo, to: HostNo) -> Option<Nanos> {
         self.counters.dials += 1;
         let mut delay = 0;
@@ -469,7 +472,7 @@ impl Net {
         Some(delay)
     }
 
-    /// A link stands.
+    /// Creates a link and returns its number.
     pub(crate) fn join(&mut self, ends: [HostNo; 2], now: Nanos) -> u64 {
         let held = [VecDeque::new(), VecDeque::new()];
         let link = Link { ends, open: [true, true], last: [now, now], taken: [0, 0], held, parted: false, cut: 0 };
@@ -488,7 +491,7 @@ mod tests {
     }
 
     #[test]
-    fn latency_stays_in_the_table() {
+    fn latency_stays_within_table() {
         let mut net = net(Conditions::default());
         let table = net.conditions.latency.clone();
         for _ in 0..10_000 {
@@ -498,14 +501,14 @@ mod tests {
     }
 
     #[test]
-    fn jitter_is_added_to_a_single_latency_too() {
+    fn jitter_is_added_to_constant_latency() {
         let mut net = net(Conditions { latency: vec![MS], jitter: MS, ..Conditions::default() });
         let drawn: BTreeSet<Nanos> = (0..100).map(|_| net.latency(0, 1)).collect();
         assert!(drawn.len() > 90 && drawn.iter().all(|time| (MS..2 * MS).contains(time)), "{drawn:?}");
     }
 
     #[test]
-    fn zones_lie_apart() {
+    fn latency_between_zones_follows_zone_tables() {
         let zones = Zones { count: 3, latency: vec![50 * MS], between: [((1, 2), vec![80 * MS])].into() };
         let mut net = Net::new(Conditions::default(), zones, vec![0, 1, 0, 1, 2], Seed(7).rng());
         assert!(net.latency(0, 2) < 10 * MS && net.latency(1, 3) < 10 * MS);
@@ -513,7 +516,7 @@ mod tests {
     }
 
     #[test]
-    fn loss_bites_in_proportion_and_where_it_is() {
+    fn loss_matches_its_rate_and_hits_only_lossy_hosts() {
         let mut everywhere = net(Conditions { loss: Ratio::percent(10), ..Conditions::default() });
         for _ in 0..10_000 {
             let _arrivals = everywhere.packet(0, 0, 1, 100);
@@ -532,7 +535,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_has_the_direction_that_was_asked_for() {
+    fn cut_blocks_only_requested_direction() {
         let mut net = net(Conditions::default());
         net.cut(Cut::Mute, &[0]);
         assert!(net.is_cut(0, 1) && !net.is_cut(1, 0) && net.is_parted(1, 0));
@@ -546,27 +549,30 @@ mod tests {
         net.cut(Cut::Pairs, &[3, 1]);
         assert!(net.is_cut(1, 3) && net.is_cut(3, 1) && !net.is_cut(1, 2));
         net.heal_around(&[3]);
-        assert!(!net.is_cut(1, 3) && net.whole);
+        assert!(!net.is_cut(1, 3) && net.is_healed);
         net.cut(Cut::HalfPairs, &[3, 1]);
         assert!(net.is_cut(3, 1) && !net.is_cut(1, 3) && net.is_parted(1, 3) && net.why_cut(3, 1) == "half-sever");
     }
 
     #[test]
-    fn each_partition_is_an_island_of_its_own() {
+    fn partitions_are_independent_of_each_other() {
         let mut net = net(Conditions::default());
         net.cut(Cut::Apart, &[0]);
         net.cut(Cut::Apart, &[1]);
         assert!(net.is_cut(0, 1) && net.is_cut(0, 2) && net.is_cut(1, 2) && !net.is_cut(2, 3));
         net.heal_around(&[0]);
-        assert!(!net.is_cut(0, 2) && net.is_cut(0, 1) && !net.whole);
+        assert!(!net.is_cut(0, 2) && net.is_cut(0, 1) && !net.is_healed);
         net.cut(Cut::Apart, &[1, 2, 3]);
-        assert!(!net.is_cut(2, 3) && net.is_cut(0, 2) && net.is_cut(1, 2), "a cut mends no other");
+        assert!(
+            !net.is_cut(2, 3) && net.is_cut(0, 2) && net.is_cut(1, 2),
+            "a new partition must not heal an earlier one"
+        );
         net.heal_around(&[1, 2, 3]);
-        assert!(!net.is_cut(0, 1) && !net.is_cut(1, 2) && net.whole);
+        assert!(!net.is_cut(0, 1) && !net.is_cut(1, 2) && net.is_healed);
     }
 
     #[test]
-    fn what_is_sent_faster_than_the_line_takes_it_waits_and_then_is_dropped() {
+    fn packets_above_bandwidth_are_queued_then_dropped() {
         let mut net = net(Conditions { latency: vec![MS], bandwidth: 10_000, ..Conditions::default() });
         assert_eq!(net.packet(0, 0, 1, 500), [Some(51 * MS), None], "500 bytes take 50 ms on this line");
         assert_eq!(net.packet(0, 0, 1, 600), [Some(111 * MS), None]);
@@ -577,7 +583,7 @@ mod tests {
         assert_eq!(
             net.packet(0, 3, 1, 500),
             [Some(151 * MS), None],
-            "a link that sends much fills the queue, and no more"
+            "a busy link fills the queue but does not overflow it"
         );
     }
 }

@@ -2,7 +2,7 @@
 
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::{Actor, ClusterId, Generation, NodeId};
-use dunlin_gossip::model::{Asker, MAX_VOTERS, RosterEntry, ServiceSpec, StackName, VolumeName, VoterList};
+use dunlin_gossip::model::{MAX_VOTERS, Requester, RosterEntry, ServiceSpec, StackName, VolumeName, VoterList};
 use dunlin_gossip::state::State;
 use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{Context, Record, RecordId, Stamp, codec};
@@ -10,21 +10,21 @@ use dunlin_gossip::wire::{Context, Record, RecordId, Stamp, codec};
 use crate::world::host::Host;
 use crate::world::start::Slots;
 
-/// The agents began so long before the world, and the stack was deployed so long before it: hours ago, in an hour that is over.
+/// How long before time 0 the agents started and the stack was deployed, in milliseconds. Both lie in past hours.
 const BEGAN: u64 = 3 * 3_600_000;
 pub(super) const DEPLOYED: u64 = 2 * 3_600_000;
 
-/// What a host's wall clock showed so many milliseconds before the beginning.
+/// A host's wall time `millis` before time 0.
 pub(crate) fn before(host: &Host, millis: u64) -> Wall {
     Wall(host.clock.wall(0).0.saturating_sub(millis))
 }
 
-/// Records by slot.
+/// Indexes records by slot.
 pub(crate) fn by_slot(records: Vec<Record>) -> Slots {
     records.into_iter().map(|record| (record.slot(), record)).collect()
 }
 
-/// The roster records of hosts that the first of them admitted.
+/// The roster records of these hosts, all admitted by the first.
 pub(crate) fn roster(hosts: &[Host]) -> Vec<Record> {
     let Some(first) = hosts.first() else { return Vec::new() };
     let wall = first.clock.wall(0);
@@ -38,7 +38,7 @@ pub(crate) fn roster(hosts: &[Host]) -> Vec<Record> {
     hosts.iter().map(entry).collect()
 }
 
-/// The list of voters to which a flock comes that has been running for long.
+/// The voter list that a long-running cluster has converged on.
 pub(super) fn voters(hosts: &[Host]) -> Option<Record> {
     let first = hosts.first()?;
     let most = hosts.len().min(MAX_VOTERS);
@@ -48,7 +48,7 @@ pub(super) fn voters(hosts: &[Host]) -> Option<Record> {
     Some(written(first, BEGAN, RecordId::voters(), &codec::encode(&list)))
 }
 
-/// A host has a volume's data since it claimed what mounts it, right after the deploy.
+/// The record of a volume's home on a host, dated right after the deploy.
 pub(super) fn home(host: &Host, stack: &StackName, spec: &ServiceSpec, volume: &VolumeName) -> Record {
     let claimed = DEPLOYED - 1;
     let since = Hlc::from_wall(before(host, claimed));
@@ -56,10 +56,10 @@ pub(super) fn home(host: &Host, stack: &StackName, spec: &ServiceSpec, volume: &
     written(host, claimed, RecordId::volume(volume), &codec::encode(&home))
 }
 
-/// What an agent wrote so long before the world, and nobody else at that time.
+/// A record that a host's agent wrote `ago` milliseconds before time 0, with no concurrent write.
 fn written(host: &Host, ago: u64, register: RecordId, value: &[u8]) -> Record {
     let (author, hlc) = (Actor { node: host.id, generation: generation(host) }, Hlc::from_wall(before(host, ago)));
-    let stamp = Context { author, asker: Asker::default(), seen: vec![(author, hlc.0)], below: 0 }.into();
+    let stamp = Context { author, asker: Requester::default(), seen: vec![(author, hlc.0)], below: 0 }.into();
     Record::write(register, stamp, hlc, Some(value))
 }
 
@@ -67,7 +67,7 @@ pub(super) const fn nobody() -> Actor {
     Actor { node: NodeId([0; 16]), generation: Generation(0) }
 }
 
-/// The boot in which a host has been running when the world begins.
+/// The generation that a host is in at time 0.
 pub(crate) fn generation(host: &Host) -> Generation {
     Generation::next(None, before(host, BEGAN).0, 0)
 }
@@ -78,7 +78,7 @@ pub(super) fn header(host: &Host, cluster: ClusterId) -> Record {
     Record::write(RecordId::header(host.id), stamp, Hlc::from_wall(before(host, BEGAN)), Some(&header))
 }
 
-/// Everybody's publication of the hours that are over, and that all agree on them.
+/// Adds each node's publication of the past hours, and the records that settle those hours.
 pub(super) fn close_hours(hosts: &[Host], held: &mut State) {
     let publication = |host: &Host| {
         let me = Actor { node: host.id, generation: generation(host) };

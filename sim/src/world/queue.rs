@@ -1,23 +1,23 @@
-//! The event queue: everything that will happen, by (time, sequence), so that equal moments keep the order of their making.
+//! The event queue, ordered by (time, sequence). Events for the same time keep the order in which they were pushed.
 //!
-//! The heap holds keys, each of them one number, which are compared without a branch; the events themselves stay where
-//! they are, since sifting large values costs more than all the rest of the queue.
+//! The heap holds only keys. Each is one integer, so comparing them needs no branch. The events stay in a slab, because
+//! moving large values through the heap would cost more than the rest of the queue.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-/// Virtual nanoseconds since the beginning of the world.
+/// Virtual nanoseconds since the start of the run.
 pub(crate) type Nanos = u64;
 
-/// Nanoseconds of a millisecond.
+/// Nanoseconds per millisecond.
 pub(crate) const MS: Nanos = 1_000_000;
-/// Nanoseconds of a second.
+/// Nanoseconds per second.
 pub(crate) const SECOND: Nanos = 1_000 * MS;
 
-/// So many bits of a key say where its event lies: enough for 600 events at a time on each of 100,000 hosts.
+/// The bits of a key that hold the slab index: enough for 600 queued events on each of 100,000 hosts.
 const PLACE: u32 = 26;
 
-/// When an event happens (64 bits), the how manieth it is (38, far beyond any run), and where it lies.
+/// Packs an event's time (64 bits), sequence number (38 bits, far more than any run needs) and slab index.
 fn key(at: Nanos, sequence: u64, place: usize) -> u128 {
     debug_assert!(place >> PLACE == 0, "{place} events at a time");
     u128::from(at) << 64 | u128::from(sequence << PLACE) | place as u128
@@ -31,24 +31,24 @@ fn place(key: u128) -> usize {
     usize::try_from(key & ((1 << PLACE) - 1)).unwrap_or(usize::MAX)
 }
 
-/// The queue.
+/// A priority queue of events.
 #[derive(Debug)]
 pub(crate) struct Queue<E> {
     heap: BinaryHeap<Reverse<u128>>,
     slab: Vec<Option<E>>,
     free: Vec<usize>,
     sequence: u64,
-    /// The first key is that of an event which is over. Mostly that leads to another one, whose key takes its place: to
-    /// take one out and to put one in costs twice as much.
-    is_first_over: bool,
+    /// True if the top of the heap is the key of an event that was already popped. Most events push another one, whose
+    /// key then overwrites it. That costs half as much as a pop and a push.
+    is_top_popped: bool,
 }
 
 impl<E> Queue<E> {
     pub(crate) const fn new() -> Self {
-        Self { heap: BinaryHeap::new(), slab: Vec::new(), free: Vec::new(), sequence: 0, is_first_over: false }
+        Self { heap: BinaryHeap::new(), slab: Vec::new(), free: Vec::new(), sequence: 0, is_top_popped: false }
     }
 
-    /// Lets `event` happen at `at`.
+    /// Schedules `event` for time `at`.
     pub(crate) fn push(&mut self, at: Nanos, event: E) {
         let place = match self.free.pop() {
             Some(place) => {
@@ -62,23 +62,23 @@ impl<E> Queue<E> {
         };
         self.sequence += 1;
         let key = Reverse(key(at, self.sequence, place));
-        if std::mem::take(&mut self.is_first_over) {
+        if std::mem::take(&mut self.is_top_popped) {
             self.heap.peek_mut().into_iter().for_each(|mut first| *first = key);
         } else {
             self.heap.push(key);
         }
     }
 
-    /// Takes out the key of an event that is over, unless that of another one has taken its place.
+    /// Removes the key of the last popped event, unless a push has overwritten it.
     fn settle(&mut self) {
-        if std::mem::take(&mut self.is_first_over) {
+        if std::mem::take(&mut self.is_top_popped) {
             self.heap.pop();
         }
     }
 
-    /// Lets those that are meant happen so much later (negative: earlier, but not before now).
-    pub(crate) fn put_off(&mut self, now: Nanos, by: i64, is_meant: impl Fn(&E) -> bool) {
-        // The key of what is over would not be the first any more.
+    /// Delays the matching events by `by`. A negative value moves them earlier, but not before `now`.
+    pub(crate) fn postpone(&mut self, now: Nanos, by: i64, is_meant: impl Fn(&E) -> bool) {
+        // The key of the popped event must go first, because it might not stay at the top.
         self.settle();
         let Self { heap, slab, .. } = self;
         let moved = |Reverse(key): Reverse<u128>| {
@@ -95,20 +95,20 @@ impl<E> Queue<E> {
         self.heap.peek().map(|Reverse(key)| time(*key))
     }
 
-    /// How many events there ever were.
+    /// The number of events pushed so far.
     #[cfg(test)]
     pub(crate) const fn pushed(&self) -> u64 {
         self.sequence
     }
 
-    /// The next event, if it happens by then.
+    /// Takes the next event, if it is due by `until`.
     pub(crate) fn pop(&mut self, until: Nanos) -> Option<(Nanos, E)> {
         self.settle();
         let Reverse(key) = *self.heap.peek()?;
         if time(key) > until {
             return None;
         }
-        self.is_first_over = true;
+        self.is_top_popped = true;
         self.free.push(place(key));
         self.slab[place(key)].take().map(|event| (time(key), event))
     }
@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn order_is_time_then_making() {
+    fn events_pop_by_time_then_push_order() {
         let mut queue = Queue::new();
         for (at, name) in [(5, 'a'), (3, 'b'), (5, 'c'), (3, 'd'), (9, 'e')] {
             queue.push(at, name);
@@ -136,10 +136,10 @@ mod tests {
     }
 
     #[test]
-    fn it_gives_back_what_a_tree_would() {
+    fn pops_match_btree_map() {
         let (mut rng, mut queue, mut tree) = (Seed(1).rng(), Queue::new(), BTreeMap::new());
         for step in 0..2_000 {
-            // Some moments never come.
+            // Some events are scheduled for the end of time.
             let at = [rng.below(20), Nanos::MAX - rng.below(2)][usize::from(rng.below(10) == 0)];
             queue.push(at, step);
             tree.insert((at, step), step);
@@ -152,25 +152,25 @@ mod tests {
     }
 
     #[test]
-    fn what_is_put_off_keeps_its_order() {
+    fn postponed_events_keep_their_order() {
         let mut queue = Queue::new();
         for (at, name) in [(5, 'a'), (3, 'B'), (5, 'C'), (6, 'd')] {
             queue.push(at, name);
         }
-        queue.put_off(2, 3, char::is_ascii_uppercase);
+        queue.postpone(2, 3, char::is_ascii_uppercase);
         assert_eq!(queue.pop(Nanos::MAX), Some((5, 'a')));
-        queue.put_off(5, -2, char::is_ascii_uppercase);
+        queue.postpone(5, -2, char::is_ascii_uppercase);
         let rest: Vec<(Nanos, char)> = std::iter::from_fn(|| queue.pop(Nanos::MAX)).collect();
         assert_eq!(rest, [(5, 'B'), (6, 'C'), (6, 'd')], "none is before now");
     }
 
     #[test]
-    fn what_comes_forward_is_not_taken_for_what_is_over() {
+    fn event_moved_earlier_is_not_mistaken_for_popped_one() {
         let mut queue = Queue::new();
         queue.push(9, 'B');
         queue.push(5, 'a');
         assert_eq!(queue.pop(5), Some((5, 'a')));
-        queue.put_off(5, -4, char::is_ascii_uppercase);
+        queue.postpone(5, -4, char::is_ascii_uppercase);
         assert_eq!(queue.pop(5), Some((5, 'B')));
     }
 }

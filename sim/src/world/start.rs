@@ -1,9 +1,9 @@
-//! What was before the beginning of a world. A flock that joined long ago holds everybody's header and has settled the hours
-//! that are over; one that has been running for long has also deployed its stack, and all replicas are well.
+//! Builds the state of a cluster that existed before time 0. With `start: joined`, every node has all headers and has
+//! settled the past hours. With `start: running`, the stack is also deployed and all replicas are ready.
 //!
-//! All of it is the core's own work: the first host's agent takes the deploy, the plan that all agents share says who claims
-//! what, and every agent starts and probes what it claims, alone, until it says so itself. Only the spreading is left out.
-//! What comes of it is held once for all hosts.
+//! The real core makes this state. The first host's agent accepts the deploy, the shared plan assigns the claims, and
+//! each agent starts and probes its replicas in isolation until it reports them ready. Only gossip is skipped. All
+//! hosts share one copy of the result.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, OnceLock};
@@ -12,23 +12,23 @@ use dunlin_core::claims::{ports, rules};
 use dunlin_core::contract::{
     Ack, DriverCommand, DriverEvent, Input, NodeConfig, Output, Outputs, ProbeOutcome, Request, RequestId,
 };
-use dunlin_core::placement::{self, Ground, Scene, Waiting};
+use dunlin_core::placement::{self, PlanInput, PlanLedger, WaitingReplica};
 use dunlin_core::view::InForce;
 use dunlin_core::{Base, Node};
 use dunlin_gossip::contract::{Boot, GossipInput, GossipOutput, PersistOp};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::{Actor, ClusterId, NodeId};
-use dunlin_gossip::model::{Asker, DeviceHold, Mode, Prefer, Protocol, ReplicaKey, ServiceKey, Slot};
+use dunlin_gossip::model::{DeviceHold, Mode, Prefer, Protocol, ReplicaKey, Requester, ServiceKey, Slot};
 use dunlin_gossip::rng::Seed;
 use dunlin_gossip::state::State;
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Kind, Record, RecordId, codec};
 use dunlin_names::NameChange;
 
-use crate::check::answers::{Answers, Told};
+use crate::check::answers::{Answers, Reported};
 use crate::check::truth::Run;
 use crate::check::{p4_overcommit, subjects::Subjects};
-use crate::operators::promise::{About, Promise};
+use crate::operators::acked_writes::{AckedWrite, WriteScope};
 use crate::operators::{file, policies, stack};
 use crate::scenario::Start;
 use crate::world::World;
@@ -38,27 +38,27 @@ use crate::world::net::HostNo;
 use crate::world::past_records::{DEPLOYED, before, close_hours, generation, header, home, nobody, roster, voters};
 use crate::world::workload::{Effect, ProcessStep};
 
-/// An agent that is alone for longer begins to doubt the others.
-const ALONE: Duration = Duration::from_secs(1);
+/// An agent that is isolated for longer than this starts to suspect the others.
+const MAX_ISOLATION: Duration = Duration::from_secs(1);
 
-/// What lies on a disk, by slot.
+/// The records on a disk, by slot.
 pub(crate) type Slots = BTreeMap<Vec<u8>, Record>;
 
-/// The past of a flock whose agents have been running for long.
+/// The initial state of a cluster whose agents have been running for a long time.
 #[derive(Debug)]
 pub(crate) struct Past {
     records: Arc<Slots>,
     base: Base,
-    /// What a boot finds on a disk that is as it was.
+    /// The state that a boot reads from an unchanged disk.
     common: OnceLock<Base>,
-    /// The deploy.
-    deployed: Option<Promise>,
-    /// The services that all names know, and the instances with which they answer.
-    told: BTreeMap<ServiceKey, Told>,
+    /// The initial deploy of the stack.
+    deployed: Option<AckedWrite>,
+    /// The initial DNS answers of all hosts, by service.
+    reported: BTreeMap<ServiceKey, Reported>,
 }
 
 impl Past {
-    /// The past that the scenario wants.
+    /// Builds the initial state that the scenario requests.
     pub(crate) fn of(world: &mut World) -> Self {
         let hosts = &world.hosts;
         let mut held = State::new(nobody());
@@ -66,9 +66,9 @@ impl Past {
         roster(hosts).into_iter().chain(headers).chain(voters(hosts)).for_each(|record| held.restore(record));
         let (mut deployed, orders) = (None, initial_orders::records(hosts, &world.scenario));
         if world.scenario.start == Start::Running {
-            let mut prelude = Prelude { world, held };
+            let mut prelude = PastBuilder { world, held };
             deployed = prelude.deploy();
-            prelude.house();
+            prelude.place_volumes();
             prelude.claim(&orders);
             prelude.start();
             held = prelude.held;
@@ -77,22 +77,22 @@ impl Past {
         close_hours(&world.hosts, &mut held);
         let records = held.snapshot().records().map(|record| (record.slot(), record.clone())).collect();
         let base = base(&world.hosts, held);
-        let told = base.told().iter().filter_map(|change| match change {
-            NameChange::Service { service, instances, .. } => Some((service.clone(), Told::of(instances))),
+        let reported = base.name_changes().iter().filter_map(|change| match change {
+            NameChange::Service { service, instances, .. } => Some((service.clone(), Reported::of(instances))),
             _ => None,
         });
-        let told = told.collect();
-        Self { records: Arc::new(records), base, common: OnceLock::new(), deployed, told }
+        let reported = reported.collect();
+        Self { records: Arc::new(records), base, common: OnceLock::new(), deployed, reported }
     }
 
-    /// What lies on every disk.
+    /// The initial records of every disk.
     pub(crate) const fn records(&self) -> &Arc<Slots> {
         &self.records
     }
 
-    /// What lies on a host's disk, if that is as it was; read once for all such hosts.
+    /// The state on a host's disk, if the disk is unchanged. It is read once for all such hosts.
     pub(crate) fn common(&self, host: &Host) -> Option<&Base> {
-        let is_as_it_was = host.skip.is_empty() && host.disk.image.is_still(&self.records);
+        let is_as_it_was = host.skip.is_empty() && host.disk.image.is_unchanged(&self.records);
         is_as_it_was.then(|| {
             self.common.get_or_init(|| {
                 let mut held = State::new(nobody());
@@ -102,14 +102,14 @@ impl Past {
         })
     }
 
-    /// A host's names answer as all have answered.
+    /// Gives a host the initial DNS answers.
     pub(crate) fn answer(&self, host: HostNo, answers: &mut Answers) {
-        for (service, told) in &self.told {
-            answers.set(host, service, told);
+        for (service, reported) in &self.reported {
+            answers.set(host, service, reported);
         }
     }
 
-    /// The agent that has been running on a host, as a new process.
+    /// Creates the node of a host's first boot, which continues the generation that ran before time 0.
     pub(crate) fn take_over(
         &self,
         host: &mut Host,
@@ -122,30 +122,30 @@ impl Past {
         let generation = generation(host);
         host.disk.image.raise_generation(generation);
         let boot = Boot { base: None, records: Vec::new(), first: false, generation, alive: Vec::new() };
-        Node::upon(&self.base, config, boot, seed, now, wall, out)
+        Node::from_base(&self.base, config, boot, seed, now, wall, out)
     }
 }
 
 impl World {
-    /// What was written before the beginning is promised as well.
-    pub(crate) fn keep_promises(&mut self, past: &Past) {
+    /// Registers the initial deploy as an acknowledged write, so that its durability is checked too.
+    pub(crate) fn register_initial_deploy(&mut self, past: &Past) {
         let Some(first) = self.hosts.first().map(|host| host.id) else { return };
-        if let Some(promise) = &past.deployed {
-            self.promised(promise.clone(), &[first]);
+        if let Some(write) = &past.deployed {
+            self.check_acked_write(write.clone(), &[first]);
             self.count_holders();
         }
     }
 }
 
-/// A flock on its way to where the world begins.
-struct Prelude<'a> {
+/// Builds the records of a cluster that is already running at time 0.
+struct PastBuilder<'a> {
     world: &'a mut World,
     held: State,
 }
 
-impl Prelude<'_> {
-    /// The deploy of the stack, as the first host's agent writes it.
-    fn deploy(&mut self) -> Option<Promise> {
+impl PastBuilder<'_> {
+    /// Has the first host's agent write the deploy of the stack.
+    fn deploy(&mut self) -> Option<AckedWrite> {
         let version = self.world.operator.next_version();
         let scenario = Arc::clone(&self.world.scenario);
         let (services, counts) = file(&scenario, (version, 0), scenario.hosts);
@@ -160,19 +160,20 @@ impl Prelude<'_> {
             waves: None,
             options: Default::default(),
             ack: Ack::Default,
-            timeout: ALONE,
+            timeout: MAX_ISOLATION,
         };
-        agent.take(host, Input::Request(RequestId(0), Asker::default(), Box::new(deploy)));
+        agent.take(host, Input::Request(RequestId(0), Requester::default(), Box::new(deploy)));
         let written = agent.written;
         let hlc = written.iter().filter(|record| record.id().kind == Kind::SERVICE).map(Record::hlc).max()?;
         written.into_iter().for_each(|record| self.held.restore(record));
         let author = Actor { node: host.id, generation: generation(host) };
-        let about = About::services(counts.into_keys().collect());
-        Some(Promise::new(0, author, hlc.0, about))
+        let about = WriteScope::services(counts.into_keys().collect());
+        Some(AckedWrite::new(0, author, hlc.0, about))
     }
 
-    /// Data is on the first host that the scenario names for what mounts it, whether or not that runs there.
-    fn house(&mut self) {
+    /// Puts each volume's home on the first host that the scenario lists for its service, even if no replica fits
+    /// there.
+    fn place_volumes(&mut self) {
         let (scenario, stack, mut homes) = (Arc::clone(&self.world.scenario), stack(), BTreeMap::new());
         for line in &scenario.services {
             let host = line.on.first().and_then(|no| self.world.hosts.get(*no as usize));
@@ -185,8 +186,8 @@ impl Prelude<'_> {
         homes.into_values().for_each(|record| self.held.restore(record));
     }
 
-    /// Every replica is claimed by the node that the scenario names, or else by the one to which the plan gives it. What was there
-    /// before something was ordered of its node is there still.
+    /// Claims every replica for the host that the scenario names, or else for the node that the plan picks. Replicas
+    /// with a named host are placed first and ignore node orders, as if they had been there before the orders.
     fn claim(&mut self, orders: &[Record]) {
         let mut sites = BTreeMap::new();
         if !orders.is_empty() {
@@ -195,15 +196,15 @@ impl Prelude<'_> {
         self.claim_some(orders, false, &mut sites);
     }
 
-    /// Those that nobody claims yet, or of these only what is named, under such orders.
-    fn claim_some(&mut self, orders: &[Record], only_named: bool, sites: &mut BTreeMap<NodeId, Site>) {
+    /// Claims the unclaimed replicas under these node orders; with `only_named`, only those with a named host.
+    fn claim_some(&mut self, orders: &[Record], only_named: bool, sites: &mut BTreeMap<NodeId, ClaimWriter>) {
         let mut held = self.held.clone();
         orders.iter().for_each(|record| held.restore(record.clone()));
         let base = base(&self.world.hosts, held);
         let view = base.view();
         let mut replicas = Vec::new();
         for (service, force) in view.services() {
-            // Of what one at most may run, none runs before there are leases.
+            // A replica with `partition: majority` cannot run before it has a lease.
             if force.service.spec.prefer == Prefer::Majority {
                 continue;
             }
@@ -211,42 +212,42 @@ impl Prelude<'_> {
             match force.service.mode {
                 Mode::Replicated(count) => replicas.extend((1..=count).map(|n| replica(Slot::Number(n)))),
                 Mode::Global => replicas.extend(self.world.hosts.iter().map(|host| replica(Slot::Node(host.id)))),
-                // Work to be done is begun when the world does.
+                // Jobs start at time 0.
                 _ => {}
             }
         }
         replicas.retain(|(replica, _)| {
             view.of_replica(replica).next().is_none() && (!only_named || self.named(replica).is_some())
         });
-        let mut waiting: Vec<Waiting<'_>> = replicas
+        let mut waiting: Vec<WaitingReplica<'_>> = replicas
             .iter()
-            .map(|(replica, force)| Waiting { replica, spec: &force.service.spec, refused_by: &[] })
+            .map(|(replica, force)| WaitingReplica { replica, spec: &force.service.spec, refused_by: &[] })
             .collect();
         waiting.sort_by_cached_key(placement::order_key);
         let (candidates, mix) = (view.candidates(), view.mix());
-        let named = |waiting: &Waiting<'_>| self.named(waiting.replica);
+        let named = |waiting: &WaitingReplica<'_>| self.named(waiting.replica);
         let index_of = |node: NodeId| candidates.iter().position(|candidate| candidate.node == node);
-        // Where something was said of, nobody else finds room.
+        // Replicas with a named host go first, so that no other replica takes their room.
         waiting.sort_by_key(|waiting| named(waiting).is_none());
-        let (mut ground, mut claims) = (Ground::new(Scene { nodes: &candidates, mix: &mix }), Vec::new());
+        let (mut ledger, mut claims) = (PlanLedger::new(PlanInput { nodes: &candidates, mix: &mix }), Vec::new());
         for waiting in &waiting {
-            let there = named(waiting).and_then(index_of).filter(|index| ground.fits_on(*index, waiting));
-            let Some(index) = there.or_else(|| ground.head(waiting)) else { continue };
-            claims.push((candidates[index].node, waiting.replica, ground.take(index, waiting)));
+            let there = named(waiting).and_then(index_of).filter(|index| ledger.fits_on(*index, waiting));
+            let Some(index) = there.or_else(|| ledger.best_node(waiting)) else { continue };
+            claims.push((candidates[index].node, waiting.replica, ledger.assign(index, waiting)));
         }
         for (node, replica, devices) in claims {
             let Some(host) = self.world.by_id.get(&node).and_then(|no| self.world.hosts.get(*no as usize)) else {
                 continue;
             };
             let Some(force) = view.services().get(&replica.service) else { continue };
-            let site = sites.entry(node).or_insert_with(|| Site::new(host, self.world.cluster, &self.held));
+            let site = sites.entry(node).or_insert_with(|| ClaimWriter::new(host, self.world.cluster, &self.held));
             let (stack, spec) = (&replica.service.stack, &force.service.spec);
-            let homes = placement::data(replica, spec).map(|volume| home(host, stack, spec, &volume));
+            let homes = placement::required_volumes(replica, spec).map(|volume| home(host, stack, spec, &volume));
             homes.chain(site.claim(replica, force, devices)).for_each(|record| self.held.restore(record));
         }
     }
 
-    /// The host on which the scenario wants a replica to be running.
+    /// The node on which the scenario wants a replica to run.
     fn named(&self, replica: &ReplicaKey) -> Option<NodeId> {
         let line = self.world.scenario.services.iter().find(|line| line.name == replica.service.service.as_str())?;
         let no = match replica.slot {
@@ -257,10 +258,10 @@ impl Prelude<'_> {
         self.world.hosts.get(*no as usize).map(|host| host.id)
     }
 
-    /// Every agent starts what it claims, and says so once it is well.
+    /// Has every agent start its claims and record them as ready.
     fn start(&mut self) {
         let mut held = self.held.clone();
-        // What ran already when something was ordered of its node has come up without that.
+        // These replicas started before their node got its orders, so only a cordon applies here.
         initial_orders::cordons(&self.world.hosts, &self.world.scenario)
             .into_iter()
             .for_each(|record| held.restore(record));
@@ -272,20 +273,20 @@ impl Prelude<'_> {
             }
             let mut agent = Agent::boot(&base, no, self.world);
             agent.live(&mut self.world.hosts[no as usize]);
-            if !agent.is_content() {
-                let detail = format!("host {no} did not get what it claims to run before the beginning");
+            if !agent.is_all_ready() {
+                let detail = format!("host {no} could not start its replicas for `start: running`");
                 self.world.violation("start", Subjects::of_hosts([no]), detail);
             }
             let Agent { written, later, .. } = agent;
             written.into_iter().for_each(|record| self.held.restore(record));
-            self.world.were_running(no);
+            self.world.record_initial_runs(no);
             self.world.effects(no, 0, later);
         }
     }
 }
 
-/// What makes a node's claims.
-struct Site {
+/// Writes the initial claims of one node.
+struct ClaimWriter {
     node: NodeId,
     state: State,
     wall: Wall,
@@ -293,38 +294,38 @@ struct Site {
     ports: BTreeSet<(Protocol, u16)>,
 }
 
-impl Site {
+impl ClaimWriter {
     fn new(host: &Host, cluster: ClusterId, held: &State) -> Self {
         let state = held.held_by(Actor { node: host.id, generation: generation(host) });
         let (config, wall) = (host.config(cluster), before(host, DEPLOYED));
         Self { node: host.id, state, wall, config, ports: BTreeSet::new() }
     }
 
-    /// The record of a claim; none if the node has no port for it.
+    /// Makes the record of a claim. Returns `None` if the node has no free port for it.
     fn claim(&mut self, replica: &ReplicaKey, force: &InForce, devices: Vec<DeviceHold>) -> Option<Record> {
         let none = BTreeSet::new();
         let range = &self.config.port_range;
         let ports = ports::choose(&force.service.spec, replica, self.node, range, &self.ports, &none).ok()?;
         self.ports.extend(ports.iter().map(|port| (port.protocol, port.outer)));
         let epoch = rules::next_epoch(self.state.clock().max(Hlc::from_wall(self.wall)), None);
-        let (id, mut claim) = rules::first(self.node, replica, force, ports, devices, epoch, self.wall);
-        // It has run since before the beginning, so it need not prove that it stays up.
+        let (id, mut claim) = rules::new_claim(self.node, replica, force, ports, devices, epoch, self.wall);
+        // The replica has been running since before time 0, so it need not prove that it stays up.
         claim.ready_once = force.service.spec.health.is_none();
         let id = RecordId::allocation(self.node, id);
         Some(self.state.stage_actual(self.wall, id, Some(&codec::encode(&claim))))
     }
 }
 
-/// One agent, alone with its host: nobody hears it, and its disk and its drivers answer at once.
+/// An agent that runs in isolation. Its messages are dropped, and its disk and drivers reply at once.
 struct Agent {
     node: Node,
     now: Instant,
     since: Wall,
     inbox: VecDeque<Input>,
     out: Outputs,
-    /// What it has put on disk.
+    /// The records that it has persisted.
     written: Vec<Record>,
-    /// What will become of its processes.
+    /// Future events of its processes.
     later: Vec<Effect>,
 }
 
@@ -335,15 +336,15 @@ impl Agent {
         let boot =
             Boot { base: None, records: Vec::new(), first: false, generation: generation(host), alive: Vec::new() };
         let seed = world.seed.split("past").nth(u64::from(no));
-        let node = Node::upon(base, host.config(world.cluster), boot, seed, now, since, &mut out);
+        let node = Node::from_base(base, host.config(world.cluster), boot, seed, now, since, &mut out);
         out.list.clear();
         let inbox = VecDeque::from([Input::Driver(DriverEvent::Adopted(Vec::new()))]);
         Self { node, now, since, inbox, out, written: Vec::new(), later: Vec::new() }
     }
 
-    /// Until all is well here.
+    /// Runs the agent until all its allocations are ready, or until the time limit.
     fn live(&mut self, host: &mut Host) {
-        while self.now < Instant::ZERO + ALONE && !(self.inbox.is_empty() && self.is_content()) {
+        while self.now < Instant::ZERO + MAX_ISOLATION && !(self.inbox.is_empty() && self.is_all_ready()) {
             let input = self.inbox.pop_front().unwrap_or_else(|| {
                 self.now = self.node.next_deadline().unwrap_or(Instant::MAX).max(self.now);
                 Input::Deadline
@@ -352,7 +353,7 @@ impl Agent {
         }
     }
 
-    fn is_content(&self) -> bool {
+    fn is_all_ready(&self) -> bool {
         let known = self.node.view().nodes().get(&self.node.view().me());
         known.is_some_and(|known| !known.allocations.is_empty() && known.allocations.values().all(|alloc| alloc.ready))
     }
@@ -377,7 +378,7 @@ impl Agent {
         }
     }
 
-    /// Every start succeeds and every probe passes: what runs when the world begins did.
+    /// Runs a driver command. Every start succeeds and every probe passes, because the replica runs at time 0.
     fn drive(&mut self, host: &mut Host, command: DriverCommand) {
         if let DriverCommand::Probe { alloc, token, .. } = command {
             let event = DriverEvent::Probed { alloc, token, outcome: ProbeOutcome::Passed };
@@ -399,13 +400,13 @@ impl Agent {
 }
 
 impl World {
-    /// What a host runs at the beginning.
-    fn were_running(&mut self, no: HostNo) {
+    /// Records the processes that a host runs at time 0 in the ground truth.
+    fn record_initial_runs(&mut self, no: HostNo) {
         let all = self.hosts[no as usize].processes.all.iter();
         let all: Vec<_> = all.map(|(alloc, process)| (*alloc, process.replica.clone(), process.behaviour)).collect();
         for (alloc, replica, behaviour) in all {
             let (version, reserve) = (behaviour.version, behaviour.reserve);
-            let run = Run { host: no, alloc, version, reserve, boot: 1, ready: false, is_lone: false };
+            let run = Run { host: no, alloc, version, reserve, boot: 1, ready: false, is_exclusive: false };
             self.truth.started(0, &replica, run, false);
             p4_overcommit::check(self, no, &replica);
             self.truth.ready(0, &replica, alloc);
@@ -413,7 +414,7 @@ impl World {
     }
 }
 
-/// What all agents hold alike.
+/// The state that all agents share.
 fn base(hosts: &[Host], held: State) -> Base {
     let alive: Vec<_> = hosts.iter().map(|host| (host.id, generation(host))).collect();
     let wall = hosts.first().map_or(Wall(0), |host| host.clock.wall(0));
@@ -432,7 +433,7 @@ mod tests {
                          settle: 1s\nend: 700s\n";
 
     #[test]
-    fn a_flock_that_has_been_running_has_nothing_to_put_right() -> Result<(), String> {
+    fn running_start_needs_no_further_writes() -> Result<(), String> {
         let mut world = World::new(Arc::new(parse("still", STILL)?), Seed(5));
         let root = world.past.as_ref().map(|past| past.base.state().root());
         assert_eq!(world.truth.runs.len(), 63);
@@ -451,7 +452,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_room_where_its_data_is_begins_nowhere_else() -> Result<(), String> {
+    fn replica_without_room_on_its_volume_home_starts_nowhere() -> Result<(), String> {
         let data = r#"[{"attribute": "volume._data", "op": "Equal", "value": "here"}]"#;
         let size = r#"{"cpu_milli": 500, "memory_bytes": 1048576}"#;
         let text = format!(

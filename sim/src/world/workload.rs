@@ -1,14 +1,14 @@
-//! Simulated processes and the driver that runs them. They live on a host, not in its agent: an agent may come and go. So does
-//! the keeper of each, which kills it at the end of its lease by the host's clock.
+//! Simulated processes and the driver that runs them. Processes belong to the host and outlive its agent. So does the
+//! keeper of each, which kills the process when its lease expires by the host's clock.
 //!
-//! How a process behaves is written in its own command line, so that it is part of its revision like any real program's
-//! behaviour. Divergence from reality: a start is never half done.
+//! A process's behaviour is encoded in its command line, so it is part of its revision, as for a real program.
+//! Difference from reality: a start is never half done.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use dunlin_core::contract::{
-    Adopted, DriverCommand, DriverEvent, Exit, FetchOutcome, ProbeOutcome, StartFailure, StartSpec, Trial,
+    Adopted, DriverCommand, DriverEvent, Exit, FetchOutcome, ProbeOutcome, ProbeRequest, StartFailure, StartSpec,
 };
 use dunlin_gossip::model::{AllocId, Exec, Protocol, ReplicaKey, Resources, Workload};
 use dunlin_gossip::rng::Rng;
@@ -17,60 +17,60 @@ use dunlin_gossip::time::Instant;
 use crate::world::clock::Clock;
 use crate::world::queue::{MS, Nanos, SECOND};
 
-/// A keeper that waits for the end of a lease is looked at so often: a clock's rate may change meanwhile.
-const KEEPER_LOOKS: Nanos = 500 * MS;
-/// From the end of a lease to the end of the process.
+/// How often a keeper checks its lease. It polls because the clock's rate may change.
+const LEASE_CHECK_INTERVAL: Nanos = 500 * MS;
+/// The time from the expiry of a lease to the exit of the process.
 const KILL: core::ops::Range<Nanos> = MS..50 * MS;
-/// An engine takes this long to say that it has moved a container.
+/// How long the engine takes to report that it has moved a container to a new address.
 const ATTACH: core::ops::Range<Nanos> = 50 * MS..300 * MS;
-/// A driver tells so often what a process uses, as real ones do.
-const USE_LOOKS: Nanos = 15 * SECOND;
+/// How often a driver reports a process's resource usage. Real drivers use the same interval.
+const USAGE_INTERVAL: Nanos = 15 * SECOND;
 
-/// How a process behaves. All times in milliseconds; zero means never where never makes sense.
+/// How a process behaves. All times are in milliseconds. For events that need not happen, zero means never.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Behaviour {
-    /// Which write of its specification it is, to tell revisions apart without trusting anybody's hash.
+    /// The number of the deploy that wrote it. It tells revisions apart without relying on the core's hashes.
     pub version: u64,
-    /// From the command to a running process.
+    /// The time from the start command until the process runs.
     pub start_ms: u64,
-    /// From running to answering probes.
+    /// The time from then until it passes probes.
     pub ready_ms: u64,
-    /// Exits with code 1 after so long.
+    /// The process exits with code 1 after this long.
     pub crash_ms: u64,
-    /// Exits with code 0 after so long: it is a job's.
+    /// The process exits with code 0 after this long. Only jobs set it.
     pub finish_ms: u64,
-    /// Stops answering probes after so long.
+    /// The process stops answering probes after this long.
     pub hang_ms: u64,
-    /// From the signal to the end.
+    /// The time from the stop signal until it exits.
     pub stop_ms: u64,
-    /// One in so many starts fails.
+    /// One in this many starts fails.
     pub fail_one_in: u64,
-    /// The version that ends with code 1 as soon as it runs.
+    /// The version that exits with code 1 as soon as it runs.
     pub bad_version: u64,
-    /// One at most may run.
+    /// At most one process may run for each replica (`partition: majority`).
     pub lone: bool,
-    /// Nobody asks whether it is well: that it hangs is seen by nobody.
+    /// The process has no health check, so a hang goes unnoticed.
     pub unchecked: bool,
-    /// What it reserves, for the overcommit check.
+    /// Its reservation, for the overcommit check.
     pub reserve: Resources,
-    /// What it uses, in thousandths of a cpu; zero if nobody looks.
+    /// Its CPU usage in thousandths of a CPU. With zero, no usage is reported.
     pub uses_milli: u64,
 }
 
 impl Behaviour {
-    /// True for the version that never runs.
+    /// True for the version that always crashes.
     #[must_use]
     pub const fn is_bad(&self) -> bool {
         self.version != 0 && self.version == self.bad_version
     }
 
-    /// True if it is not a job's, which ends by itself.
+    /// True for a long-running process, false for a job.
     #[must_use]
-    pub const fn goes_on(&self) -> bool {
+    pub const fn is_long_running(&self) -> bool {
         self.finish_ms == 0
     }
 
-    /// As a command line.
+    /// Encodes the behaviour as a command line.
     #[must_use]
     pub fn workload(&self) -> Workload {
         let fields = [
@@ -94,7 +94,7 @@ impl Behaviour {
         Workload::Exec(Exec { argv, working_dir: None, user: None })
     }
 
-    /// From a command line; what is not understood keeps its default.
+    /// Decodes a command line. Unknown arguments are ignored.
     #[must_use]
     pub fn of(workload: &Workload) -> Self {
         let mut found = Self::default();
@@ -127,7 +127,7 @@ impl Behaviour {
     }
 }
 
-/// Where a process is in its life.
+/// The lifecycle stage of a process.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Stage {
     Starting,
@@ -135,33 +135,33 @@ pub(crate) enum Stage {
     Ended(Exit),
 }
 
-/// One process (or what is still known of it).
+/// A process, which may have exited.
 #[derive(Clone, Debug)]
 pub(crate) struct Process {
     pub(crate) replica: ReplicaKey,
     pub(crate) attempt: u32,
     pub(crate) behaviour: Behaviour,
     pub(crate) stage: Stage,
-    /// What nothing else on its host may have.
+    /// The host ports that it holds exclusively.
     pub(crate) ports: Vec<(Protocol, u16)>,
-    /// Which devices of which kind it uses, perhaps with others.
+    /// The kind and index of each device that it uses. Devices can be shared.
     pub(crate) devices: Vec<(String, u32)>,
     /// Its address in the service network.
     pub(crate) address: Option<Ipv4Addr>,
     stopping: bool,
     /// When its keeper kills it, by the host's clock.
     pub(crate) lease: Option<Instant>,
-    /// When its agent was told that another node has its lease, by the same clock.
-    pub(crate) told: Option<Instant>,
+    /// When its agent learnt that another node has its lease, by the host's clock.
+    pub(crate) lost_at: Option<Instant>,
 }
 
 impl Process {
-    /// True from the start to the end.
+    /// True after the process has started and before it exits.
     pub(crate) const fn runs(&self) -> bool {
         matches!(self.stage, Stage::Running { .. })
     }
 
-    /// True once its agent has asked for its end.
+    /// True once its agent has requested a stop.
     pub(crate) const fn is_stopping(&self) -> bool {
         self.stopping
     }
@@ -172,28 +172,28 @@ impl Process {
     }
 }
 
-/// What will happen to a process, whether or not an agent watches.
+/// An event in the life of a process. It happens whether or not an agent runs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum ProcessStep {
     Up,
     Ready,
-    /// It answers no probe any more.
+    /// The process stops answering probes.
     Hang,
     FailsToStart,
     End(Exit),
-    /// Its keeper looks whether its lease is over.
+    /// Its keeper checks whether its lease has expired.
     Lease,
-    /// Its driver tells what it uses.
+    /// Its driver reports its resource usage.
     Use,
 }
 
-/// What a command leads to.
+/// A delayed result of a driver command.
 #[derive(Debug)]
 pub(crate) enum Effect {
-    /// Something happens to the process itself.
+    /// An event of the process itself.
     Step { after: Nanos, alloc: AllocId, attempt: u32, step: ProcessStep },
-    /// The agent hears something.
-    Tell { after: Nanos, event: DriverEvent },
+    /// A report to the agent.
+    Report { after: Nanos, event: DriverEvent },
 }
 
 /// The processes of one host.
@@ -203,7 +203,7 @@ pub(crate) struct Processes {
 }
 
 impl Processes {
-    /// Does what an agent asks for.
+    /// Runs an agent's driver command.
     pub(crate) fn command(&mut self, command: DriverCommand, now: Nanos, clock: Clock, rng: &mut Rng) -> Vec<Effect> {
         match command {
             DriverCommand::Start(spec) => self.start(*spec, now, clock, rng),
@@ -215,13 +215,13 @@ impl Processes {
             DriverCommand::Stop { alloc, stop } => {
                 let Some(process) = self.all.get_mut(&alloc) else {
                     let event = DriverEvent::Exited { alloc, attempt: 0, exit: Exit::Lost };
-                    return vec![Effect::Tell { after: MS, event }];
+                    return vec![Effect::Report { after: MS, event }];
                 };
                 let attempt = process.attempt;
                 if let Stage::Ended(exit) = process.stage {
-                    return vec![Effect::Tell { after: MS, event: DriverEvent::Exited { alloc, attempt, exit } }];
+                    return vec![Effect::Report { after: MS, event: DriverEvent::Exited { alloc, attempt, exit } }];
                 }
-                // What is stopping can still be killed.
+                // A process that is already stopping can still be killed.
                 if std::mem::replace(&mut process.stopping, true) && !stop.grace.is_zero() {
                     return Vec::new();
                 }
@@ -232,19 +232,19 @@ impl Processes {
             }
             DriverCommand::Probe { alloc, token, trial } => {
                 let (after, event) = self.probe(alloc, token, &trial, now, rng);
-                vec![Effect::Tell { after, event }]
+                vec![Effect::Report { after, event }]
             }
             // Every host has every image.
             DriverCommand::Fetch { alloc, image, .. } => {
                 let event = DriverEvent::Fetched { alloc, image, outcome: FetchOutcome::Here };
-                vec![Effect::Tell { after: MS, event }]
+                vec![Effect::Report { after: MS, event }]
             }
             DriverCommand::Attach { alloc, attempt, address } => {
                 let process = self.all.get_mut(&alloc).filter(|process| process.attempt == attempt && process.runs());
                 let outcome =
                     process.map(|process| process.address = Some(address)).ok_or_else(|| "it does not run".to_owned());
                 let event = DriverEvent::Attached { alloc, attempt, address, outcome };
-                vec![Effect::Tell { after: rng.range(ATTACH), event }]
+                vec![Effect::Report { after: rng.range(ATTACH), event }]
             }
             DriverCommand::Clear { alloc } | DriverCommand::Forget { alloc } => {
                 if self.all.get(&alloc).is_some_and(|p| matches!(p.stage, Stage::Ended(_))) {
@@ -255,12 +255,12 @@ impl Processes {
         }
     }
 
-    /// Tries one: what comes of it, and after which time. At rest nearly all commands are such.
+    /// Probes a process and returns the delay and the result. In an idle cluster nearly all commands are probes.
     pub(crate) fn probe(
         &self,
         alloc: AllocId,
         token: u64,
-        trial: &Trial,
+        trial: &ProbeRequest,
         now: Nanos,
         rng: &mut Rng,
     ) -> (Nanos, DriverEvent) {
@@ -284,7 +284,7 @@ impl Processes {
             match process.stage {
                 Stage::Running { .. } => {
                     let event = DriverEvent::Started { alloc, attempt: process.attempt, instance: None };
-                    return vec![Effect::Tell { after: MS, event }];
+                    return vec![Effect::Report { after: MS, event }];
                 }
                 Stage::Starting => return Vec::new(),
                 Stage::Ended(_) => {}
@@ -292,7 +292,7 @@ impl Processes {
         }
         if spec.lease.is_some_and(|lease| lease <= clock.local(now)) {
             let failure = StartFailure::Other("its lease is over".to_owned());
-            return vec![Effect::Tell { after: MS, event: DriverEvent::StartFailed { alloc, attempt, failure } }];
+            return vec![Effect::Report { after: MS, event: DriverEvent::StartFailed { alloc, attempt, failure } }];
         }
         let behaviour = Behaviour::of(&spec.workload);
         let fails = behaviour.fail_one_in > 0 && rng.below(behaviour.fail_one_in) == 0;
@@ -300,16 +300,26 @@ impl Processes {
         let (stage, lease) = (Stage::Starting, spec.lease);
         let ports = spec.ports.iter().map(|port| (port.protocol, port.outer)).collect();
         let (replica, devices, address) = (spec.replica, spec.devices, spec.network_address);
-        let process =
-            Process { replica, attempt, behaviour, stage, ports, devices, address, stopping: false, lease, told: None };
+        let process = Process {
+            replica,
+            attempt,
+            behaviour,
+            stage,
+            ports,
+            devices,
+            address,
+            stopping: false,
+            lease,
+            lost_at: None,
+        };
         self.all.insert(alloc, process);
         let after = behaviour.start_ms * MS + rng.range(2 * MS..8 * MS);
         let mut effects = vec![Effect::Step { after, alloc, attempt, step }];
-        effects.extend(lease.map(|lease| keeper_looks(alloc, attempt, lease, now, clock)));
+        effects.extend(lease.map(|lease| schedule_lease_check(alloc, attempt, lease, now, clock)));
         effects
     }
 
-    /// Lets a step happen; what an agent that is there hears of it, and what follows.
+    /// Applies a step. Returns the report for the agent, if any, and the effects that follow.
     pub(crate) fn step(
         &mut self,
         alloc: AllocId,
@@ -328,14 +338,14 @@ impl Processes {
                 let effect = if lease <= clock.local(now) {
                     step_later(rng.range(KILL), ProcessStep::End(Exit::Signal(9)))
                 } else {
-                    keeper_looks(alloc, attempt, lease, now, clock)
+                    schedule_lease_check(alloc, attempt, lease, now, clock)
                 };
                 Some((None, vec![effect]))
             }
             (ProcessStep::Ready, _) => process.runs().then(|| (None, Vec::new())),
             (ProcessStep::Use, _) => process.runs().then(|| {
                 let used = Resources { cpu_milli: process.behaviour.uses_milli, memory_bytes: 0 };
-                (Some(DriverEvent::Used { alloc, used }), vec![step_later(USE_LOOKS, ProcessStep::Use)])
+                (Some(DriverEvent::Used { alloc, used }), vec![step_later(USAGE_INTERVAL, ProcessStep::Use)])
             }),
             (ProcessStep::Hang, _) if process.behaviour.unchecked => None,
             (ProcessStep::Hang, Stage::Starting) => None,
@@ -364,7 +374,7 @@ impl Processes {
                     later.push(step_later(finish_ms * MS, ProcessStep::End(Exit::Code(0))));
                 }
                 if process.behaviour.uses_milli > 0 {
-                    later.push(step_later(USE_LOOKS, ProcessStep::Use));
+                    later.push(step_later(USAGE_INTERVAL, ProcessStep::Use));
                 }
                 Some((Some(DriverEvent::Started { alloc, attempt, instance: None }), later))
             }
@@ -375,17 +385,17 @@ impl Processes {
         }
     }
 
-    /// It has been up for long: it answers probes already.
+    /// Makes a running process pass probes at once, as if it had started long ago.
     pub(crate) fn settle(&mut self, alloc: AllocId) {
         if let Some(Process { stage: Stage::Running { ready_at, .. }, .. }) = self.all.get_mut(&alloc) {
             *ready_at = 0;
         }
     }
 
-    /// Their host stands still for so much longer (negative: shorter): whoever is about to be ready will be so later.
-    pub(crate) fn put_off(&mut self, now: Nanos, by: i64) {
+    /// Delays the readiness of all processes by `by`, because their host is suspended. A negative value shortens it.
+    pub(crate) fn postpone(&mut self, now: Nanos, by: i64) {
         for process in self.all.values_mut() {
-            process.told = None;
+            process.lost_at = None;
             if let Stage::Running { ready_at, .. } = &mut process.stage
                 && *ready_at > now
             {
@@ -394,7 +404,7 @@ impl Processes {
         }
     }
 
-    /// What an agent that has just started finds.
+    /// The processes that a newly started agent finds.
     pub(crate) fn adoptable(&self) -> Vec<Adopted> {
         let exit_of = |stage| if let Stage::Ended(exit) = stage { Some(exit) } else { None };
         self.all
@@ -410,9 +420,9 @@ impl Processes {
     }
 }
 
-/// The next look of a keeper at its lease.
-fn keeper_looks(alloc: AllocId, attempt: u32, lease: Instant, now: Nanos, clock: Clock) -> Effect {
-    let after = clock.world(lease).saturating_sub(now).min(KEEPER_LOOKS);
+/// Schedules a keeper's next check of its lease.
+fn schedule_lease_check(alloc: AllocId, attempt: u32, lease: Instant, now: Nanos, clock: Clock) -> Effect {
+    let after = clock.world(lease).saturating_sub(now).min(LEASE_CHECK_INTERVAL);
     Effect::Step { after, alloc, attempt, step: ProcessStep::Lease }
 }
 
@@ -421,7 +431,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_behaviour_survives_its_command_line() {
+    fn behaviour_round_trips_through_command_line() {
         let reserve = Resources { cpu_milli: 8, memory_bytes: 9 };
         let one = Behaviour {
             version: 1,

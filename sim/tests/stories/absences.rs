@@ -1,12 +1,12 @@
-//! Who was away for long, and what must not come back with him.
+//! Long absences: a node that returns must not bring deleted data back.
 
-use dunlin_sim::search::story::{Crash, Cut, DiskFate, Spoil, Story};
+use dunlin_sim::search::story::{Crash, Cut, DiskState, Spoil, Story};
 
 stories! {
-    /// A host is cut off while a stack is removed and the hour of the removal ends. The others must not forget it before they have
-    /// told him.
-    a_removal_waits_for_who_has_not_heard_of_it fails_with HourSettledEarly {
-        Story::flock(3)
+    /// A host is partitioned while a stack is removed and the hour of the removal ends. The others must keep the
+    /// tombstone until that host has it.
+    tombstone_is_kept_until_partitioned_host_has_it fails_with HourSettledEarly {
+        Story::cluster(3)
             .forget("1800s")
             .service("{name: web, replicas: 2}")
             .at("12s").deploy([0])
@@ -16,23 +16,23 @@ stories! {
             .settle("60s", [])
     }
 
-    /// A host is away for so long that it is forgotten, and so is the removal of a stack that lies on its disk. It comes back with
-    /// nothing.
-    who_was_forgotten_brings_nothing_back {
-        Story::flock(3)
+    /// A host is down until both it and the tombstone of a stack on its disk are forgotten. It must not restore the
+    /// stack.
+    forgotten_host_does_not_restore_removed_stack {
+        Story::cluster(3)
             .forget("600s")
             .service("{name: web, replicas: 2}")
             .at("12s").deploy([0])
             .at("60s").crash(Crash::Hosts, [2])
             .at("120s").remove([0])
-            .at("3000s").restart(DiskFate::Kept, [2])
+            .at("3000s").restart(DiskState::Kept, [2])
             .settle("60s", [])
     }
 
-    /// Two hosts are cut off together for so long that they are forgotten, and so is the removal of a stack that both hold. The
-    /// first to come back must not fetch it from the other.
-    who_was_forgotten_takes_nothing_from_his_like {
-        Story::flock(5)
+    /// Two hosts are partitioned together until they and the tombstone of a stack that both hold are forgotten. The
+    /// first to return must not fetch the stack from the other.
+    forgotten_host_does_not_sync_from_another_forgotten_host {
+        Story::cluster(5)
             .forget("600s")
             .service("{name: web, replicas: 2}")
             .at("12s").deploy([0])
@@ -43,9 +43,9 @@ stories! {
             .settle("60s", [])
     }
 
-    /// The same of one host at which the stack was deployed: what it wrote itself is gone as well.
-    who_was_forgotten_does_not_insist {
-        Story::flock(5)
+    /// The host that took the deploy is partitioned until it is forgotten. It must drop even the records that it wrote.
+    forgotten_host_drops_its_own_writes {
+        Story::cluster(5)
             .forget("600s")
             .service("{name: web, replicas: 2}")
             .at("12s").deploy([3])
@@ -55,17 +55,18 @@ stories! {
             .settle("60s", [])
     }
 
-    /// All hosts are switched off for a year. The first to boot has a disk from before a removal that all others have forgotten.
-    a_year_off_brings_nothing_back {
-        Story::flock(3)
+    /// All hosts are off for a year. The first to boot has a disk from before a removal whose tombstone the others have
+    /// dropped.
+    stale_disk_after_a_year_off_does_not_restore_removed_stack {
+        Story::cluster(3)
             .forget("600s")
             .service("{name: web, replicas: 2}")
             .at("12s").deploy([0])
             .at("60s").spoil(Spoil::SaveDisk, [0])
             .at("90s").remove([1])
             .at("3000s").crash(Crash::Hosts, [0, 1, 2])
-            .at("31539000s").restart(DiskFate::Old, [0])
-            .at("31539060s").restart(DiskFate::Kept, [1, 2])
+            .at("31539000s").restart(DiskState::Old, [0])
+            .at("31539060s").restart(DiskState::Kept, [1, 2])
             .settle("60s", [])
     }
 }

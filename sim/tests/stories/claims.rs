@@ -1,11 +1,11 @@
-//! Who runs what: room, surplus, and scaling down.
+//! Claims: capacity, duplicate claims and scaling down.
 
 use dunlin_sim::search::story::{Crash, Cut, Order, Same, Start, Story};
 
 stories! {
-    /// Two hosts take over the same replicas behind a cut. When it heals, one of each pair must yield.
-    of_two_owners_one_yields fails_with NeitherYields {
-        Story::flock(4)
+    /// Both sides of a partition claim the same replicas. When it heals, one claim of each pair must yield.
+    one_of_two_claims_yields_after_partition_heals fails_with NeitherYields {
+        Story::cluster(4)
             .seed(3)
             .service("{name: web, replicas: 4}")
             .at("5s").deploy([0])
@@ -14,9 +14,9 @@ stories! {
             .settle("120s", [0, 1, 2, 3])
     }
 
-    /// A host that is full by one unit takes one more.
-    room_is_exact fails_with RoomOffByOne {
-        Story::flock(2)
+    /// A host must not claim a replica that exceeds its capacity by one unit.
+    host_never_exceeds_its_capacity fails_with RoomOffByOne {
+        Story::cluster(2)
             .seed(2)
             .start(Start::Joined)
             .capacity(4_000, 8_192)
@@ -28,9 +28,9 @@ stories! {
             .settle("120s", [0])
     }
 
-    /// What is stopping still uses its host: a new version that starts beside it must have room of its own.
-    what_stops_still_counts fails_with StoppingNotCounted {
-        Story::flock(1)
+    /// A stopping replica still uses its host's capacity, so a new version needs room of its own.
+    stopping_replica_counts_against_capacity fails_with StoppingNotCounted {
+        Story::cluster(1)
             .start(Start::Joined)
             .capacity(4_000, 8_192)
             .service("{name: web, replicas: 3, stop: 4s, cpu-milli: 1000, memory: 256MiB}")
@@ -41,9 +41,9 @@ stories! {
             .settle("120s", [0])
     }
 
-    /// Three replicas become two: the third ends.
-    scaling_down_ends_the_highest fails_with ScaleDownLeavesOne {
-        Story::flock(2)
+    /// Scaling from three replicas to two stops the third.
+    scaling_down_stops_the_highest_slot fails_with ScaleDownLeavesOne {
+        Story::cluster(2)
             .start(Start::Joined)
             .service("{name: web, replicas: 3}")
             .at("1s").deploy([1])
@@ -52,9 +52,10 @@ stories! {
             .settle("120s", [0])
     }
 
-    /// A slot has claims at two old revisions, and the rollout to the third waits for want of room: one of them stays.
-    of_two_old_revisions_one_yields fails_with NeitherYields {
-        Story::flock(8)
+    /// A slot has claims at two earlier revisions, and the rollout of the third waits for room. Only one claim may
+    /// stay.
+    one_of_two_claims_at_stale_revisions_yields fails_with NeitherYields {
+        Story::cluster(8)
             .seed(2)
             .start(Start::Joined)
             .capacity(4_000, 8_192)
@@ -68,10 +69,10 @@ stories! {
             .settle("172290ms", [7, 0])
     }
 
-    /// Two replicas wait long for room on two full hosts, which have it at about the same moment. Each takes one: if one had
-    /// both, nothing would be left when its processes are killed.
-    room_that_was_waited_for_is_shared {
-        Story::flock(2)
+    /// Two replicas wait for room on two full hosts, which get room at about the same time. Each host must take one. If
+    /// one host had both, killing its processes would leave the service with none.
+    waiting_replicas_spread_when_room_is_freed {
+        Story::cluster(2)
             .start(Start::Running)
             .capacity(4_000, 8_192)
             .limits("{dark: 0s, duplicate: 0s}")
@@ -84,9 +85,10 @@ stories! {
             .settle("30s", [])
     }
 
-    /// The same where no host may take anything for a while. Each hears first that the other one may again.
-    hosts_that_may_take_work_again_share_what_waited {
-        Story::flock(2)
+    /// Two replicas wait while both hosts are cordoned. Each host first hears that the other is uncordoned. Each must
+    /// take one replica.
+    waiting_replicas_spread_after_uncordon {
+        Story::cluster(2)
             .start(Start::Joined)
             .limits("{dark: 0s, duplicate: 0s}")
             .service("{name: web, replicas: 2}")

@@ -1,12 +1,12 @@
-//! Work that is done again and again: each run is done, and none again whose end is known.
+//! Cron services: every run completes, and no run is repeated once its completion is known.
 
-use dunlin_sim::search::story::{Crash, Cut, DiskFate, Order, Start, Story, ms};
+use dunlin_sim::search::story::{Crash, Cut, DiskState, Order, Start, Story, ms};
 
 stories! {
-    /// A run comes due on both sides of a partition, and each side does it, since it cannot know of the other; the one after the
-    /// heal is done once, beside none, and nothing is done again.
-    a_run_across_a_partition fails_with OverlapAllowed {
-        Story::flock(6)
+    /// A run is due during a partition, and both sides execute it because neither knows of the other. After the heal,
+    /// the next run executes once and without overlap, and no run is repeated.
+    cron_run_during_partition_is_not_repeated_after_heal fails_with OverlapAllowed {
+        Story::cluster(6)
             .start(Start::Joined)
             .service("{name: long, replicas: 1, finish-after: 70s, schedule: {cron: '* * * * *', overlap: forbid}}")
             .limits("{lost-runs: 0, overlaps: 0}")
@@ -16,9 +16,10 @@ stories! {
             .settle("200s", [])
     }
 
-    /// A host is drained in the middle of a run that it is too late to begin: that it was begun is known, so it goes on elsewhere.
-    a_run_that_was_begun_is_finished_however_late fails_with BegunForgotten {
-        Story::flock(3)
+    /// A host is drained during a run whose start deadline has passed. The run is known to have started, so it
+    /// continues elsewhere.
+    started_cron_run_finishes_after_its_start_deadline fails_with BegunForgotten {
+        Story::cluster(3)
             .start(Start::Joined)
             .service("{name: slow, replicas: 1, finish-after: 100s, schedule: {cron: '*/10 * * * *', missed: skip, deadline: 10s}}")
             .limits("{lost-runs: 0}")
@@ -27,16 +28,16 @@ stories! {
             .settle("300s", [])
     }
 
-    /// Of the last run only it is kept how it ended; an agent that starts anew does none of the others again, though it would not be
-    /// too late.
-    what_is_not_kept_any_more_is_not_done_again fails_with CronFloorForgotten {
-        Story::flock(3)
+    /// The history keeps only the last run's result. A restarted agent must not repeat earlier runs, although their
+    /// deadlines have not passed.
+    cron_run_dropped_from_history_is_not_repeated fails_with CronFloorForgotten {
+        Story::cluster(3)
             .start(Start::Joined)
             .service("{name: brief, replicas: 1, finish-after: 2s, schedule: {cron: '* * * * *', missed: skip, deadline: 600s, history: 1}}")
             .limits("{reruns: 0}")
             .at("5s").deploy([0])
             .at("320s").crash(Crash::Agents, [1])
-            .at("325s").restart(DiskFate::Kept, [1])
+            .at("325s").restart(DiskState::Kept, [1])
             .settle("200s", [])
     }
 }

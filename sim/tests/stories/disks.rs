@@ -1,29 +1,29 @@
-//! Disks first, then words and deeds.
+//! Durability: a node writes to disk before it replies, gossips or starts a process.
 
 use dunlin_sim::search::story::{Crash, Start, Story};
 
 stories! {
-    /// An operator is told that a write is kept. It must be on the disk by then.
-    an_acknowledgement_comes_after_the_disk fails_with AcknowledgedAtOnce {
-        Story::flock(1)
+    /// A write must be on disk before the operator gets the acknowledgement.
+    write_is_on_disk_before_it_is_acknowledged fails_with AcknowledgedAtOnce {
+        Story::cluster(1)
             .start(Start::Joined)
             .at("1s").deploy([0])
             .at("1100ms")
             .settle("120s", [0])
     }
 
-    /// What a node tells others it must not forget by a crash.
-    others_hear_of_it_after_the_disk fails_with ToldBeforeDisk {
-        Story::flock(1)
+    /// A node's own record must be on disk before it is sent to others, so that a crash cannot lose it.
+    own_record_is_on_disk_before_it_is_sent fails_with ToldBeforeDisk {
+        Story::cluster(1)
             .start(Start::Joined)
             .at("1s").deploy([0])
             .at("1100ms")
             .settle("120s", [0])
     }
 
-    /// A process runs for a claim. If the claim is not in the journal, nobody knows afterwards whose process that was.
+    /// A claim must be on disk before its process starts. Otherwise the process has no known owner after a crash.
     a_claim_is_journaled_before_the_start fails_with ClaimsUnjournaled {
-        Story::flock(1)
+        Story::cluster(1)
             .start(Start::Joined)
             .service("{name: web, replicas: 1}")
             .at("1s").deploy([0])
@@ -31,9 +31,9 @@ stories! {
             .settle("120s", [0])
     }
 
-    /// The only agent dies. The next one finds on the disk what was wanted before.
-    a_boot_remembers_what_is_wanted fails_with BootForgetsDesired {
-        Story::flock(1)
+    /// The only agent crashes. After the restart it must load the desired state from disk.
+    restarted_agent_loads_desired_state_from_disk fails_with BootForgetsDesired {
+        Story::cluster(1)
             .start(Start::Joined)
             .service("{name: web, replicas: 1}")
             .at("1s").deploy([0])

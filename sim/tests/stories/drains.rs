@@ -1,11 +1,11 @@
-//! Hosts that are emptied: what runs there is ready elsewhere first, as long as there is an elsewhere.
+//! Drains: a replica is ready elsewhere before it stops, if another host has room for it.
 
 use dunlin_sim::search::story::{Crash, Order, Start, Story, ms};
 
 stories! {
-    /// Three replicas, each slow to become ready, leave their hosts one after the other.
-    what_leaves_is_ready_elsewhere_first fails_with DrainedAtOnce {
-        Story::flock(5)
+    /// Three replicas that are slow to become ready leave their hosts one after the other.
+    drained_replica_is_ready_elsewhere_before_it_stops fails_with DrainedAtOnce {
+        Story::cluster(5)
             .seed(2)
             .start(Start::Running)
             .limits("{drain-losses: 0}")
@@ -14,9 +14,9 @@ stories! {
             .settle("60s", [])
     }
 
-    /// Whoever takes over has the younger claim, and was never ready. It must not give way to the host that is drained.
-    who_takes_over_does_not_give_way fails_with DrainedStays {
-        Story::flock(2)
+    /// The successor's claim is younger and was never ready. It must still not yield to the drained host.
+    successor_does_not_yield_to_drained_host fails_with DrainedStays {
+        Story::cluster(2)
             .start(Start::Running)
             .service("{name: web, replicas: 1, ready: 1s}")
             .at("5s").order(Order::Drain(None), [0, 1])
@@ -24,9 +24,9 @@ stories! {
             .settle("8s", [])
     }
 
-    /// What fits nowhere else stays until the deadline, and then stops all the same.
-    a_deadline_ends_what_has_no_room fails_with DeadlineForgotten {
-        Story::flock(3)
+    /// A replica that fits nowhere else stays until the deadline and then stops anyway.
+    drain_deadline_stops_replica_that_fits_nowhere fails_with DeadlineForgotten {
+        Story::cluster(3)
             .start(Start::Running)
             .capacity(4_000, 8_192)
             .service("{name: web, replicas: 3, cpu-milli: 3000}")
@@ -34,9 +34,9 @@ stories! {
             .settle("20s", [])
     }
 
-    /// The first that takes over dies while it starts what it took.
-    a_successor_dies_on_the_way fails_with DrainedAtOnce {
-        Story::flock(4)
+    /// The first successor crashes while it starts the replica.
+    drain_loses_nothing_when_successor_crashes fails_with DrainedAtOnce {
+        Story::cluster(4)
             .seed(4)
             .start(Start::Running)
             .limits("{drain-losses: 0}")
@@ -46,9 +46,10 @@ stories! {
             .settle("90s", [])
     }
 
-    /// Who took over is drained as well before it is ready: what it took goes on, or stays where it was until it can.
-    two_drains_at_once fails_with DrainedAtOnce {
-        Story::flock(5)
+    /// The successor is drained too before its replica is ready. The replica moves on, or stays on its first host until
+    /// it can.
+    drain_loses_nothing_when_successor_is_drained_too fails_with DrainedAtOnce {
+        Story::cluster(5)
             .seed(2)
             .start(Start::Running)
             .limits("{drain-losses: 0}")
@@ -59,9 +60,9 @@ stories! {
             .settle("120s", [])
     }
 
-    /// A drain is taken back while a successor starts: of the two one stays.
-    a_drain_is_taken_back_in_the_middle fails_with NeitherYields {
-        Story::flock(3)
+    /// A drain is cancelled while a successor starts. Only one of the two instances may stay.
+    cancelled_drain_leaves_one_instance fails_with NeitherYields {
+        Story::cluster(3)
             .start(Start::Running)
             .limits("{drain-losses: 0}")
             .service("{name: web, replicas: 3, ready: 20s}")
@@ -70,10 +71,10 @@ stories! {
             .settle("60s", [])
     }
 
-    /// Two hosts are drained, and one of them is cut off before what it ran is ready elsewhere: the other's turn comes all
-    /// the same.
-    a_drain_does_not_wait_for_who_is_gone fails_with DrainedStays {
-        Story::flock(3)
+    /// Two hosts are drained, and one is cut off before its replicas are ready elsewhere. The other's drain must still
+    /// proceed.
+    drain_does_not_wait_for_unreachable_drained_host fails_with DrainedStays {
+        Story::cluster(3)
             .seed(1)
             .capacity(4000, 8192)
             .service("{name: web, replicas: 3, rollout: {parallelism: 0, delay: 500ms, order: start-first, on-failure: rollback}}")

@@ -1,11 +1,11 @@
-//! Work that runs to completion: it is done, and what is done is not done again.
+//! Jobs: every slot completes, and no completed slot runs again.
 
-use dunlin_sim::search::story::{Crash, DiskFate, Start, Story};
+use dunlin_sim::search::story::{Crash, DiskState, Start, Story};
 
 stories! {
-    /// The hosts that worked off a job go for good, and are forgotten: what they did stays done.
-    what_is_done_outlives_who_did_it fails_with EndUntold {
-        Story::flock(6)
+    /// The hosts that ran a job fail permanently and are forgotten. Their slots must stay completed.
+    completed_slots_stay_completed_after_their_hosts_are_forgotten fails_with EndUntold {
+        Story::cluster(6)
             .start(Start::Joined)
             .forget("600s")
             .service("{name: sum, replicas: 8, finish-after: 2s}")
@@ -16,16 +16,16 @@ stories! {
             .settle("120s", [0, 1, 2, 3])
     }
 
-    /// Two slots at a time, while the host of one of them dies in the middle of its work, and an agent starts anew.
-    slots_wait_for_their_turn fails_with JobAllAtOnce {
-        Story::flock(5)
+    /// At most two slots run at a time, even when a host crashes during a slot and an agent restarts.
+    job_parallelism_holds_through_crashes fails_with JobAllAtOnce {
+        Story::cluster(5)
             .start(Start::Joined)
             .service("{name: sum, replicas: 9, finish-after: 3s, parallelism: 2}")
             .limits("{crowded: 0}")
             .at("5s").deploy([0])
             .at("9s").crash(Crash::Hosts, [4])
             .at("12s").crash(Crash::Agents, [1])
-            .at("13s").restart(DiskFate::Kept, [1])
+            .at("13s").restart(DiskState::Kept, [1])
             .at("60s")
             .settle("120s", [0, 1, 2, 3])
     }

@@ -1,16 +1,16 @@
-//! Stories: what once went wrong, in ten verbs. Most were the smallest that shrinking left of a failing run, and are about
-//! bugs that can still be planted (docs/decisions/0013-planted-bugs.md): with one the story must fail, without it hold. Others
-//! are about a promise that no planted bug breaks by itself.
+//! Stories are short regression scenarios, written with a builder. Most are shrunk failing runs that target a bug that
+//! can be planted (docs/decisions/0013-planted-bugs.md): the story must fail with the bug and pass without it. The
+//! others test a promise that no single planted bug breaks.
 //!
-//! Worlds have neither addresses nor keys. Hosts that all come back under new addresses, and two hosts from one disk image, are
-//! told with real processes: `tests/tests/moved.rs`, `tests/tests/agent.rs`.
+//! The simulator has no addresses or keys. Address changes and duplicate nodes are therefore tested with real
+//! processes, in `tests/tests/moved.rs` and `tests/tests/agent.rs`.
 //!
-//! `cargo test -p dunlin-sim --test stories` tells them; with `--features canary` each is told twice, with its bugs and
-//! without. A new story comes from `dunlin sim shrink`, which prints it in these words.
+//! `cargo test -p dunlin-sim --test stories` runs the stories. With `--features canary`, each runs with and without its
+//! bugs. `dunlin sim shrink` prints a new story in this syntax.
 
 use dunlin_gossip::canary::Bug;
 
-/// Defines stories: tests, and a list of them with the bugs that each is about, if there are such.
+/// Defines each story as a test, and lists all of them in `ALL` with the bugs that must make them fail.
 macro_rules! stories {
     ($($(#[$doc:meta])* $name:ident $(fails_with $($bug:ident),+)? { $story:expr })+) => {
         $(
@@ -21,9 +21,9 @@ macro_rules! stories {
             }
         )+
 
-        /// All of this file.
-        #[cfg_attr(not(feature = "canary"), allow(dead_code, reason = "told one by one in a build without planted bugs"))]
-        pub(crate) const ALL: &[crate::Told] = &[$((stringify!($name), &[$($(crate::Bug::$bug),+)?], $name)),+];
+        /// The stories of this file.
+        #[cfg_attr(not(feature = "canary"), allow(dead_code, reason = "unused in a build without planted bugs"))]
+        pub(crate) const ALL: &[crate::StoryEntry] = &[$((stringify!($name), &[$($(crate::Bug::$bug),+)?], $name)),+];
     };
 }
 
@@ -46,33 +46,33 @@ mod volumes;
 mod workloads;
 mod writes;
 
-/// A story's name, the bugs that it is about, and how it is told.
-type Told = (&'static str, &'static [Bug], fn() -> Result<(), String>);
+/// A story's name, the bugs that must make it fail, and its function.
+type StoryEntry = (&'static str, &'static [Bug], fn() -> Result<(), String>);
 
-/// All files.
+/// Returns the stories of all files.
 #[cfg(feature = "canary")]
-fn all() -> Vec<Told> {
+fn all() -> Vec<StoryEntry> {
     let early = [membership::ALL, disks::ALL, claims::ALL, drains::ALL, majority::ALL];
     let late = [jobs::ALL, crons::ALL, rollouts::ALL, versions::ALL, volumes::ALL, workloads::ALL];
     let last = [poison::ALL, priorities::ALL, shares::ALL, absences::ALL, removal::ALL, writes::ALL];
     early.into_iter().chain(late).chain(last).flatten().copied().collect()
 }
 
-/// One test for all: what is planted is planted in the whole process.
+/// This is a single test because a planted bug affects the whole process.
 #[cfg(feature = "canary")]
 #[test]
-fn each_story_fails_with_its_bug_and_holds_without() {
+fn each_story_fails_with_its_bugs_and_passes_without() {
     use dunlin_gossip::canary::plant;
     let mut wrong = Vec::new();
-    for (name, bugs, tell) in all() {
+    for (name, bugs, run) in all() {
         plant(None);
-        if let Err(text) = tell() {
-            wrong.push(format!("{name} does not hold: {text}"));
+        if let Err(text) = run() {
+            wrong.push(format!("{name} fails without a planted bug: {text}"));
         }
         for bug in bugs {
             plant(Some(*bug));
-            match tell() {
-                Ok(()) => wrong.push(format!("{name} holds with {}", bug.name())),
+            match run() {
+                Ok(()) => wrong.push(format!("{name} passes with {}", bug.name())),
                 Err(text) => println!("{name}, {}: {}", bug.name(), text.lines().next().unwrap_or_default()),
             }
         }
@@ -83,6 +83,6 @@ fn each_story_fails_with_its_bug_and_holds_without() {
 
 #[cfg(feature = "canary")]
 #[test]
-fn there_are_at_least_ten() {
+fn there_are_at_least_ten_stories() {
     assert!(all().len() >= 10);
 }

@@ -1,44 +1,44 @@
-//! One at most: what would let two processes of a replica run at the same moment, and what a majority goes through.
+//! Majority leases: faults that could let two processes of one replica run at the same time.
 
-use dunlin_sim::search::story::{Crash, Cut, DiskFate, Spoil, Start, Story};
+use dunlin_sim::search::story::{Crash, Cut, DiskState, Spoil, Start, Story};
 
-/// Short enough for an agent not to stop at once what it runs when it goes on.
+/// A pause so short that the agent does not stop its replicas at once when it resumes.
 const STALL: u64 = 4_500_000_000;
-/// Long enough for others to have what ran on a host that is suspended.
+/// A suspension so long that other hosts take over the suspended host's replicas.
 const SUSPENDED: u64 = 30_000_000_000;
 
 stories! {
-    /// The owner is cut off with its agent dead: only its keeper can end what it runs.
-    the_keeper_kills_what_its_agent_cannot fails_with KeeperUntold {
-        Story::flock(5)
+    /// The owner's agent crashes, so only the keeper can stop the process when the lease expires.
+    keeper_stops_leased_process_after_agent_crash fails_with KeeperUntold {
+        Story::cluster(5)
             .start(Start::Joined)
             .clocks(500, 9_900)
             .service("{name: db, replicas: 5, partition: majority}")
             .at("11s").deploy([0])
             .at("40s").crash(Crash::Agents, [1, 2])
-            .at("90s").restart(DiskFate::Kept, [1, 2])
+            .at("90s").restart(DiskState::Kept, [1, 2])
             .at("92s")
             .settle("60s", [0, 1, 2, 3, 4])
     }
 
-    /// An owner's agent dies, and right after it voters are started again: they do not know to whom they granted.
-    a_booted_voter_waits_for_a_lease fails_with BootedVoterGrants {
-        Story::flock(5)
+    /// An owner's agent crashes, and voters restart right after it. They no longer know whom they granted the lease to.
+    restarted_voter_waits_out_a_lease_before_granting fails_with BootedVoterGrants {
+        Story::cluster(5)
             .start(Start::Joined)
             .clocks(500, 9_900)
             .service("{name: db, replicas: 10, partition: majority}")
             .at("11s").deploy([0])
             .at("40s").crash(Crash::Agents, [0])
             .at("40200ms").crash(Crash::Agents, [1, 2, 3])
-            .at("40500ms").restart(DiskFate::Kept, [1, 2, 3])
-            .at("70s").restart(DiskFate::Kept, [0])
+            .at("40500ms").restart(DiskState::Kept, [1, 2, 3])
+            .at("70s").restart(DiskState::Kept, [0])
             .at("72s")
             .settle("60s", [0, 1, 2, 3, 4])
     }
 
-    /// A flock falls apart while voters on one side have granted to owners on the other.
-    a_grant_keeps_others_out fails_with GrantOverwritten {
-        Story::flock(7)
+    /// The cluster is partitioned while voters on one side have granted leases to owners on the other.
+    granted_lease_excludes_other_owners_during_partition fails_with GrantOverwritten {
+        Story::cluster(7)
             .start(Start::Joined)
             .clocks(500, 9_900)
             .service("{name: db, replicas: 7, partition: majority}")
@@ -48,9 +48,9 @@ stories! {
             .settle("60s", [0, 1, 2, 3, 4, 5, 6])
     }
 
-    /// A flock falls apart, and each part holds the others for gone.
+    /// The cluster is partitioned, and each side marks the other down. Neither may replace voters without asking them.
     voters_are_asked_before_they_are_replaced fails_with VotersUnasked {
-        Story::flock(6)
+        Story::cluster(6)
             .start(Start::Joined)
             .clocks(500, 9_900)
             .service("{name: db, replicas: 6, partition: majority}")
@@ -60,9 +60,9 @@ stories! {
             .settle("90s", [0, 1, 2, 3, 4, 5])
     }
 
-    /// An owner stands still with answers on their way to it, and nothing leaves it when it goes on.
-    a_lease_counts_from_its_request fails_with LeaseFromReply {
-        Story::flock(7)
+    /// An owner pauses while lease replies are on their way to it, and cannot send when it resumes.
+    lease_counts_from_request_not_from_reply fails_with LeaseFromReply {
+        Story::cluster(7)
             .start(Start::Joined)
             .clocks(500, 9_900)
             .network("{latency: [400ms, 450ms]}")
@@ -78,15 +78,16 @@ stories! {
             .at("65100ms").heal([1])
             .at("65550ms").crash(Crash::Agents, [2])
             .at("65600ms").heal([2])
-            .at("91s").restart(DiskFate::Kept, [0, 1, 2])
+            .at("91s").restart(DiskState::Kept, [0, 1, 2])
             .at("92s")
             .settle("90s", [0, 1, 2, 3, 4, 5, 6])
     }
 
-    /// Hosts that vote and own stand still with their clocks, and others take over what they run. When they go on they still count
-    /// leases that are long over, until a voter tells them. What they run takes its time to end.
-    whose_clock_stood_still_stops_at_a_voters_word fails_with LossUnheeded {
-        Story::flock(5)
+    /// Hosts that are both voters and owners are suspended with their clocks, and others take over their replicas. On
+    /// resuming, they consider their expired leases valid until a voter corrects them. Their processes are slow to
+    /// stop.
+    suspended_owner_stops_when_voter_reports_lost_lease fails_with LossUnheeded {
+        Story::cluster(5)
             .start(Start::Joined)
             .clocks(500, 9_900)
             .service("{name: db, replicas: 10, partition: majority, stop: 8s}")

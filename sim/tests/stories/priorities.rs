@@ -1,11 +1,11 @@
-//! What matters more gets the room of what matters less, and never that of its like.
+//! Preemption: a replica preempts replicas of lower priority, and never those of equal priority.
 
 use dunlin_sim::search::story::{Crash, Order, Start, Story};
 
 stories! {
-    /// Three hosts are full of what matters less when one more of what matters is wanted.
-    what_matters_less_makes_way fails_with PreemptionForgotten {
-        Story::flock(3)
+    /// Three hosts are full of low-priority replicas when a high-priority replica is added.
+    higher_priority_preempts_lower fails_with PreemptionForgotten {
+        Story::cluster(3)
             .start(Start::Running)
             .capacity(4_000, 8_192)
             .service("{name: bulk, replicas: 9, cpu-milli: 1000, stop: 1s}")
@@ -14,9 +14,9 @@ stories! {
             .settle("20s", [])
     }
 
-    /// Both want the last room, and neither matters more: who has it keeps it.
-    nothing_is_ended_for_its_like fails_with PreemptsItsLike {
-        Story::flock(4)
+    /// Two services of equal priority compete for the last capacity. The one that has it keeps it.
+    equal_priority_does_not_preempt fails_with PreemptsItsLike {
+        Story::cluster(4)
             .start(Start::Running)
             .capacity(4_000, 8_192)
             .service("{name: bulk, replicas: 4, priority: 5, cpu-milli: 3000, start: 2s, ready: 3s, stop: 1s}")
@@ -25,9 +25,9 @@ stories! {
             .settle("30s", [])
     }
 
-    /// A host goes, and what mattered most there ends what matters less elsewhere, which waits; then the host is back.
-    a_lost_host_costs_the_least_important fails_with PreemptionForgotten {
-        Story::flock(3)
+    /// A host fails. Its high-priority replica preempts lower-priority ones elsewhere, which then wait.
+    failover_preempts_the_lowest_priority fails_with PreemptionForgotten {
+        Story::cluster(3)
             .start(Start::Running)
             .capacity(4_000, 8_192)
             .service("{name: db, replicas: 3, priority: 9, cpu-milli: 2000}")
@@ -36,10 +36,10 @@ stories! {
             .settle("60s", [0, 2])
     }
 
-    /// One plan takes what room there is for one replica, and finds none for the next: that one is looked at again, though
-    /// nothing else happens.
-    what_a_plan_left_out_is_looked_at_again fails_with PreemptionForgotten {
-        Story::flock(2)
+    /// One plan uses the remaining room for one replica and finds none for the next. That one must be planned again
+    /// without any further event.
+    unplaced_replica_is_planned_again_and_preempts fails_with PreemptionForgotten {
+        Story::cluster(2)
             .start(Start::Running)
             .capacity(4_000, 8_192)
             .service("{name: web, replicas: 4, priority: 9, cpu-milli: 1000}")
@@ -48,9 +48,10 @@ stories! {
             .settle("60s", [0])
     }
 
-    /// What matters has waited long when three hosts may take work again. Each could make room for it, and one does.
-    what_waited_long_ends_no_more_than_it_needs fails_with LadderRestarted {
-        Story::flock(3)
+    /// A high-priority replica has waited a long time when three hosts are uncordoned. Each could preempt for it, but
+    /// only one may.
+    long_waiting_replica_preempts_on_only_one_host fails_with LadderRestarted {
+        Story::cluster(3)
             .start(Start::Running)
             .capacity(4_000, 8_192)
             .limits("{gaps: 1}")

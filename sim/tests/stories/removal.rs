@@ -1,51 +1,53 @@
-//! Nodes that are removed for good, and what they may do after that: stop what they run, and end.
+//! Node removal: a removed node may only stop its replicas and exit.
 
-use dunlin_sim::search::story::{Crash, Cut, DiskFate, Order, Spoil, Story, ms};
+use dunlin_sim::search::story::{Crash, Cut, DiskState, Order, Spoil, Story, ms};
 
 stories! {
-    /// A node is removed, and somebody starts its agent again: both boots end, and nobody speaks with the second one.
-    who_was_removed_gets_nowhere {
-        Story::flock(5)
+    /// A node is removed and its agent is restarted. Both boots exit, and no peer talks to the second.
+    removed_node_cannot_rejoin {
+        Story::cluster(5)
             .service("{name: web, replicas: 5}")
             .at("5s").deploy([0])
             .at("15s").order(Order::Remove, [4])
-            .at("30s").restart(DiskFate::Kept, [4])
+            .at("30s").restart(DiskState::Kept, [4])
             .settle("10s", [])
     }
 
-    /// Two hosts are cut off while one of them is removed: to the other it is a member like any. When they are back, nobody takes
-    /// his word for it.
-    who_has_not_heard_of_a_removal_does_not_undo_it {
-        Story::flock(6)
+    /// Two hosts are partitioned while one of them is removed, so the other still treats it as a member. After the
+    /// heal, that stale view must not undo the removal.
+    partitioned_node_does_not_undo_a_node_removal {
+        Story::cluster(6)
             .service("{name: web, replicas: 6}")
             .at("5s").deploy([0])
             .at("15s").cut(Cut::Apart, [4, 5])
             .at("35s").order(Order::Remove, [5])
             .at("45s").heal([])
-            .at("100s").restart(DiskFate::Kept, [5])
+            .at("100s").restart(DiskState::Kept, [5])
             .settle("10s", [])
     }
 
-    /// Whoever is asked to remove a node dies before that is on his disk. Somebody else is asked.
-    a_removal_outlives_who_was_asked_for_it {
-        Story::flock(5)
+    /// The node that receives a removal request crashes before writing it to disk. The request is retried at another
+    /// node.
+    node_removal_is_retried_after_crash {
+        Story::cluster(5)
             .at("15s").order(Order::Remove, [3]).crash(Crash::Agents, [4])
             .settle("30s", [])
     }
 
-    /// Whoever is asked to remove a node has a slow disk, and answers that he does not know. Somebody else is asked, and what the first
-    /// one wrote comes true later without harm.
-    a_removal_that_timed_out_still_comes {
-        Story::flock(5)
+    /// The node that receives a removal request has a slow disk and replies that the outcome is unknown. The request is
+    /// retried at another node, and the first write later completes without harm.
+    node_removal_is_retried_after_timeout {
+        Story::cluster(5)
             .at("15s").spoil(Spoil::SlowDisk(ms(15_000)), [4]).order(Order::Remove, [3])
             .at("16s").spoil(Spoil::SlowDisk(0), [4])
             .settle("30s", [])
     }
 
-    /// Two nodes are removed at once, the first by the word of the second. Everybody has turned that one away before the word is on its
-    /// disk, and its drivers hang, so that it is there long enough to say that it has written it: nobody else ever hears of it.
-    the_word_of_who_is_removed_himself_is_not_enough {
-        Story::flock(5)
+    /// Two nodes are removed at once, and the second receives the request to remove the first. All peers reject the
+    /// second before that write is on its disk. Its drivers hang, so it lives long enough to acknowledge the write,
+    /// which no other node ever receives.
+    node_removal_acknowledged_only_by_a_removed_node_is_retried {
+        Story::cluster(5)
             .service("{name: web, replicas: 10}")
             .at("5s").deploy([0])
             .at("15s").spoil(Spoil::SlowDisk(ms(1_000)), [4]).spoil(Spoil::HangDrivers(ms(20_000)), [4])

@@ -1,11 +1,11 @@
-//! From one version to the next: what fails goes back, canaries wait, and nobody is needed to lead.
+//! Rollouts: failed versions roll back, canaries wait for promotion, and no node has to coordinate.
 
-use dunlin_sim::search::story::{Crash, Cut, RolloutWord, Same, Start, Story, WireVersion, ms};
+use dunlin_sim::search::story::{Crash, Cut, RolloutCommand, Same, Start, Story, WireVersion, ms};
 
 stories! {
-    /// The second version ends as soon as it runs: the first slot fails, and everything goes back.
-    what_fails_goes_back fails_with RollbackForgotten {
-        Story::flock(5)
+    /// The second version exits as soon as it starts. The first slot fails, and the service rolls back.
+    failed_rollout_rolls_back fails_with RollbackForgotten {
+        Story::cluster(5)
             .start(Start::Joined)
             .service("{name: web, replicas: 6, bad-version: 2, rollout: {on-failure: rollback}}")
             .at("1s").deploy([0])
@@ -14,9 +14,9 @@ stories! {
             .settle("120s", [0, 1, 2, 3, 4])
     }
 
-    /// The node that took the bad version dies in the middle of the way back, and so does one that ran a replica of it.
-    a_rollback_needs_nobody fails_with RollbackForgotten {
-        Story::flock(6)
+    /// During the rollback, the node that accepted the bad deploy crashes, and so does a node that ran the bad version.
+    rollback_completes_after_deploying_node_crashes fails_with RollbackForgotten {
+        Story::cluster(6)
             .seed(4)
             .start(Start::Joined)
             .service("{name: web, replicas: 8, bad-version: 2, rollout: {parallelism: 3, on-failure: rollback}}")
@@ -27,9 +27,9 @@ stories! {
             .settle("180s", [0, 1, 2, 4])
     }
 
-    /// The new version is started beside the old one, and fails: the old one never went.
-    what_starts_first_goes_back fails_with RollbackForgotten {
-        Story::flock(5)
+    /// The new version starts beside the old one and fails. The old one never stops.
+    failed_start_first_rollout_rolls_back fails_with RollbackForgotten {
+        Story::cluster(5)
             .start(Start::Joined)
             .service("{name: web, replicas: 4, bad-version: 2, rollout: {order: start-first, on-failure: rollback}}")
             .at("1s").deploy([0])
@@ -40,9 +40,9 @@ stories! {
             .settle("120s", [0, 1, 2, 3, 4])
     }
 
-    /// One canary waits for a word that never comes.
-    canaries_wait fails_with CanaryIgnored {
-        Story::flock(5)
+    /// One canary waits for a promotion that never comes.
+    rollout_waits_for_canary_promotion fails_with CanaryIgnored {
+        Story::cluster(5)
             .start(Start::Joined)
             .service("{name: web, replicas: 6, rollout: {canary: 1}}")
             .at("1s").deploy([0])
@@ -52,9 +52,9 @@ stories! {
             .settle("120s", [0, 2, 3, 4])
     }
 
-    /// Two canaries must be ready for five seconds before the others follow; they end as soon as they run.
-    what_canaries_fail_nobody_follows fails_with RollbackForgotten {
-        Story::flock(5)
+    /// Two canaries must be ready for five seconds before the other slots follow, but they exit as soon as they start.
+    failed_canaries_roll_back_before_other_slots_follow fails_with RollbackForgotten {
+        Story::cluster(5)
             .start(Start::Joined)
             .service(
                 "{name: web, replicas: 6, bad-version: 2, \
@@ -67,9 +67,9 @@ stories! {
             .settle("120s", [0, 1, 2, 3, 4])
     }
 
-    /// Two slots need more room than there is to start the new version beside the old one; what cannot start waits.
-    what_starts_first_waits_for_room fails_with RoomOffByOne {
-        Story::flock(2)
+    /// Two slots have no room to start the new version beside the old one, so they wait.
+    start_first_rollout_waits_for_room fails_with RoomOffByOne {
+        Story::cluster(2)
             .start(Start::Joined)
             .capacity(4000, 8192)
             .service("{name: web, replicas: 4, cpu-milli: 1000, rollout: {order: start-first, on-failure: pause}}")
@@ -80,10 +80,10 @@ stories! {
             .settle("139500ms", [0])
     }
 
-    /// The second version failed, so the third leads away from the first. A removal at the same moment, which the third
-    /// version outlives, does not know that the first is needed.
-    what_a_rollout_leads_from_outlives_a_removal fails_with RemovalForgotten {
-        Story::flock(3)
+    /// The second version failed, so the third rolls out from the first. A concurrent removal, which the third version
+    /// survives, does not know that the first is still needed.
+    previous_revision_survives_concurrent_removal fails_with RemovalForgotten {
+        Story::cluster(3)
             .seed(5)
             .start(Start::Cold { within: ms(3000) })
             .capacity(4000, 8192)
@@ -100,24 +100,25 @@ stories! {
             .settle("137500ms", [1])
     }
 
-    /// The same, where the rollout leads away from a version to which somebody had gone back.
-    what_was_gone_back_to_outlives_a_removal fails_with CanaryIgnored {
-        Story::flock(3)
+    /// A deploy rolls out from a version that an undo restored. That version must survive a concurrent removal.
+    revision_restored_by_undo_survives_concurrent_removal fails_with CanaryIgnored {
+        Story::cluster(3)
             .seed(434)
             .capacity(4000, 8192)
             .service("{name: web, replicas: 2, rollout: {parallelism: 2, monitor: 2s, on-failure: rollback, canary: 1}}")
             .at("1s").deploy(Same([1]))
             .at("1100ms").deploy(Same([1]))
-            .at("1200ms").rollout("web", RolloutWord::Undo { to: None }, [1])
+            .at("1200ms").rollout("web", RolloutCommand::Undo { to: None }, [1])
             .at("1300ms").remove([2])
             .at("1300ms").deploy([0])
             .at("1400ms")
             .settle("137500ms", [0])
     }
 
-    /// A host of the next version scales in the middle of a rollout. That makes no new revision, so the canary is waited for.
+    /// A node of the next wire version scales during a rollout. That creates no revision, so the rollout still waits
+    /// for the canary.
     scaling_makes_no_revision fails_with CanaryIgnored {
-        Story::flock(3)
+        Story::cluster(3)
             .seed(3)
             .start(Start::Joined)
             .capacity(4000, 8192)

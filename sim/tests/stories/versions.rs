@@ -1,25 +1,26 @@
-//! Two versions of the wire in one flock.
+//! Two wire versions in one cluster.
 
-use dunlin_sim::search::story::{Crash, DiskFate, Order, Story, WireVersion};
+use dunlin_sim::search::story::{Crash, DiskState, Order, Story, WireVersion};
 
 stories! {
-    /// A node of the next version writes what the others do not know, and is gone. They all restart, and must still hold it.
-    what_nobody_understands_outlives_a_restart fails_with UnknownForgotten {
-        Story::flock(4)
+    /// A node of the next version writes records that the others do not understand, then fails. The others must keep
+    /// them across a restart.
+    records_of_unknown_kind_survive_a_restart fails_with UnknownForgotten {
+        Story::cluster(4)
             .service("{name: web, replicas: 2}")
             .at("10s").crash(Crash::Agents, [0])
             .at("11s").restart_as(WireVersion::NEXT, [0])
             .at("15s").deploy([0])
             .at("20s").crash(Crash::Hosts, [0])
             .at("21s").crash(Crash::Agents, [1, 2, 3])
-            .at("22s").restart(DiskFate::Kept, [1, 2, 3])
+            .at("22s").restart(DiskState::Kept, [1, 2, 3])
             .at("40s")
             .settle("60s", [1, 2, 3])
     }
 
-    /// An agent goes to the next version and back. What it declared before says nothing about what it is now.
-    who_went_back_is_spoken_to_as_before fails_with OldBootSpokenTo {
-        Story::flock(3)
+    /// An agent is upgraded and then downgraded. Peers must ignore the version that its earlier boot declared.
+    downgraded_node_gets_frames_of_its_current_version fails_with OldBootSpokenTo {
+        Story::cluster(3)
             .at("10s").crash(Crash::Agents, [0, 1])
             .at("11s").restart_as(WireVersion::NEXT, [0, 1])
             .at("25s").crash(Crash::Agents, [1])
@@ -27,10 +28,10 @@ stories! {
             .settle("60s", [])
     }
 
-    /// A host of the next version has cordoned a host. One of this version, which does not know all that the order says, must
-    /// not take it away as empty.
-    an_order_is_not_emptied_by_who_knows_half_of_it fails_with EditDropsFields {
-        Story::flock(2)
+    /// A node of the next version cordons a host. A node of the current version does not know all fields of that
+    /// record, so it must not delete the record as empty.
+    uncordon_keeps_unknown_fields fails_with EditDropsFields {
+        Story::cluster(2)
             .seed(3)
             .capacity(4000, 8192)
             .faults_may_miss()

@@ -1,17 +1,17 @@
-//! Volumes: what mounts one waits for the host that has its data, and of two that have begun it one remains.
+//! Volumes: a replica waits for the home of its volume, and only one of two concurrent homes remains.
 
-use dunlin_sim::search::story::{Crash, Cut, DiskFate, Order, Start, Story};
+use dunlin_sim::search::story::{Crash, Cut, DiskState, Order, Start, Story};
 
-/// Replicas that mount a volume, on such hosts before the beginning.
+/// Returns a service that mounts a volume and initially runs on the hosts `on`.
 fn db(replicas: u32, on: &str) -> String {
     let data = r#"{"attribute": "volume._data", "op": "Equal", "value": "here"}"#;
     format!("{{name: db, replicas: {replicas}, on: [{on}], spec: {{\"constraints\": [{data}]}}}}")
 }
 
 stories! {
-    /// The host with the data dies. What mounts it runs nowhere else, and nobody holds that against the others.
-    data_that_is_away_is_waited_for {
-        Story::flock(4)
+    /// The volume's home crashes. Its replicas run nowhere else, which breaks no promise.
+    replica_waits_for_crashed_home {
+        Story::cluster(4)
             .start(Start::Running)
             .service(&db(2, "1, 1"))
             .service("{name: web, replicas: 3}")
@@ -20,19 +20,19 @@ stories! {
             .settle("60s", [0, 2, 3])
     }
 
-    /// It comes back, and everything runs there again.
-    data_that_returns_is_used_again {
-        Story::flock(4)
+    /// The volume's home crashes and returns, and its replicas run there again.
+    replica_runs_again_when_home_returns {
+        Story::cluster(4)
             .start(Start::Running)
             .service(&db(2, "1, 1"))
             .at("5s").crash(Crash::Hosts, [1])
-            .at("60s").restart(DiskFate::Kept, [1])
+            .at("60s").restart(DiskState::Kept, [1])
             .settle("120s", [])
     }
 
-    /// It does not come back, and is removed for good. Nobody begins without the data, nor is that held against anybody.
-    data_of_a_removed_host_is_waited_for {
-        Story::flock(4)
+    /// The volume's home crashes and is removed. No replica starts without the data, which breaks no promise.
+    replica_waits_after_home_is_removed {
+        Story::cluster(4)
             .start(Start::Running)
             .service(&db(2, "1, 1"))
             .service("{name: web, replicas: 3}")
@@ -42,9 +42,9 @@ stories! {
             .settle("60s", [0, 2, 3])
     }
 
-    /// Two sides of a cut are both told to run what mounts a volume that is nowhere yet. Each makes one.
-    of_two_homes_one_remains {
-        Story::flock(4)
+    /// Both sides of a partition scale up a service whose volume has no home yet, so each side creates one.
+    one_home_remains_after_partition_heals {
+        Story::cluster(4)
             .start(Start::Running)
             .service(&db(0, ""))
             .at("5s").cut(Cut::Apart, [2, 3])

@@ -1,11 +1,12 @@
-//! Operators who write without having heard of each other, and programs that do not stop writing.
+//! Concurrent writes, and programs that write in a loop.
 
 use dunlin_sim::search::story::{Crash, Cut, Spoil, Start, Story, ms};
 
 stories! {
-    /// Each side of a cut deploys a version of its own. The later one is in force everywhere, and the other is kept beside it.
-    of_two_versions_the_later_is_in_force fails_with OldestWins, ArrivalDecides {
-        Story::flock(4)
+    /// Each side of a partition deploys its own version. The later one takes effect everywhere, and the other is kept
+    /// as a sibling.
+    later_of_two_concurrent_deploys_wins fails_with OldestWins, ArrivalDecides {
+        Story::cluster(4)
             .start(Start::Joined)
             .service("{name: web, replicas: 2}")
             .at("5s").cut(Cut::Apart, [2, 3])
@@ -15,9 +16,10 @@ stories! {
             .settle("60s", [])
     }
 
-    /// The same, and then somebody removes the stack who has seen both: neither comes back.
-    who_has_seen_both_settles_it fails_with ContextForgotten {
-        Story::flock(4)
+    /// Each side of a partition deploys its own version. After the heal, a node that has seen both removes the stack.
+    /// Neither version comes back.
+    removal_supersedes_both_concurrent_deploys fails_with ContextForgotten {
+        Story::cluster(4)
             .start(Start::Joined)
             .service("{name: web, replicas: 2}")
             .at("5s").cut(Cut::Apart, [2, 3])
@@ -28,10 +30,10 @@ stories! {
             .settle("60s", [])
     }
 
-    /// One side scales what the other removes a moment later. That is no answer to the scaling, of which it knew nothing: the
-    /// service stays. (The last word of the timeline is not the one that counts, so faults may miss.)
+    /// One side of a partition scales a service that the other side removes a moment later. The removal has not seen
+    /// the scaling, so the service stays. (The last write of the timeline has no effect, hence `faults_may_miss`.)
     an_update_outlives_a_removal_that_has_not_seen_it {
-        Story::flock(4)
+        Story::cluster(4)
             .start(Start::Joined)
             .faults_may_miss()
             .service("{name: web, replicas: 2}")
@@ -43,9 +45,9 @@ stories! {
             .settle("60s", [])
     }
 
-    /// A pipeline deploys on one side of a cut while an autoscaler goes on scaling on the other.
+    /// A pipeline deploys on one side of a partition while an autoscaler keeps scaling on the other.
     scaling_across_a_cut_keeps_the_deployed_version {
-        Story::flock(4)
+        Story::cluster(4)
             .start(Start::Joined)
             .service("{name: web, replicas: 2}")
             .at("2s").deploy([0])
@@ -60,7 +62,7 @@ stories! {
 
     /// A pipeline and an autoscaler write the same service in the same millisecond, at different nodes.
     scaling_at_the_moment_of_a_deploy_keeps_the_deployed_version {
-        Story::flock(4)
+        Story::cluster(4)
             .start(Start::Joined)
             .service("{name: web, replicas: 2}")
             .at("2s").deploy([0])
@@ -72,10 +74,10 @@ stories! {
             .settle("60s", [])
     }
 
-    /// A host's clock is ten minutes ahead for a while. It accepts no deploy, and says that this is why (a jump so far must show
-    /// that); another host accepts the next one.
-    whose_clock_is_off_accepts_no_writes {
-        Story::flock(4)
+    /// A host's clock is ten minutes ahead for a while. It must reject a deploy and name its clock as the reason.
+    /// Another host accepts the next deploy.
+    node_with_skewed_clock_rejects_writes {
+        Story::cluster(4)
             .start(Start::Joined)
             .service("{name: web, replicas: 2}")
             .at("5s").spoil(Spoil::JumpClock(600_000), [1])
@@ -85,9 +87,9 @@ stories! {
             .settle("60s", [])
     }
 
-    /// A program writes 32 KiB at one node, 100 times a second. Others deploy, and a host dies: they wait no longer.
+    /// A program writes 32 KiB to one node 100 times a second. A deploy and a failover must take no longer than usual.
     a_writer_in_a_loop_starves_nobody fails_with PaceIgnored {
-        Story::flock(20)
+        Story::cluster(20)
             .start(Start::Running)
             .network("{bandwidth: 4MiB/s}")
             .service("{name: web, replicas: 20, cpu-milli: 100, memory: 64MiB, ready: 100ms, stop: 100ms, rollout: {parallelism: 5}}")

@@ -1,4 +1,4 @@
-//! The container engine of this machine, through the `docker` command, and an image that needs no registry.
+//! Access to this machine's container engine through the `docker` command, and a test image that needs no registry.
 
 use std::io::Write as _;
 use std::path::Path;
@@ -7,30 +7,30 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use tempfile::TempDir;
 
-/// What the image's shell may call.
+/// The busybox applets that the image contains.
 const PROGRAMS: [&str; 11] = ["sh", "sleep", "echo", "env", "httpd", "touch", "cat", "pwd", "ls", "nslookup", "grep"];
 
-/// Keeps the images of one test process apart.
+/// A counter that makes image names unique within a test process.
 static IMAGES: AtomicU32 = AtomicU32::new(0);
 
-/// An image made of Debian's `busybox-static`; removed when dropped.
+/// An image built from Debian's `busybox-static`. Dropping it removes the image.
 #[derive(Debug)]
 pub struct Image {
-    /// What to write after `image:`.
+    /// The value for `image:` in a Compose file.
     pub name: String,
 }
 
 impl Image {
-    /// Makes it, with instructions of a Dockerfile such as `CMD ["/bin/sh"]`.
+    /// Builds the image. `changes` are Dockerfile instructions such as `CMD ["/bin/sh"]`.
     ///
     /// # Errors
-    /// What this machine lacks for that, in one line.
+    /// A one-line description of what this machine lacks.
     ///
     /// # Panics
-    /// If an engine that is there refuses.
+    /// If an engine is running but rejects the image.
     pub fn make(changes: &[&str]) -> Result<Self, String> {
         let tar = busybox_tree()?;
-        if !docker(&["version", "--format", "{{.Server.Version}}"]).is_ok_and(|said| !said.is_empty()) {
+        if !docker(&["version", "--format", "{{.Server.Version}}"]).is_ok_and(|version| !version.is_empty()) {
             return Err("no container engine answers here".into());
         }
         let serial = IMAGES.fetch_add(1, Ordering::Relaxed);
@@ -42,8 +42,8 @@ impl Image {
         }
         let mut import =
             import.args(["-", &name]).stdin(Stdio::piped()).stdout(Stdio::null()).spawn().expect("docker import");
-        import.stdin.take().expect("its input").write_all(&tar).expect("the tree is taken");
-        assert!(import.wait().expect("its end").success(), "docker import failed");
+        import.stdin.take().expect("its input").write_all(&tar).expect("docker import reads the archive");
+        assert!(import.wait().expect("its exit status").success(), "docker import failed");
         Ok(Self { name })
     }
 }
@@ -54,16 +54,16 @@ impl Drop for Image {
     }
 }
 
-/// A file tree with a static busybox, as a tar archive: the one layer of an image.
+/// Builds a tar archive of a file tree with a static busybox, for use as an image's only layer.
 ///
 /// # Errors
-/// What this machine lacks for that, in one line.
+/// A one-line description of what this machine lacks.
 ///
 /// # Panics
 /// If the temporary files cannot be written.
 pub fn busybox_tree() -> Result<Vec<u8>, String> {
     let is_static = |path: &&str| {
-        // Only a static one runs in an image without libraries.
+        // Only a static binary runs in an image without libraries.
         let libraries = Command::new("ldd").arg(path).output();
         Path::new(path).exists() && libraries.is_ok_and(|output| !output.status.success())
     };
@@ -87,28 +87,28 @@ pub fn busybox_tree() -> Result<Vec<u8>, String> {
 /// Runs the `docker` command.
 ///
 /// # Errors
-/// What it said, if it failed or is not there.
+/// The error output, if the command fails or is not installed.
 pub fn docker(args: &[&str]) -> Result<String, String> {
     let output = Command::new("docker").args(args).stdin(Stdio::null()).output().map_err(|error| error.to_string())?;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
     if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
 }
 
-/// The containers with this label (`name=value`), running or not.
+/// Lists the containers with this label (`name=value`), running or not.
 ///
 /// # Panics
-/// If the engine does not say.
+/// If `docker ps` fails.
 #[must_use]
 pub fn containers(label: &str) -> Vec<String> {
     let listed = docker(&["ps", "--all", "--quiet", "--no-trunc", "--filter", &format!("label={label}")]);
     listed.expect("docker ps").lines().map(str::to_owned).collect()
 }
 
-/// Removes, when dropped, every container with a label: what a failed test leaves.
+/// Removes every container with the label when dropped, so that a failed test leaves none behind.
 #[derive(Debug)]
-pub struct Clean(pub String);
+pub struct ContainerCleanup(pub String);
 
-impl Drop for Clean {
+impl Drop for ContainerCleanup {
     fn drop(&mut self) {
         for id in containers(&self.0) {
             let _gone = docker(&["rm", "--force", "--volumes", &id]);
@@ -116,27 +116,28 @@ impl Drop for Clean {
     }
 }
 
-/// A second engine with images and volumes of its own, as another host has. Its containers reach nothing. Needs root.
+/// A second engine with its own images and volumes, standing in for another host. Its containers have no outside
+/// network. It needs root.
 #[derive(Debug)]
 pub struct SecondEngine {
-    /// Its address, for `DOCKER_HOST`.
+    /// The engine's address, for `DOCKER_HOST`.
     pub host: String,
     daemon: Child,
     _files: TempDir,
 }
 
 impl SecondEngine {
-    /// Starts it, and gives it a copy of an image.
+    /// Starts the engine and loads a copy of `image` into it.
     ///
     /// # Panics
-    /// If it does not come up.
+    /// If the engine does not start.
     #[must_use]
     pub fn start(image: &Image) -> Self {
         let files = TempDir::new().expect("a temporary directory");
         let path = |name: &str| files.path().join(name).display().to_string();
         std::fs::write(path("daemon.json"), "{}").expect("its settings");
         let host = format!("unix://{}", path("docker.sock"));
-        // Its mounts and its bridge go with its namespaces.
+        // The engine's mounts and bridge disappear with its namespaces.
         let mut command = Command::new("unshare");
         command.args(["--mount", "--net", "dockerd", "--host", &host, "--config-file", &path("daemon.json")]);
         command.args(["--data-root", &path("data"), "--exec-root", &path("exec"), "--pidfile", &path("pid")]);
@@ -152,10 +153,10 @@ impl SecondEngine {
         engine
     }
 
-    /// Runs the `docker` command against it.
+    /// Runs the `docker` command against this engine.
     ///
     /// # Errors
-    /// What the command said, if it failed.
+    /// The error output, if the command fails.
     pub fn docker(&self, args: &[&str]) -> Result<String, String> {
         docker(&[&["--host", &self.host], args].concat())
     }
@@ -166,7 +167,7 @@ impl Drop for SecondEngine {
         for id in self.docker(&["ps", "--all", "--quiet"]).unwrap_or_default().lines() {
             let _gone = self.docker(&["rm", "--force", id]);
         }
-        let _told = Command::new("kill").arg(self.daemon.id().to_string()).status();
+        let _signalled = Command::new("kill").arg(self.daemon.id().to_string()).status();
         let _ended = self.daemon.wait();
     }
 }

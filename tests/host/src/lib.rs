@@ -1,6 +1,6 @@
-//! What the machine under a test offers, and a note of each test that is left out because it does not.
+//! Detects what the test machine offers, and records each test that is skipped because something is missing.
 //!
-//! Tests of every package use it, so it depends on none of them.
+//! Tests of every package use this one, so it depends on none of them.
 
 pub mod engine;
 pub mod wait;
@@ -8,16 +8,16 @@ pub mod wait;
 use std::fs::OpenOptions;
 use std::io::Write as _;
 
-/// Says in one line that a test is left out and why; the gate collects these lines (in the file that `DUNLIN_LEFT_OUT`
-/// names) and fails on them.
+/// Reports in one line that a test is skipped, and why. CI collects these lines in the file that `DUNLIN_LEFT_OUT`
+/// names, and fails if there are any.
 ///
 /// # Panics
-/// If there is such a file and it cannot be written: the gate would pass by mistake.
-pub fn left_out(test: &str, why: &str) {
-    println!("left out: {test}: {why}");
+/// If that file cannot be written, because CI would then pass by mistake.
+pub fn skip_test(test: &str, why: &str) {
+    println!("skipped: {test}: {why}");
     if let Some(path) = std::env::var_os("DUNLIN_LEFT_OUT") {
         let file = OpenOptions::new().append(true).create(true).open(path);
         let written = file.and_then(|mut file| writeln!(file, "{test}: {why}"));
-        assert!(written.is_ok(), "cannot note a left-out test: {written:?}");
+        assert!(written.is_ok(), "cannot record a skipped test: {written:?}");
     }
 }

@@ -1,4 +1,4 @@
-//! A running container, entered by its namespaces. That costs a hundredth of `docker exec`.
+//! A running container that tests enter through its namespaces. That is a hundred times cheaper than `docker exec`.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -9,18 +9,18 @@ use serde_json::Value;
 use crate::cluster::text;
 use crate::netns::tun;
 
-/// A container of the image `busybox`, as it was when the engine described it.
+/// A snapshot of what the engine reports about a container of the image `busybox`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Container {
-    /// Its id.
+    /// The container's id.
     pub id: String,
-    /// Its address in each Docker network, by the network's name.
+    /// The container's address in each Docker network, by network name.
     pub networks: BTreeMap<String, Ipv4Addr>,
     pid: u64,
 }
 
 impl Container {
-    /// Reads the output of `docker inspect`; none unless the container runs.
+    /// Parses the output of `docker inspect`. Returns `None` unless the container is running.
     pub(super) fn read(inspected: &str) -> Option<Self> {
         let container = &serde_json::from_str::<Value>(inspected).ok()?[0];
         let networks = container["NetworkSettings"]["Networks"].as_object()?.iter();
@@ -29,13 +29,13 @@ impl Container {
         Some(Self { id: container["Id"].as_str()?.to_owned(), networks: networks.collect(), pid })
     }
 
-    /// Its address in the service network.
+    /// The container's address in the service network.
     #[must_use]
     pub fn address(&self) -> Option<Ipv4Addr> {
         self.networks.iter().find(|(name, _)| name.starts_with("dunlin-")).map(|(_, address)| *address)
     }
 
-    /// Runs a program of busybox inside it, with its resolver, and returns the output.
+    /// Runs a busybox applet inside the container, with the container's resolver, and returns the output.
     ///
     /// # Errors
     /// The program's output, if it failed.
@@ -45,37 +45,41 @@ impl Container {
         output_of(command.env_clear().env("PATH", "/usr/bin:/bin").stdin(Stdio::null()))
     }
 
-    /// Fetches a URL from inside it, and gives up after a few seconds.
+    /// Fetches a URL from inside the container, with a timeout of 5 seconds.
     ///
     /// # Errors
-    /// Why there is no page.
+    /// The reason why the fetch failed.
     pub fn fetch(&self, url: &str) -> Result<String, String> {
         self.run(&["timeout", "5", "/bin/busybox", "wget", "-qO-", url]).map_err(|why| format!("{url}: {why}"))
     }
 
-    /// The IPv4 addresses that a name has for it, sorted.
+    /// Resolves a name inside the container, and returns the sorted IPv4 addresses.
     #[must_use]
     pub fn resolve(&self, name: &str) -> Vec<Ipv4Addr> {
-        let said = self.run(&["nslookup", "-type=a", name]).unwrap_or_else(|said| said);
+        let output = self.run(&["nslookup", "-type=a", name]).unwrap_or_else(|output| output);
         let mut found: Vec<Ipv4Addr> =
-            said.lines().filter_map(|line| line.strip_prefix("Address: ")?.parse().ok()).collect();
+            output.lines().filter_map(|line| line.strip_prefix("Address: ")?.parse().ok()).collect();
         found.sort();
         found.dedup();
         found
     }
 
-    /// Runs `work` in its network namespace. Sockets that it opens stay there.
+    /// Runs `work` in the container's network namespace. Sockets that it opens stay there.
     ///
     /// # Errors
-    /// Those of `work`.
+    /// Any error of `work`.
     pub fn within<T: Send>(&self, work: impl FnOnce() -> std::io::Result<T> + Send) -> std::io::Result<T> {
         tun::within_file(&format!("/proc/{}/ns/net", self.pid), work)
     }
 }
 
-/// A command's output, or all that it said if it fails.
+/// Runs a command and returns its standard output. On failure, the error holds all output and the exit status.
 pub(super) fn output_of(command: &mut Command) -> Result<String, String> {
     let output = command.output().map_err(|error| error.to_string())?;
-    let said = text(&output.stdout).trim().to_owned();
-    if output.status.success() { Ok(said) } else { Err(format!("{said}\n{}{}", text(&output.stderr), output.status)) }
+    let stdout = text(&output.stdout).trim().to_owned();
+    if output.status.success() {
+        Ok(stdout)
+    } else {
+        Err(format!("{stdout}\n{}{}", text(&output.stderr), output.status))
+    }
 }

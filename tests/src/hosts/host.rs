@@ -13,25 +13,26 @@ use nix::unistd::Pid;
 use serde_json::Value;
 
 use super::{Container, GATEWAY};
-use crate::cluster::{PATIENCE, text};
+use crate::cluster::{TIMEOUT, text};
 use crate::env::dunlin;
-use crate::netns::{may, must, tun};
+use crate::netns::{run_best_effort, run_checked, tun};
 use crate::wait::until;
 
-/// Hides the machine's own containerd, which an engine would otherwise share. The engine's mounts go with its namespace.
+/// The script that starts an engine. It hides the machine's own containerd, which the engine would otherwise share. The
+/// engine's mounts disappear with its namespace.
 const ENGINE: &str = r#"mkdir -p /run/containerd && mount -t tmpfs tmpfs /run/containerd && exec dockerd "$@""#;
 const CGROUPS: &str = "/sys/fs/cgroup";
 
 /// A host. Dropping it kills everything on it.
 #[derive(Debug)]
 pub struct Host {
-    /// The name of its node.
+    /// The name of the host's node.
     pub name: String,
-    /// Its address.
+    /// The host's address.
     pub address: Ipv4Addr,
-    /// Its agent's data directory.
+    /// The agent's data directory.
     pub data: PathBuf,
-    /// The name of its network namespace, and of the control group of its containers.
+    /// The name of the host's network namespace, and of its containers' control group.
     namespace: String,
     dir: PathBuf,
     engine: Option<Child>,
@@ -46,12 +47,13 @@ impl Host {
         Self { name, address, data: dir.join("dunlin"), namespace, dir, engine: None, agent: None }
     }
 
-    /// Makes the namespace, plugs it into the switch, and starts the engine.
+    /// Creates the namespace, plugs it into the switch, and starts the engine.
     pub(super) fn boot(&mut self, switch: &str) {
-        let ip =
-            |namespace: &str, words: String| must("ip", &[vec!["-n", namespace], words.split(' ').collect()].concat());
+        let ip = |namespace: &str, words: String| {
+            run_checked("ip", &[vec!["-n", namespace], words.split(' ').collect()].concat())
+        };
         let (own, port) = (&self.namespace, &self.name);
-        must("ip", &["netns", "add", own]);
+        run_checked("ip", &["netns", "add", own]);
         ip(switch, format!("link add {port} up master br0 type veth peer name eth0 netns {own}"));
         ip(own, format!("addr add {}/24 dev eth0", self.address));
         ip(own, "link set lo up".to_owned());
@@ -78,33 +80,33 @@ impl Host {
         self.engine = Some(self.spawn(command, "engine.log"));
     }
 
-    /// Restarts the engine, which ends its containers.
+    /// Restarts the engine, which stops its containers.
     pub fn restart_engine(&mut self) {
-        end(&mut self.engine, Signal::SIGTERM);
+        stop_child(&mut self.engine, Signal::SIGTERM);
         self.start_engine();
     }
 
     pub(super) fn start_agent(&mut self, args: &[&str]) {
         let mut command = self.command("unshare");
-        // Processes get their own resolv.conf only where mounts are shared, as systemd has them.
+        // Processes get their own resolv.conf only if mounts are shared, as they are under systemd.
         command.args(["--mount", "--propagation", "shared"]).arg(dunlin()).args(["agent", "--name", &self.name]);
         command.args(["--advertise", &format!("{}:7400", self.address), "--cpus", "8", "--memory", "8G"]).args(args);
         self.agent = Some(self.spawn(command, "agent.log"));
     }
 
-    /// Sends the agent a signal and waits for its end. Its workloads go on.
-    pub fn end_agent(&mut self, signal: Signal) {
-        end(&mut self.agent, signal);
+    /// Sends the agent a signal and waits for it to exit. Its workloads keep running.
+    pub fn stop_agent(&mut self, signal: Signal) {
+        stop_child(&mut self.agent, signal);
     }
 
-    /// Waits for the agent to end by itself, and returns its exit code.
+    /// Waits for the agent to exit by itself, and returns its exit code.
     ///
     /// # Panics
-    /// If it does not end in time.
+    /// If the agent does not exit in time.
     pub fn wait_for_agent(&mut self) -> Option<i32> {
         let agent = self.agent.as_mut().expect("a running agent");
         let status =
-            until("the agent's end", PATIENCE, || agent.try_wait().expect("its state").ok_or_else(String::new));
+            until("the agent to exit", TIMEOUT, || agent.try_wait().expect("its state").ok_or_else(String::new));
         self.agent = None;
         status.code()
     }
@@ -118,7 +120,7 @@ impl Host {
         format!("unix://{}", self.dir.join("docker.sock").display())
     }
 
-    /// A program on this host. `ip netns exec` would hide the control groups.
+    /// Builds a command that runs on this host. It uses `nsenter`, because `ip netns exec` hides the control groups.
     fn command(&self, program: impl AsRef<std::ffi::OsStr>) -> Command {
         let mut command = Command::new("nsenter");
         command.arg(format!("--net=/var/run/netns/{}", self.namespace)).arg(program).stdin(Stdio::null());
@@ -140,12 +142,12 @@ impl Host {
     /// Runs `docker` against this host's engine.
     ///
     /// # Errors
-    /// What the command said, if it failed.
+    /// The command's output, if it failed.
     pub fn docker(&self, args: &[&str]) -> Result<String, String> {
         self.run("docker", args)
     }
 
-    /// Runs the command line on this host.
+    /// Runs a `dunlin` command on this host.
     ///
     /// # Panics
     /// If the binary cannot be started.
@@ -154,7 +156,7 @@ impl Host {
         self.command(dunlin()).args(args).output().expect("dunlin starts")
     }
 
-    /// Runs a command with `--json` and reads its document.
+    /// Runs a `dunlin` command with `--json` and parses its output.
     ///
     /// # Errors
     /// The command's error output, and the agent's log.
@@ -164,10 +166,10 @@ impl Host {
             .map_err(|_| format!("{args:?}: {}\n{}", text(&output.stderr), self.log()))
     }
 
-    /// The agent's page of metrics.
+    /// Fetches the agent's metrics page.
     ///
     /// # Errors
-    /// The agent does not answer.
+    /// The agent does not reply.
     pub fn metrics(&self) -> Result<String, String> {
         let mut page = String::new();
         let read = UnixStream::connect(self.data.join("dunlin.sock")).and_then(|mut socket| {
@@ -180,7 +182,7 @@ impl Host {
     /// Runs `work` on this host. Sockets that it opens stay there.
     ///
     /// # Errors
-    /// Those of `work`.
+    /// Any error of `work`.
     pub fn within<T: Send>(&self, work: impl FnOnce() -> std::io::Result<T> + Send) -> std::io::Result<T> {
         tun::within(&self.namespace, work)
     }
@@ -188,11 +190,11 @@ impl Host {
     /// The running container of a replica such as `shop/web.1`.
     ///
     /// # Errors
-    /// It does not run on this host.
+    /// The replica is not running on this host.
     pub fn container(&self, replica: &str) -> Result<Container, String> {
         let id = self.docker(&["ps", "--quiet", "--filter", &format!("label=dunlin.replica={replica}")])?;
         let id = id.lines().next().ok_or_else(|| format!("{replica} does not run on {}", self.name))?;
-        Container::read(&self.docker(&["inspect", id])?).ok_or_else(|| format!("{replica} has ended"))
+        Container::read(&self.docker(&["inspect", id])?).ok_or_else(|| format!("{replica} has exited"))
     }
 
     /// The processes on this host outside containers, each with its command line.
@@ -228,8 +230,8 @@ impl Host {
 
     /// Kills the agent, the engine and all workloads. It does not panic, since a failed test calls it too.
     pub(super) fn kill_everything(&mut self) {
-        end(&mut self.agent, Signal::SIGKILL);
-        end(&mut self.engine, Signal::SIGKILL);
+        stop_child(&mut self.agent, Signal::SIGKILL);
+        stop_child(&mut self.engine, Signal::SIGKILL);
         for _ in 0..500 {
             let members = |group: &PathBuf| fs::read_to_string(group.join("cgroup.procs")).unwrap_or_default();
             let contained: String = self.cgroups().iter().map(members).collect();
@@ -247,16 +249,16 @@ impl Drop for Host {
     fn drop(&mut self) {
         self.kill_everything();
         self.cgroups().into_iter().for_each(|group| _ = fs::remove_dir(group));
-        may("ip", &["netns", "del", &self.namespace]);
+        run_best_effort("ip", &["netns", "del", &self.namespace]);
     }
 }
 
-/// Reads process ids, one a line. A control group lists a process of another PID namespace as 0.
+/// Parses process ids, one per line. A control group lists a process of another PID namespace as 0.
 fn pids(lines: &str) -> impl Iterator<Item = Pid> {
     lines.lines().filter_map(|line| line.parse().ok()).filter(|pid| *pid > 1).map(Pid::from_raw)
 }
 
-fn end(child: &mut Option<Child>, signal: Signal) {
+fn stop_child(child: &mut Option<Child>, signal: Signal) {
     if let Some(mut child) = child.take() {
         let _gone = kill(Pid::from_raw(child.id().cast_signed()), signal);
         let _ended = child.wait();

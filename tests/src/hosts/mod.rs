@@ -1,7 +1,7 @@
 //! Hosts with a container engine each, for tests of the service network.
 //!
-//! A host is a network namespace with its own `dockerd` and its own agent. A further namespace is the switch between them
-//! and their default gateway. Nothing touches the network of the machine itself.
+//! A host is a network namespace with its own `dockerd` and its own agent. One more namespace is the switch between
+//! them and their default gateway. Nothing touches the network of the machine itself.
 
 mod container;
 mod host;
@@ -17,18 +17,18 @@ use tempfile::TempDir;
 pub use container::Container;
 pub use host::Host;
 
-use crate::cluster::{PATIENCE, text};
-use crate::env::{has_namespaces, has_program, left_out};
-use crate::netns::{may, must, tun};
+use crate::cluster::{TIMEOUT, text};
+use crate::env::{has_namespaces, has_program, skip_test};
+use crate::netns::{run_best_effort, run_checked, tun};
 use crate::wait::until;
 
 /// The address of the hosts' default gateway. It stands for everything outside the cluster.
 pub const GATEWAY: Ipv4Addr = Ipv4Addr::new(10, 79, 0, 254);
 
-/// Keeps the sets of one test process apart.
+/// A counter that makes namespace names unique within a test process.
 static SETS: AtomicU8 = AtomicU8::new(0);
 
-/// A set of hosts. Dropping it ends their processes and removes their namespaces and files.
+/// A set of hosts. Dropping it kills their processes and removes their namespaces and files.
 #[derive(Debug)]
 pub struct Hosts {
     /// The hosts, named `h1`, `h2` and so on.
@@ -38,13 +38,13 @@ pub struct Hosts {
     root: TempDir,
 }
 
-/// True if this machine can run [`Hosts`]. If not, it notes the test as left out.
+/// True if this machine can run [`Hosts`]. If not, it records the test as skipped.
 #[must_use]
 pub fn can_run(test: &str) -> bool {
     let has_programs = ["dockerd", "docker", "nft", "iptables", "nsenter", "busybox"].into_iter().all(has_program);
     let can = has_namespaces() && has_programs && Path::new("/dev/net/tun").exists();
     if !can {
-        left_out(test, "it needs root, /dev/net/tun, dockerd, nft, iptables and busybox");
+        skip_test(test, "it needs root, /dev/net/tun, dockerd, nft, iptables and busybox");
     }
     can
 }
@@ -53,22 +53,22 @@ impl Hosts {
     /// Starts this many hosts with their engines, and no agent yet.
     ///
     /// # Panics
-    /// If an engine does not come up.
+    /// If an engine does not start.
     #[must_use]
     pub fn new(count: u8) -> Self {
         let tag = format!("dunlin-test-{}-{}", std::process::id(), SETS.fetch_add(1, Ordering::Relaxed));
         let root = TempDir::with_prefix("dunlin-hosts-").expect("a temporary directory");
         let mut hosts = Self { all: Vec::new(), switch: format!("{tag}-switch"), token: String::new(), root };
         let switch = hosts.switch.clone();
-        must("ip", &["netns", "add", &switch]);
-        must("ip", &["-n", &switch, "link", "add", "br0", "up", "type", "bridge"]);
-        must("ip", &["-n", &switch, "addr", "add", &format!("{GATEWAY}/24"), "dev", "br0"]);
+        run_checked("ip", &["netns", "add", &switch]);
+        run_checked("ip", &["-n", &switch, "link", "add", "br0", "up", "type", "bridge"]);
+        run_checked("ip", &["-n", &switch, "addr", "add", &format!("{GATEWAY}/24"), "dev", "br0"]);
         for number in 1..=count {
             hosts.all.push(Host::new(&tag, number, hosts.root.path()));
             hosts.all.last_mut().expect("the new host").boot(&switch);
         }
         for host in &hosts.all {
-            until("an engine", PATIENCE, || host.docker(&["version"]).map_err(|_| host.engine_log()));
+            until("an engine", TIMEOUT, || host.docker(&["version"]).map_err(|_| host.engine_log()));
         }
         hosts
     }
@@ -76,7 +76,7 @@ impl Hosts {
     /// Imports a tar archive of a file tree as an image into every engine.
     ///
     /// # Panics
-    /// If an engine refuses.
+    /// If an engine rejects the archive.
     pub fn import(&self, name: &str, tree: &Path) {
         let tree = &tree.display().to_string();
         std::thread::scope(|scope| {
@@ -89,14 +89,15 @@ impl Hosts {
     /// Gives every engine the image `busybox`.
     ///
     /// # Panics
-    /// Without a static busybox.
+    /// If this machine has no static busybox.
     pub fn import_busybox(&self) {
         let tree = self.root.path().join("busybox.tar");
         std::fs::write(&tree, dunlin_test_host::engine::busybox_tree().expect("busybox")).expect("a file");
         self.import("busybox", &tree);
     }
 
-    /// Makes a cluster at the first host and starts all agents. `init` and `agent` are further arguments of those commands.
+    /// Creates a cluster at the first host and starts all agents. `init` and `agent` are extra arguments for those two
+    /// commands.
     ///
     /// # Panics
     /// If the nodes do not find each other in time.
@@ -108,7 +109,7 @@ impl Hosts {
             self.start_agent(n, agent);
         }
         for host in &self.all {
-            until("all nodes alive", PATIENCE, || {
+            until("all nodes alive", TIMEOUT, || {
                 let rows = host.json(&["nodes"])?;
                 let has_engine =
                     |row: &&Value| row["state"] == "alive" && row["drivers"].to_string().contains("docker");
@@ -145,9 +146,9 @@ impl Hosts {
         let mut args = vec!["deploy", "--stack", stack, "--wait", "--timeout", "240"];
         args.extend(files.iter().flat_map(|file| ["-f", file.to_str().expect("a readable path")]));
         let Output { status, stdout, stderr } = self.all[0].dunlin(&args);
-        let said = text(&stdout) + &text(&stderr);
-        assert!(status.success(), "{said}\n{}", text(&self.all[0].dunlin(&["ps"]).stdout));
-        said
+        let output = text(&stdout) + &text(&stderr);
+        assert!(status.success(), "{output}\n{}", text(&self.all[0].dunlin(&["ps"]).stdout));
+        output
     }
 
     /// Deploys the text of one Compose file as [`Self::deploy_files`] does.
@@ -157,7 +158,7 @@ impl Hosts {
 
     /// Plugs a host's cable in, or pulls it.
     pub fn set_link(&self, n: usize, is_up: bool) {
-        must("ip", &["-n", &self.switch, "link", "set", &self.all[n].name, if is_up { "up" } else { "down" }]);
+        run_checked("ip", &["-n", &self.switch, "link", "set", &self.all[n].name, if is_up { "up" } else { "down" }]);
     }
 
     /// Cuts a host's link and kills everything on it, as a power cut does.
@@ -169,7 +170,7 @@ impl Hosts {
     /// Runs `work` at the gateway. Sockets that it opens stay there.
     ///
     /// # Errors
-    /// Those of `work`.
+    /// Any error of `work`.
     pub fn at_gateway<T: Send>(&self, work: impl FnOnce() -> std::io::Result<T> + Send) -> std::io::Result<T> {
         tun::within(&self.switch, work)
     }
@@ -181,6 +182,6 @@ impl Drop for Hosts {
             self.all.iter().for_each(|host| eprintln!("--- the agent of {}\n{}", host.name, host.log()));
         }
         self.all.clear();
-        may("ip", &["netns", "del", &self.switch]);
+        run_best_effort("ip", &["netns", "del", &self.switch]);
     }
 }

@@ -1,9 +1,9 @@
-//! The network as a program: it reads what hosts send from their TUN devices, holds each packet for a time drawn from the
-//! scenario's table, and hands it to the host that it is for. The kernel here has no `netem`.
+//! A network in user space, for kernels without `netem`. It reads packets from the hosts' TUN devices, delays each by a
+//! time drawn from the scenario's latency table, and delivers it to its destination.
 //!
-//! As in the simulator, packets of membership overtake each other, while what goes over links keeps its order: two QUIC
-//! packets of one pair of hosts arrive as they were sent. Loss is not made here (iptables does that). The observer, who asks
-//! from outside, is never delayed. One thread does all, so that nothing is ordered by chance.
+//! As in the simulator, membership packets may overtake each other, while QUIC packets between a pair of hosts keep
+//! their order. Packet loss is left to iptables. Packets to and from the observer (the test process) are never delayed.
+//! A single thread does all the work, so thread scheduling cannot reorder packets.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -20,40 +20,40 @@ use dunlin_sim::Conditions;
 use nix::poll::{PollFd, PollFlags, ppoll};
 use nix::sys::time::TimeSpec;
 
-/// How long it may take to notice that it shall end, or that conditions changed.
-const LOOK: Duration = Duration::from_millis(50);
-/// Largest packet of a device with the usual MTU.
+/// The longest time that the relay takes to notice a stop request or new conditions.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The buffer size for one packet. It exceeds the usual MTU.
 const MTU: usize = 2_048;
 /// The observer's last octet.
 pub(super) const OBSERVER: u8 = 254;
 
-/// What the relay has done, to prove that it bites.
+/// Counters that prove that the relay's faults took effect.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Relayed {
+pub struct RelayCounters {
     /// Packets between hosts.
     pub packets: u64,
-    /// How long they were to be held, all together.
+    /// The total delay that the conditions called for.
     pub held: Duration,
-    /// How much longer they were, all together: what this machine adds.
+    /// The total delay beyond that, which this machine added.
     pub late: Duration,
-    /// Sent twice.
+    /// Packets that were delivered twice.
     pub doubled: u64,
-    /// Held back beyond their latency, so that others overtook them.
+    /// Packets that got an extra delay so that others overtake them.
     pub held_back: u64,
-    /// Thrown away because their way is cut.
+    /// Packets that were dropped by a partition.
     pub cut: u64,
-    /// For nobody here.
+    /// Packets for an unknown destination.
     pub stray: u64,
 }
 
-impl Relayed {
-    /// How late a packet was on average.
+impl RelayCounters {
+    /// The mean delay that this machine added to a packet.
     #[must_use]
     pub fn mean_late(&self) -> Duration {
         self.late.checked_div(u32::try_from(self.packets).unwrap_or(u32::MAX)).unwrap_or_default()
     }
 
-    /// How long a packet was to be held on average.
+    /// The mean delay that the conditions called for.
     #[must_use]
     pub fn mean_held(&self) -> Duration {
         self.held.checked_div(u32::try_from(self.packets).unwrap_or(u32::MAX)).unwrap_or_default()
@@ -64,16 +64,16 @@ impl Relayed {
 struct Shared {
     stop: AtomicBool,
     conditions: Mutex<Conditions>,
-    /// Ways that are cut: from whom, to whom.
+    /// The blocked directions, as (sender, receiver).
     cut: Mutex<BTreeSet<(u8, u8)>>,
-    done: Mutex<Relayed>,
+    counters: Mutex<RelayCounters>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The relay of one network; ends when dropped.
+/// The relay of one network. Dropping it stops the thread.
 #[derive(Debug)]
 pub(super) struct Relay {
     shared: Arc<Shared>,
@@ -81,13 +81,13 @@ pub(super) struct Relay {
 }
 
 impl Relay {
-    /// Relays between devices, given by the last octet of their host's address.
+    /// Starts relaying between devices. Each is keyed by the last octet of its host's address.
     pub(super) fn start(devices: BTreeMap<u8, File>, conditions: Conditions, seed: u64) -> Self {
         let shared = Arc::new(Shared {
             stop: AtomicBool::new(false),
             conditions: Mutex::new(conditions),
             cut: Mutex::default(),
-            done: Mutex::default(),
+            counters: Mutex::default(),
         });
         let switch = Switch {
             shared: Arc::clone(&shared),
@@ -97,30 +97,30 @@ impl Relay {
             waiting: BTreeMap::new(),
             sequence: 0,
             last: BTreeMap::new(),
-            done: Relayed::default(),
+            counters: RelayCounters::default(),
         };
         let thread = std::thread::Builder::new().name("relay".to_owned()).spawn(move || switch.run());
         Self { shared, thread: Some(thread.expect("a thread")) }
     }
 
-    /// Other conditions from now on, for packets that are still to come.
+    /// Changes the conditions for future packets.
     pub(super) fn set(&self, conditions: Conditions) {
         *lock(&self.shared.conditions) = conditions;
     }
 
-    /// Nothing goes these ways any more, from now on.
+    /// Blocks the given (sender, receiver) directions.
     pub(super) fn cut(&self, ways: impl Iterator<Item = (u8, u8)>) {
         lock(&self.shared.cut).extend(ways);
     }
 
-    /// All ways to and from a host are free again.
+    /// Unblocks all directions to and from a host.
     pub(super) fn heal_around(&self, host: u8) {
         lock(&self.shared.cut).retain(|(from, to)| *from != host && *to != host);
     }
 
-    /// What it has done so far, up to a moment ago.
-    pub(super) fn done(&self) -> Relayed {
-        *lock(&self.shared.done)
+    /// The counters as of the relay's last loop iteration.
+    pub(super) fn counters(&self) -> RelayCounters {
+        *lock(&self.shared.counters)
     }
 }
 
@@ -133,25 +133,25 @@ impl Drop for Relay {
     }
 }
 
-/// A packet on its way.
-struct Held {
+/// A packet in flight.
+struct InFlight {
     to: usize,
     bytes: Vec<u8>,
-    /// Whether its lateness counts: it went from host to host, and is no copy.
+    /// True if its lateness is counted: it goes from host to host and is no duplicate.
     counted: bool,
 }
 
-/// The relay's own thread.
+/// The state of the relay's thread.
 struct Switch {
     shared: Arc<Shared>,
     devices: Vec<(u8, File)>,
     rng: Rng,
     due: BinaryHeap<Reverse<(Instant, u64)>>,
-    waiting: BTreeMap<u64, Held>,
+    waiting: BTreeMap<u64, InFlight>,
     sequence: u64,
-    /// When the last QUIC packet from one host to another arrives: later ones must not overtake it.
+    /// The delivery time of the last QUIC packet for each pair of hosts. Later packets must not overtake it.
     last: BTreeMap<(u8, u8), Instant>,
-    done: Relayed,
+    counters: RelayCounters,
 }
 
 impl Switch {
@@ -163,14 +163,14 @@ impl Switch {
                 self.read(index, &conditions);
             }
             self.deliver();
-            *lock(&self.shared.done) = self.done;
+            *lock(&self.shared.counters) = self.counters;
         }
     }
 
-    /// Sleeps until something comes or is due; which devices have something.
+    /// Sleeps until a packet arrives or is due. Returns the indexes of the readable devices.
     fn wait(&self) -> Vec<usize> {
         let next = self.due.peek().map(|Reverse((at, _))| at.saturating_duration_since(Instant::now()));
-        let pause = next.unwrap_or(LOOK).min(LOOK);
+        let pause = next.unwrap_or(POLL_INTERVAL).min(POLL_INTERVAL);
         let mut polled: Vec<PollFd<'_>> =
             self.devices.iter().map(|(_, file)| PollFd::new(file.as_fd(), PollFlags::POLLIN)).collect();
         if ppoll(&mut polled, Some(TimeSpec::from_duration(pause)), None).is_err() {
@@ -186,28 +186,28 @@ impl Switch {
             let from = *from;
             let Ok(length) = file.read(&mut buffer) else { return };
             let bytes = buffer.get(..length).unwrap_or_default();
-            self.take(from, bytes, conditions);
+            self.route(from, bytes, conditions);
         }
     }
 
-    /// A packet leaves a host.
-    fn take(&mut self, from: u8, bytes: &[u8], conditions: &Conditions) {
+    /// Schedules the delivery of a packet that a host sent, or drops it.
+    fn route(&mut self, from: u8, bytes: &[u8], conditions: &Conditions) {
         let Some(to) = destination(bytes) else { return };
         let Some(index) = self.devices.iter().position(|(octet, _)| *octet == to) else {
-            self.done.stray += 1;
+            self.counters.stray += 1;
             return;
         };
         if lock(&self.shared.cut).contains(&(from, to)) {
-            self.done.cut += 1;
+            self.counters.cut += 1;
             return;
         }
         let now = Instant::now();
         if from == OBSERVER || to == OBSERVER {
-            return self.hold(now, Held { to: index, bytes: bytes.to_vec(), counted: false });
+            return self.hold(now, InFlight { to: index, bytes: bytes.to_vec(), counted: false });
         }
         let mut after = latency(conditions, &mut self.rng);
         if self.rng.chance(conditions.reorder) {
-            self.done.held_back += 1;
+            self.counters.held_back += 1;
             after += self.rng.below(10 * after);
         }
         let mut at = now + Duration::from_nanos(after);
@@ -216,17 +216,17 @@ impl Switch {
             at = at.max(*last);
             *last = at;
         }
-        self.done.packets += 1;
-        self.done.held += at - now;
-        self.hold(at, Held { to: index, bytes: bytes.to_vec(), counted: true });
+        self.counters.packets += 1;
+        self.counters.held += at - now;
+        self.hold(at, InFlight { to: index, bytes: bytes.to_vec(), counted: true });
         if self.rng.chance(conditions.duplicate) {
-            self.done.doubled += 1;
+            self.counters.doubled += 1;
             let again = now + Duration::from_nanos(latency(conditions, &mut self.rng));
-            self.hold(again, Held { to: index, bytes: bytes.to_vec(), counted: false });
+            self.hold(again, InFlight { to: index, bytes: bytes.to_vec(), counted: false });
         }
     }
 
-    fn hold(&mut self, at: Instant, held: Held) {
+    fn hold(&mut self, at: Instant, held: InFlight) {
         self.sequence += 1;
         self.due.push(Reverse((at, self.sequence)));
         self.waiting.insert(self.sequence, held);
@@ -241,7 +241,7 @@ impl Switch {
             self.due.pop();
             let Some(held) = self.waiting.remove(&number) else { continue };
             if held.counted {
-                self.done.late += now - at;
+                self.counters.late += now - at;
             }
             if let Some((_, file)) = self.devices.get_mut(held.to) {
                 // A full queue loses the packet, as a network does.
@@ -251,7 +251,7 @@ impl Switch {
     }
 }
 
-/// One draw from the table, as the simulator draws.
+/// Draws a latency from the table in the same way as the simulator.
 fn latency(conditions: &Conditions, rng: &mut Rng) -> u64 {
     let jitter = if conditions.jitter > 0 { rng.below(conditions.jitter) } else { 0 };
     let table = &conditions.latency;
@@ -269,7 +269,7 @@ fn destination(packet: &[u8]) -> Option<u8> {
     (packet.first()? >> 4 == 4).then(|| packet.get(19).copied()).flatten()
 }
 
-/// True for UDP whose first byte is QUIC's: sealed packets have its two highest bits clear.
+/// True for a QUIC packet. Sealed packets differ in that the two highest bits of their first byte are clear.
 fn is_quic(packet: &[u8]) -> bool {
     let payload = usize::from(packet.first().copied().unwrap_or(0) & 0xf) * 4 + 8;
     packet.get(9) == Some(&17) && packet.get(payload).is_some_and(|first| first & 0xc0 != 0)
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn only_udp_that_is_not_sealed_is_quic() {
+    fn is_quic_accepts_only_unsealed_udp() {
         let mut packet = vec![0; 40];
         (packet[0], packet[9], packet[19], packet[28]) = (0x45, 17, 7, 0x40);
         assert!(is_quic(&packet) && destination(&packet) == Some(7));

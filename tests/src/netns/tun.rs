@@ -1,5 +1,5 @@
-//! A TUN device inside a network namespace, held from outside: what the host sends is read here as IP packets, what is
-//! written here arrives at the host.
+//! A TUN device inside a network namespace, with its file held outside. Reading the file yields the IP packets that the
+//! host sends. Writing to it delivers packets to the host.
 
 use std::fs::File;
 use std::io::{Error, Result};
@@ -15,17 +15,17 @@ nix::ioctl_write_ptr_bad!(
     nix::libc::ifreq
 );
 
-/// Does something in a namespace: what it opens stays there.
+/// Runs `work` in a named network namespace. Sockets and devices that it opens stay there.
 ///
 /// # Errors
-/// Its own, or what the kernel refused.
+/// Any error of `work`, or the failure to enter the namespace.
 pub(crate) fn within<T: Send>(namespace: &str, work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
     within_file(&format!("/var/run/netns/{namespace}"), work)
 }
 
-/// Runs `work` in the network namespace that a file stands for.
+/// Runs `work` in the network namespace at `path`.
 pub(crate) fn within_file<T: Send>(path: &str, work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
-    // A thread of its own, since it stays in the namespace that it enters.
+    // Use a separate thread, because a thread stays in the namespace that it enters.
     std::thread::scope(|scope| {
         let thread = scope.spawn(move || {
             setns(File::open(path)?, CloneFlags::CLONE_NEWNET)?;
@@ -35,10 +35,10 @@ pub(crate) fn within_file<T: Send>(path: &str, work: impl FnOnce() -> Result<T> 
     })
 }
 
-/// Makes the device in a namespace (or in this one) and opens it; reads do not block.
+/// Creates the device in `namespace` (or in the current one) and opens it in non-blocking mode.
 ///
 /// # Errors
-/// What the kernel refused.
+/// The kernel's error.
 pub(super) fn open(namespace: Option<&str>, name: &str) -> Result<File> {
     let make = || {
         let file = File::options().read(true).write(true).custom_flags(nix::libc::O_NONBLOCK).open("/dev/net/tun")?;

@@ -1,5 +1,5 @@
-//! One run of a scenario on real agents by the clock: each step at the file's own moment, on a network that behaves as the
-//! file says. What is measured is what the simulator measures.
+//! A timed run of a scenario on real agents. Each step runs at its time in the file, on a network with the file's
+//! conditions. The run measures the same figures as the simulator.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -8,140 +8,150 @@ use dunlin_sim::Sample;
 use dunlin_sim::scenario::Scenario;
 
 use super::counts::Counts;
-use super::flock::Flock;
-use super::plan::{Deed, Step};
-use super::tell::{Done, Story, Told};
-use super::watch::{Agreement, Events, Stale, now_ms};
+use super::harness::Harness;
+use super::history::{Applied, EventFigures, History};
+use super::plan::{Operation, Step};
+use super::watch::{Agreement, Events, StaleAnswers, now_ms};
 use crate::cluster::Cluster;
-use crate::netns::{Lost, Network, Relayed};
+use crate::netns::{LossCounters, Network, RelayCounters};
 
-/// Between two looks at what is outstanding; the simulator's own.
-const LOOK: Duration = Duration::from_millis(50);
-/// How long a flock has been calm when the clock starts: exchanges of views and first syncs are over.
-const CALM: Duration = Duration::from_secs(10);
+/// The polling interval for pending measurements. The simulator uses the same one.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How long the cluster idles before the clock starts, so that view exchanges and first syncs are over.
+const IDLE_BEFORE_START: Duration = Duration::from_secs(10);
 
-/// What one run showed.
+/// The measurements of one run on real agents.
 #[derive(Clone, Debug, Default)]
-pub struct Real {
-    /// From the events.
-    pub told: Told,
-    /// From a change of who is there to everyone knowing it.
+pub struct RealRun {
+    /// The figures that come from the agents' events.
+    pub figures: EventFigures,
+    /// Times from a membership change until all nodes know of it.
     pub membership: Vec<Sample>,
-    /// From a write or a heal to equal states.
+    /// Times from a write or a heal until all states are equal.
     pub state: Vec<Sample>,
-    /// From a host's death to its address going from an observer's answers.
+    /// Times from a host's death until an observer's DNS answers no longer contain its address.
     pub dns_stale_ms: Vec<u64>,
-    /// What all agents put out.
+    /// The agents' counters over the run.
     pub counts: Counts,
-    /// Bytes that each node sent in a second, headers included.
+    /// Bytes that each node sent per second, headers included.
     pub bytes_per_node_s: Vec<u64>,
-    /// What the relay did.
-    pub relayed: Relayed,
-    /// What iptables threw away.
-    pub lost: Lost,
+    /// The relay's counters.
+    pub relayed: RelayCounters,
+    /// The packet loss that iptables caused.
+    pub lost: LossCounters,
 }
 
-/// Runs it.
+/// Runs the steps on a new cluster of `nodes` agents.
 ///
 /// # Panics
-/// If the flock does not come up, a step does not bite, or a promise is broken in the end.
+/// If the cluster does not form, a step has no effect, or an invariant is violated at the end.
 #[must_use]
-pub fn run(scenario: &Scenario, steps: &[Step], nodes: u8, seed: u64) -> Real {
-    let network = Network::relayed(nodes, scenario.network.clone(), seed);
+pub fn run(scenario: &Scenario, steps: &[Step], nodes: u8, seed: u64) -> RealRun {
+    let network = Network::with_relay(nodes, scenario.network.clone(), seed);
     let (cpus, memory) = (scenario.capacity.cpu_milli / 1_000, scenario.capacity.memory_bytes >> 20);
     let cluster = Cluster::with(nodes, Some(network), [&cpus.to_string(), &format!("{memory}M")]);
-    let mut flock = Flock::new(cluster, scenario.clone());
-    let mut run =
-        Clock { events: Events::default(), done: Vec::new(), stale: Stale::default(), agree: Agreement::default() };
-    run.events.follow(&flock);
-    flock.begin();
-    run.pass(&mut flock, Instant::now() + CALM);
+    let mut harness = Harness::new(cluster, scenario.clone());
+    let mut run = TimedRun {
+        events: Events::default(),
+        done: Vec::new(),
+        stale: StaleAnswers::default(),
+        agree: Agreement::default(),
+    };
+    run.events.follow(&harness);
+    harness.start();
+    run.wait_until(&mut harness, Instant::now() + IDLE_BEFORE_START);
 
-    let (before, lost) = (Counts::of(&flock), flock.cluster.network.as_ref().map(Network::lost).unwrap_or_default());
+    let (before, lost) =
+        (Counts::of(&harness), harness.cluster.network.as_ref().map(Network::loss_counters).unwrap_or_default());
     let (start, start_ms) = (Instant::now(), now_ms());
     for step in steps {
-        run.pass(&mut flock, start + step.at);
-        run.step(&mut flock, &step.deed);
+        run.wait_until(&mut harness, start + step.at);
+        run.step(&mut harness, &step.operation);
     }
     let end = Duration::from_nanos(scenario.end);
-    run.pass(&mut flock, start + end);
-    let mut real = run.result(&flock, start_ms);
-    real.counts = Counts::of(&flock).since(&before);
+    run.wait_until(&mut harness, start + end);
+    let mut real = run.result(&harness, start_ms);
+    real.counts = Counts::of(&harness).since(&before);
     real.bytes_per_node_s = real.counts.bytes.iter().map(|bytes| bytes / end.as_secs().max(1)).collect();
-    if let Some(network) = &flock.cluster.network {
-        (real.relayed, real.lost) = (network.relay(), network.lost());
-        real.lost = Lost { lost: real.lost.lost - lost.lost, came: real.lost.came - lost.came };
+    if let Some(network) = &harness.cluster.network {
+        (real.relayed, real.lost) = (network.relay(), network.loss_counters());
+        real.lost = LossCounters { lost: real.lost.lost - lost.lost, received: real.lost.received - lost.received };
     }
-    flock.settle("the end");
+    harness.settle("the end");
     real
 }
 
-/// What is under way in a run.
-struct Clock {
+/// The state of a timed run.
+struct TimedRun {
     events: Events,
-    done: Vec<Done>,
-    stale: Stale,
+    done: Vec<Applied>,
+    stale: StaleAnswers,
     agree: Agreement,
 }
 
-impl Clock {
-    /// Lets time pass, and looks at what is outstanding.
-    fn pass(&mut self, flock: &mut Flock, end: Instant) {
+impl TimedRun {
+    /// Waits until `end`, and polls the pending measurements meanwhile.
+    fn wait_until(&mut self, harness: &mut Harness, end: Instant) {
         while let Some(left) = end.checked_duration_since(Instant::now()).filter(|left| !left.is_zero()) {
             let began = Instant::now();
-            let wakes = flock.wake();
-            if self.stale.is_open() {
-                self.stale.look(flock);
+            let wakes = harness.wake();
+            if self.stale.is_pending() {
+                self.stale.poll(harness);
             }
-            if self.agree.is_open() {
-                self.agree.look(flock);
+            if self.agree.is_pending() {
+                self.agree.poll(harness);
             }
-            let busy = self.stale.is_open() || self.agree.is_open() || wakes.is_some();
-            let pause = if busy { LOOK.saturating_sub(began.elapsed()) } else { LOOK * 4 };
+            let busy = self.stale.is_pending() || self.agree.is_pending() || wakes.is_some();
+            let pause = if busy { POLL_INTERVAL.saturating_sub(began.elapsed()) } else { POLL_INTERVAL * 4 };
             std::thread::park_timeout(pause.min(left));
         }
     }
 
-    fn step(&mut self, flock: &mut Flock, deed: &Deed) {
-        let done = flock.act(deed);
+    fn step(&mut self, harness: &mut Harness, operation: &Operation) {
+        let done = harness.apply(operation);
         let at_ms = done.at_ms;
-        match &done.deed {
-            Deed::CrashHosts(hosts) => {
-                self.stale.died(flock, hosts, &flock.services(), at_ms);
+        match &done.operation {
+            Operation::CrashHosts(hosts) => {
+                self.stale.watch_dead_hosts(harness, hosts, &harness.services(), at_ms);
                 self.agree.members_changed(at_ms);
             }
-            Deed::CrashAgents(_) | Deed::Partition(_) | Deed::Mute(_) => self.agree.members_changed(at_ms),
-            Deed::Restart => {
+            Operation::CrashAgents(_) | Operation::Partition(_) | Operation::Mute(_) => {
+                self.agree.members_changed(at_ms)
+            }
+            Operation::Restart => {
                 self.stale.close();
-                self.events.follow(flock);
+                self.events.follow(harness);
                 self.agree.members_changed(at_ms);
             }
-            Deed::Heal => {
+            Operation::Heal => {
                 self.agree.members_changed(at_ms);
                 self.agree.state_changed(at_ms);
             }
-            Deed::Deploy { .. } | Deed::Scale { .. } | Deed::Remove => self.agree.state_changed(at_ms),
-            Deed::CrashBusyHosts(_) | Deed::KillProcesses(_) | Deed::Pause(..) | Deed::Network(_) => {}
+            Operation::Deploy { .. } | Operation::Scale { .. } | Operation::Remove => self.agree.state_changed(at_ms),
+            Operation::CrashBusyHosts(_)
+            | Operation::KillProcesses(_)
+            | Operation::Pause(..)
+            | Operation::Network(_) => {}
         }
         self.done.push(done);
     }
 
-    fn result(&mut self, flock: &Flock, start_ms: u64) -> Real {
-        let names: Vec<String> = flock.cluster.nodes.iter().map(|node| node.name.clone()).collect();
-        let replicas: BTreeSet<String> = flock.replicas().collect();
+    fn result(&mut self, harness: &Harness, start_ms: u64) -> RealRun {
+        let names: Vec<String> = harness.cluster.nodes.iter().map(|node| node.name.clone()).collect();
+        let replicas: BTreeSet<String> = harness.replicas().collect();
         let seen = self.events.all();
-        let story = Story { seen: &seen, done: &self.done, names: &names, replicas: &replicas, start_ms };
-        Real {
-            told: story.told(),
+        let history = History { seen: &seen, done: &self.done, names: &names, replicas: &replicas, start_ms };
+        RealRun {
+            figures: history.figures(),
             membership: samples(&self.agree.members, start_ms),
             state: samples(&self.agree.state, start_ms),
             dns_stale_ms: std::mem::take(&mut self.stale.gone),
-            ..Real::default()
+            ..RealRun::default()
         }
     }
 }
 
-/// Spans of time as samples, counted from the start.
+/// Converts time spans to samples, with times relative to the start.
 fn samples(spans: &[(u64, u64)], start_ms: u64) -> Vec<Sample> {
     let seconds = |ms: u64| Duration::from_millis(ms).as_secs_f64();
     let sample = |(from, to): &(u64, u64)| Sample { at_s: seconds(to - start_ms), value_s: seconds(to - from) };

@@ -1,23 +1,23 @@
-//! The agents' own counters, read together: those of boots that were ended here are added to those that run.
+//! Sums the agents' own counters, including those of agents that the harness has killed.
 
 use serde_json::Value;
 
-use super::flock::Flock;
-use crate::ask;
-use crate::cluster::PATIENCE;
+use super::harness::Harness;
+use crate::cluster::TIMEOUT;
+use crate::query;
 use crate::wait::until;
 
 /// IP and UDP headers of a datagram, which the simulator counts too.
 const HEADERS: u64 = 28;
 
-/// What all agents have put out up to a moment.
+/// The totals of all agents at one moment.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Counts {
-    /// Packets of membership.
+    /// Membership packets.
     pub packets: u64,
     /// Frames over links.
     pub frames: u64,
-    /// Syncs begun.
+    /// Syncs started.
     pub syncs: u64,
     /// Commands to drivers.
     pub driver_commands: u64,
@@ -26,14 +26,15 @@ pub struct Counts {
 }
 
 impl Counts {
-    /// Now.
+    /// Reads the current totals.
     ///
     /// # Panics
-    /// If an agent that runs does not answer.
+    /// If a running agent does not reply.
     #[must_use]
-    pub fn of(flock: &Flock) -> Self {
-        let status = |n| until("an agent's status", PATIENCE, || ask::agent(&flock.cluster, n, "status"));
-        let all: Vec<Value> = flock.up().into_iter().map(status).chain(flock.past.iter().cloned()).collect();
+    pub fn of(harness: &Harness) -> Self {
+        let status = |n| until("an agent's status", TIMEOUT, || query::agent(&harness.cluster, n, "status"));
+        let all: Vec<Value> =
+            harness.up().into_iter().map(status).chain(harness.past_statuses.iter().cloned()).collect();
         let number = |status: &Value, at: &str| status.pointer(at).and_then(Value::as_u64).unwrap_or(0);
         let total = |at: &str| all.iter().map(|status| number(status, at)).sum();
         let bytes_of = |name: &str| {
@@ -46,11 +47,11 @@ impl Counts {
             frames: total("/counts/frames"),
             syncs: total("/counts/syncs"),
             driver_commands: total("/counts/driver_commands"),
-            bytes: flock.cluster.nodes.iter().map(|node| bytes_of(&node.name)).collect(),
+            bytes: harness.cluster.nodes.iter().map(|node| bytes_of(&node.name)).collect(),
         }
     }
 
-    /// What has come since.
+    /// The increase since `before`.
     #[must_use]
     pub fn since(&self, before: &Self) -> Self {
         let grown = |after: u64, before: u64| after.saturating_sub(before);

@@ -1,21 +1,27 @@
-//! The simulator's scenario files against real agents.
+//! Runs the simulator's scenario files against real agents.
 //!
-//! Two ways: untimed, each step as soon as the flock has settled after the one before, for the promises (`settle`); and by
-//! the clock, each step at the file's own moment on a network that behaves as the file says, for the figures (`clock`), which
-//! are then held against those of the simulator (`simulate`, `report`).
+//! There are two modes:
 //!
-//! Divergences from the simulated run, on purpose: hosts are network namespaces of one machine; the victims are the last
-//! hosts and never the first, at which the harness asks; every flock has been up for long when the clock starts, which is the
-//! simulator's start `joined`, or `running` where the file says so.
+//! - Untimed (`settle`): each step runs as soon as the cluster has settled after the previous one. This checks the
+//!   invariants.
+//! - Timed (`clock`): each step runs at its time in the file, on a network with the file's conditions. This yields
+//!   figures, which are compared with the simulator's (`simulate`, `report`).
 //!
-//! Reading order: `plan`, `flock`, `settle`; `watch`, `counts`, `tell`, `clock`; `simulate`, `report`.
+//! A real run differs from a simulated one on purpose:
+//!
+//! - Hosts are network namespaces of one machine.
+//! - Faults hit the last hosts and never the first, because the harness queries the first.
+//! - The cluster is already up when the clock starts. That matches the simulator's start `joined`, or `running` if the
+//!   file says so.
+//!
+//! Reading order: `plan`, `harness`, `settle`; `watch`, `counts`, `history`, `clock`; `simulate`, `report`.
 
 pub mod clock;
 pub mod counts;
-pub mod flock;
+pub mod harness;
+pub mod history;
 pub mod plan;
 pub mod report;
 mod settle;
 pub mod simulate;
-pub mod tell;
 pub mod watch;

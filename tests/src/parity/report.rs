@@ -1,56 +1,56 @@
-//! Both sides beside each other: distributions, the ratio of their medians, and a verdict by one table of limits.
+//! Compares simulated and real figures: their distributions, the ratio of their medians, and a verdict.
 
 use dunlin_sim::Sample;
 use dunlin_sim::cli::Outcome;
 use serde_json::{Value, json};
 
-use super::clock::Real;
-use super::plan::{Deed, Step};
+use super::clock::RealRun;
+use super::plan::{Operation, Step};
 
-/// How far apart two medians may lie. Within `apart` of each other, in the figure's own unit, they are equal whatever their
-/// ratio: below that, one looks at the resolution of the measurement.
+/// How far two medians may differ. If they are within `apart` (in the figure's unit), they count as equal whatever
+/// their ratio, because that is the resolution of the measurement.
 #[derive(Clone, Copy, Debug)]
 pub struct Limit {
-    /// Their ratio is at most `1 + ratio`, either way.
+    /// The larger median is at most `1 + ratio` times the smaller one.
     ratio: f64,
     apart: f64,
 }
 
-/// A figure: its name in the simulator's report, where it is found on each side, and how far apart the sides may lie.
+/// A figure: its name in the simulator's report, its limit, and how to extract it from each side.
 struct Figure {
     name: &'static str,
     limit: Limit,
     why: &'static str,
     simulated: fn(&Outcome, &[Step]) -> Vec<f64>,
-    real: fn(&Real, &[Step]) -> Vec<f64>,
+    real: fn(&RealRun, &[Step]) -> Vec<f64>,
 }
 
-/// Samples of what began with a step; the simulator's start has no counterpart here.
+/// The samples that started at any step. The simulator's initial convergence has no real counterpart.
 fn times(list: &[Sample], steps: &[Step]) -> Vec<f64> {
     after(list, steps, |_| true)
 }
 
-/// Samples of what began with such a step.
-fn after(list: &[Sample], steps: &[Step], which: fn(&Deed) -> bool) -> Vec<f64> {
+/// The samples that started at a step that `which` accepts.
+fn after(list: &[Sample], steps: &[Step], which: fn(&Operation) -> bool) -> Vec<f64> {
     let is_it = |sample: &&Sample| {
         // The step took effect a little later than it was due.
         let began = sample.at_s - sample.value_s + 0.001;
-        steps.iter().rev().find(|step| step.at.as_secs_f64() <= began).is_some_and(|step| which(&step.deed))
+        steps.iter().rev().find(|step| step.at.as_secs_f64() <= began).is_some_and(|step| which(&step.operation))
     };
     list.iter().filter(is_it).map(|sample| sample.value_s).collect()
 }
 
-/// Samples of what began with the death of a host, and not later with something else that ended.
-fn of_a_death(list: &[Sample], steps: &[Step]) -> Vec<f64> {
-    let died = |step: &&Step| matches!(step.deed, Deed::CrashHosts(_) | Deed::CrashBusyHosts(_));
+/// The samples that started at a host's death, and not at some later exit.
+fn after_host_death(list: &[Sample], steps: &[Step]) -> Vec<f64> {
+    let died = |step: &&Step| matches!(step.operation, Operation::CrashHosts(_) | Operation::CrashBusyHosts(_));
     let deaths: Vec<f64> = steps.iter().filter(died).map(|step| step.at.as_secs_f64()).collect();
     let began_with_one = |sample: &&Sample| deaths.iter().any(|at| (sample.at_s - sample.value_s - at).abs() < 0.001);
     list.iter().filter(began_with_one).map(|sample| sample.value_s).collect()
 }
 
-/// Somebody comes or comes back, rather than goes.
-const fn brings_back(deed: &Deed) -> bool {
-    matches!(deed, Deed::Restart | Deed::Heal)
+/// True if the operation brings nodes back.
+const fn brings_back(operation: &Operation) -> bool {
+    matches!(operation, Operation::Restart | Operation::Heal)
 }
 
 fn seconds(ms: &[u64]) -> Vec<f64> {
@@ -66,47 +66,47 @@ const fn within(ratio: f64, apart: f64) -> Limit {
     Limit { ratio, apart }
 }
 
-/// The one table of limits.
+/// All figures and their limits.
 const FIGURES: [Figure; 14] = [
     Figure {
         name: "detect_s",
         limit: within(0.2, 0.1),
-        why: "the promise: a simulated detection is what users will see",
+        why: "the simulated detection time must predict what users see",
         simulated: |o, steps| times(&o.samples.detect, steps),
-        real: |r, _| seconds(&r.told.detect_ms),
+        real: |r, _| seconds(&r.figures.detect_ms),
     },
     Figure {
         name: "failover_s",
         limit: within(0.2, 0.1),
-        why: "the promise: a simulated failover is what users will see",
+        why: "the simulated failover time must predict what users see",
         simulated: |o, steps| times(&o.samples.failover, steps),
-        real: |r, _| seconds(&r.told.failover_ms),
+        real: |r, _| seconds(&r.figures.failover_ms),
     },
     Figure {
         name: "dns_stale_s",
         limit: within(0.35, 0.15),
-        why: "asked every 50 ms of one observer after the other",
-        simulated: |o, steps| of_a_death(&o.samples.dns_stale, steps),
+        why: "the observers are polled in turn every 50 ms",
+        simulated: |o, steps| after_host_death(&o.samples.dns_stale, steps),
         real: |r, _| seconds(&r.dns_stale_ms),
     },
     Figure {
         name: "membership_converge_s (gone)",
         limit: within(0.2, 0.25),
-        why: "one sample a step, the worst of all observers, seen every 50 ms",
-        simulated: |o, steps| after(&o.samples.membership_converge, steps, |deed| !brings_back(deed)),
-        real: |r, steps| after(&r.membership, steps, |deed| !brings_back(deed)),
+        why: "one sample per step: the slowest observer, polled every 50 ms",
+        simulated: |o, steps| after(&o.samples.membership_converge, steps, |operation| !brings_back(operation)),
+        real: |r, steps| after(&r.membership, steps, |operation| !brings_back(operation)),
     },
     Figure {
         name: "membership_converge_s (back)",
         limit: within(0.5, 1.0),
-        why: "starts and handshakes of all hosts, and a heal's stops and starts of workloads, share this machine's cores",
+        why: "all agent starts, handshakes and workload restarts share this machine's cores",
         simulated: |o, steps| after(&o.samples.membership_converge, steps, brings_back),
         real: |r, steps| after(&r.membership, steps, brings_back),
     },
     Figure {
         name: "state_converge_s",
         limit: within(1.0, 0.5),
-        why: "while replicas start, states are equal for moments between two changes; whether one is seen is chance",
+        why: "while replicas start, states are equal only briefly, and polling may miss that",
         simulated: |o, steps| times(&o.samples.state_converge, steps),
         real: |r, steps| times(&r.state, steps),
     },
@@ -115,40 +115,40 @@ const FIGURES: [Figure; 14] = [
         limit: within(1.0, 1.0),
         why: "all hosts share this machine's cores, and start all their workloads at once",
         simulated: |o, steps| times(&o.samples.deploy, steps),
-        real: |r, _| seconds(&r.told.deploy_ms),
+        real: |r, _| seconds(&r.figures.deploy_ms),
     },
     Figure {
         name: "false_positives",
         limit: within(0.0, 1.0),
         why: "none is promised without loss; with loss, single ones",
         simulated: |o, _| vec![number(o.false_positives)],
-        real: |r, _| vec![number(r.told.false_positives)],
+        real: |r, _| vec![number(r.figures.false_positives)],
     },
     Figure {
         name: "moves",
         limit: within(1.0, 2.0),
-        why: "hosts that are hit had more or fewer replicas (the harness hits the last of those that are busy, the simulator any); across a cut, each change of who started one last counts",
+        why: "the two sides crash different hosts; in a partition, every start on another node counts",
         simulated: |o, _| vec![number(o.moves)],
-        real: |r, _| vec![number(r.told.moves)],
+        real: |r, _| vec![number(r.figures.moves)],
     },
     Figure {
         name: "packets",
         limit: within(0.2, 20.0),
-        why: "probes come at a fixed rate; what rides on suspicion varies",
+        why: "probes come at a fixed rate; packets caused by suspicions vary",
         simulated: |o, _| vec![number(o.counts.packets)],
         real: |r, _| vec![number(r.counts.packets)],
     },
     Figure {
         name: "frames",
         limit: within(0.5, 600.0),
-        why: "records that change together are one frame or several; the first change of a world goes down all its new links",
+        why: "batching of records varies; a simulation's first change goes down all its new links",
         simulated: |o, _| vec![number(o.counts.frames)],
         real: |r, _| vec![number(r.counts.frames)],
     },
     Figure {
         name: "syncs",
         limit: within(1.0, 10.0),
-        why: "few; each begins when two roots happen to differ for long enough",
+        why: "syncs are rare: one starts only when two root hashes differ for long enough",
         simulated: |o, _| vec![number(o.counts.syncs)],
         real: |r, _| vec![number(r.counts.syncs)],
     },
@@ -173,27 +173,27 @@ fn median(mut list: Vec<u64>) -> u64 {
     list.get(list.len() / 2).copied().unwrap_or(0)
 }
 
-/// One figure of both sides.
+/// One figure, with the samples of both sides.
 #[derive(Clone, Debug)]
 pub struct Row {
-    /// Its name in the simulator's report.
+    /// The figure's name in the simulator's report.
     pub name: &'static str,
-    /// How far apart they may lie,
+    /// How far the medians may differ.
     pub limit: Limit,
-    /// and why not less.
+    /// Why the limit is not tighter.
     pub why: &'static str,
-    /// All samples of all runs, ascending.
+    /// The samples of all simulated runs, ascending.
     pub simulated: Vec<f64>,
-    /// The same.
+    /// The samples of all real runs, ascending.
     pub real: Vec<f64>,
 }
 
-/// What is thought of a row.
+/// The result of comparing a row's medians.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Verdict {
-    /// Nothing was measured on either side: the scenario has no such thing.
+    /// Neither side has samples: the figure does not apply to the scenario.
     Nothing,
-    /// Near enough.
+    /// Within the limit.
     Near,
     /// Beyond the limit, or measured on one side only.
     Far,
@@ -205,14 +205,14 @@ fn quantile(sorted: &[f64], percent: usize) -> Option<f64> {
 }
 
 impl Row {
-    /// Real over simulated, of the medians.
+    /// The real median divided by the simulated median.
     #[must_use]
     pub fn ratio(&self) -> Option<f64> {
         let (simulated, real) = (quantile(&self.simulated, 50)?, quantile(&self.real, 50)?);
         (simulated > 0.0).then(|| real / simulated)
     }
 
-    /// Near or far.
+    /// Compares the medians against the limit.
     #[must_use]
     pub fn verdict(&self) -> Verdict {
         match (quantile(&self.simulated, 50), quantile(&self.real, 50)) {
@@ -227,9 +227,9 @@ impl Row {
     }
 }
 
-/// Both sides of one scenario.
+/// Builds one row per figure from the runs of one scenario.
 #[must_use]
-pub fn compare(steps: &[Step], simulated: &[Outcome], real: &[Real]) -> Vec<Row> {
+pub fn compare(steps: &[Step], simulated: &[Outcome], real: &[RealRun]) -> Vec<Row> {
     let sorted = |mut list: Vec<f64>| {
         list.sort_by(f64::total_cmp);
         list
@@ -252,7 +252,7 @@ fn cell(value: Option<f64>) -> String {
     }
 }
 
-/// The table, for people.
+/// Renders the rows as a Markdown table.
 #[must_use]
 pub fn table(rows: &[Row]) -> String {
     let mut out =
@@ -272,7 +272,7 @@ pub fn table(rows: &[Row]) -> String {
     out
 }
 
-/// The document, for programs.
+/// Renders the rows as JSON.
 #[must_use]
 pub fn json(scenario: &str, nodes: u8, rows: &[Row]) -> Value {
     let side = |list: &[f64]| {
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn far_is_beyond_ratio_and_distance_and_what_one_side_lacks() {
+    fn verdict_is_far_beyond_both_limits_or_with_one_side_missing() {
         assert_eq!(row(&[2.0, 2.5, 3.0], &[2.1, 2.9, 9.0]).verdict(), Verdict::Near);
         assert_eq!(row(&[2.5], &[3.1]).verdict(), Verdict::Far);
         assert_eq!(row(&[3.1], &[2.5]).verdict(), Verdict::Far);

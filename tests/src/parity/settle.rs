@@ -1,40 +1,40 @@
-//! The untimed way to go through a scenario: each step comes as soon as the flock has settled after the one before. What must
-//! be true then is what the simulator's invariants demand in the end.
+//! An untimed run of a scenario. Each step runs as soon as the cluster has settled after the previous one. A settled
+//! cluster meets the invariants that the simulator checks at the end of a run.
 
 use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::flock::Flock;
+use super::harness::Harness;
 use super::plan::Step;
-use crate::cluster::PATIENCE;
+use crate::cluster::TIMEOUT;
 use crate::wait::until;
 
-impl Flock {
-    /// Goes through the steps in order and demands the promises after each; answers with what was done.
+impl Harness {
+    /// Applies the steps in order and checks the invariants after each. Returns a description of each step.
     ///
     /// # Panics
-    /// If a promise is broken.
+    /// If an invariant is violated.
     pub fn play(&mut self, steps: &[Step]) -> Vec<String> {
         let mut done = Vec::new();
         for step in steps {
-            done.push(format!("{:?}", self.act(&step.deed).deed));
+            done.push(format!("{:?}", self.apply(&step.operation).operation));
             self.settle(&done[done.len() - 1]);
         }
         done
     }
 
-    /// Each side of a cut settles by itself: members agree, states are equal, each replica runs once.
+    /// Waits until each side of a partition has settled: members agree, states are equal, each replica runs once.
     ///
     /// # Panics
-    /// With the promise that is broken, if that takes too long.
+    /// On timeout, with the invariant that is violated.
     pub fn settle(&self, after: &str) {
         for side in self.sides().iter().filter(|side| !side.is_empty()) {
-            until(&format!("{side:?} to settle after {after}"), PATIENCE * 2, || self.settled(side));
+            until(&format!("{side:?} to settle after {after}"), TIMEOUT * 2, || self.check_settled(side));
         }
     }
 
-    fn settled(&self, side: &BTreeSet<usize>) -> Result<(), String> {
+    fn check_settled(&self, side: &BTreeSet<usize>) -> Result<(), String> {
         let mut hashes = BTreeSet::new();
         for n in side {
             let node = &self.cluster.nodes[*n];
@@ -45,13 +45,13 @@ impl Flock {
             }
             hashes.insert(status["state_hash"].to_string());
             if self.deployed {
-                self.replicas_settled(*n)?;
+                self.check_replicas(*n)?;
             }
         }
         if hashes.len() == 1 { Ok(()) } else { Err(format!("P1: states differ: {hashes:?}")) }
     }
 
-    fn replicas_settled(&self, n: usize) -> Result<(), String> {
+    fn check_replicas(&self, n: usize) -> Result<(), String> {
         let services = self.cluster.nodes[n].json(&["services"])?;
         let rows = self.cluster.ps(n)?;
         for service in services.as_array().into_iter().flatten() {

@@ -1,40 +1,40 @@
-//! The simulated side of a comparison: the same steps at the same moments, workloads that start as fast as the real ones did,
-//! and many seeds.
+//! The simulated side of a comparison. It runs the same steps at the same times with many seeds, and its workloads
+//! start as fast as the real ones did.
 
 use std::ops::RangeInclusive;
 
 use dunlin_sim::cli::{Outcome, RunOptions, run_scenario};
 use dunlin_sim::scenario::{Scenario, Start};
 
-use super::clock::Real;
+use super::clock::RealRun;
 
-/// After the last step, both sides run on for so long (in nanoseconds) instead of the file's settling time, which is for a
-/// sweep's worst seed.
+/// How long both sides keep running after the last step, in nanoseconds. This replaces the file's settling time, which
+/// is sized for the worst seed of a sweep.
 const TAIL: u64 = 25_000_000_000;
-/// A simulated driver takes 2 to 8 ms in addition to what a service says, and a simulated probe 1 to 5 ms.
+/// A simulated driver adds 2 to 8 ms to a service's start time, and a simulated probe adds 1 to 5 ms.
 const OWN_START_MS: u64 = 5;
 const OWN_PROBE_MS: u64 = 3;
 
-/// The scenario as both sides run it.
+/// Adjusts a scenario's start and end so that both sides can run it.
 #[must_use]
-pub fn common(mut scenario: Scenario) -> Scenario {
+pub fn common_scenario(mut scenario: Scenario) -> Scenario {
     scenario.start = if scenario.start == Start::Running { Start::Running } else { Start::Joined };
     scenario.end = scenario.end.min(scenario.quiet_from() + TAIL);
     scenario.settle = scenario.settle.min(scenario.end - scenario.quiet_from());
     scenario
 }
 
-/// The middle of such a list; 0 if it is empty.
+/// The median, or 0 if the list is empty.
 fn median(mut list: Vec<u64>) -> u64 {
     list.sort_unstable();
     list.get(list.len() / 2).copied().unwrap_or(0)
 }
 
-/// How long real workloads took, medians over all runs, in milliseconds: from the command to running, and from there to ready.
+/// The median times of real workloads over all runs, in milliseconds: command to running, and running to ready.
 #[must_use]
-pub fn times_of(runs: &[Real]) -> (u64, u64) {
-    let all = |of: fn(&Real) -> &Vec<u64>| median(runs.iter().flat_map(|run| of(run).clone()).collect());
-    (all(|run| &run.told.start_ms), all(|run| &run.told.ready_ms))
+pub fn times_of(runs: &[RealRun]) -> (u64, u64) {
+    let all = |of: fn(&RealRun) -> &Vec<u64>| median(runs.iter().flat_map(|run| of(run).clone()).collect());
+    (all(|run| &run.figures.start_ms), all(|run| &run.figures.ready_ms))
 }
 
 /// Gives simulated workloads the times of real ones.
@@ -47,10 +47,10 @@ pub fn with_times(mut scenario: Scenario, start_ms: u64, ready_ms: u64) -> Scena
     scenario
 }
 
-/// Runs it once for each seed.
+/// Runs the scenario once for each seed.
 ///
 /// # Errors
-/// The simulator refuses.
+/// The simulator rejects the scenario.
 pub fn run(scenario: Scenario, nodes: u8, seeds: RangeInclusive<u64>) -> Result<Vec<Outcome>, String> {
     let options =
         RunOptions { scenario: scenario.name.clone(), nodes: Some(nodes.into()), seeds, jobs: 2, json: false };

@@ -1,6 +1,8 @@
-//! What is seen of a running flock from outside: every agent's events as they come, names that are still answered with, and
-//! the moments at which all agree. Watching costs the agents little: events are pushed to us, and questions are asked only
-//! while something is outstanding, as far as the first agent that is not there yet.
+//! Observes a running cluster from outside: every agent's events, stale DNS answers, and the times when all nodes
+//! agree.
+//!
+//! Observing costs the agents little. They push their events. Polling runs only while a measurement is pending, and
+//! stops at the first agent that has not converged.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -12,27 +14,27 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde_json::Value;
 
-use super::flock::Flock;
-use crate::ask;
+use super::harness::Harness;
+use crate::query;
 
-/// How long a follower tries to reach an agent that is starting.
+/// How many times a follower tries to connect to an agent that is starting.
 const TRIES: u32 = 400;
-/// Between two of its tries.
+/// The pause between two connection attempts.
 const PAUSE: Duration = Duration::from_millis(25);
 
-/// Milliseconds since 1970: the one clock of all agents here, and of what is done to them.
+/// Milliseconds since 1970. All agents and the harness share this clock.
 #[must_use]
 pub fn now_ms() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// An event, as the agent of host `by` told it.
+/// An event that the agent of host `by` reported.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Seen {
-    /// Whose event.
+pub struct Event {
+    /// The host that reported the event.
     pub by: usize,
-    /// When, by the common clock.
+    /// The time on the shared clock.
     pub at_ms: u64,
     /// `member`, `allocation`, ...
     pub kind: String,
@@ -44,7 +46,7 @@ pub struct Seen {
     pub state: String,
 }
 
-impl Seen {
+impl Event {
     fn read(by: usize, row: &Value) -> Self {
         let text = |key: &str| row[key].as_str().unwrap_or_default().to_owned();
         let state = text(if row["kind"] == "member" { "state" } else { "phase" });
@@ -53,23 +55,23 @@ impl Seen {
     }
 }
 
-/// Everything that agents have told.
+/// Collects the events of all agents.
 #[derive(Clone, Debug, Default)]
 pub struct Events {
-    all: Arc<Mutex<Vec<Seen>>>,
+    all: Arc<Mutex<Vec<Event>>>,
     /// The processes that are followed, by host.
     followed: BTreeMap<usize, u32>,
 }
 
 impl Events {
-    fn list(&self) -> MutexGuard<'_, Vec<Seen>> {
+    fn list(&self) -> MutexGuard<'_, Vec<Event>> {
         self.all.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Follows each agent that runs until it ends; those that are followed already are left alone.
-    pub fn follow(&mut self, flock: &Flock) {
-        for n in flock.up() {
-            let node = &flock.cluster.nodes[n];
+    /// Follows each running agent's events until it exits. Skips agents that are already followed.
+    pub fn follow(&mut self, harness: &Harness) {
+        for n in harness.up() {
+            let node = &harness.cluster.nodes[n];
             let Some(pid) = node.pid().filter(|pid| self.followed.get(&n) != Some(pid)) else { continue };
             self.followed.insert(n, pid);
             let (all, socket) = (self.clone(), node.dir.join("dunlin.sock"));
@@ -87,114 +89,114 @@ impl Events {
         }
         for line in BufReader::new(stream).lines().map_while(Result::ok) {
             if let Some(row) = line.strip_prefix("data:").and_then(|data| serde_json::from_str(data).ok()) {
-                self.list().push(Seen::read(n, &row));
+                self.list().push(Event::read(n, &row));
             } else if line.starts_with(':') && line.ends_with("events missed") {
-                self.list().push(Seen::read(n, &serde_json::json!({"kind": "missed"})));
+                self.list().push(Event::read(n, &serde_json::json!({"kind": "missed"})));
             }
         }
     }
 
-    /// All, in the order of their time.
+    /// All events, in time order.
     ///
     /// # Panics
-    /// If an agent told more than we could hear: what is counted then is not what was.
+    /// If an agent dropped events because we read too slowly. The figures would then be wrong.
     #[must_use]
-    pub fn all(&self) -> Vec<Seen> {
-        let mut all: Vec<Seen> = self.list().clone();
-        let missed: Vec<&Seen> = all.iter().filter(|seen| seen.kind == "missed").collect();
+    pub fn all(&self) -> Vec<Event> {
+        let mut all: Vec<Event> = self.list().clone();
+        let missed: Vec<&Event> = all.iter().filter(|event| event.kind == "missed").collect();
         assert!(missed.is_empty(), "events were missed: {missed:?}");
-        all.sort_by_key(|seen| seen.at_ms);
+        all.sort_by_key(|event| event.at_ms);
         all
     }
 }
 
-/// Names that answer with a dead host's address.
+/// Measures how long DNS answers still contain a dead host's address.
 #[derive(Debug, Default)]
-pub struct Stale {
+pub struct StaleAnswers {
     since_ms: u64,
-    /// Who still answers with which address for which service.
+    /// The answers that are still stale, as (server's host, service, address).
     answering: BTreeSet<(usize, String, Ipv4Addr)>,
-    /// How long it took, answer by answer, in milliseconds.
+    /// How long each answer stayed stale, in milliseconds.
     pub gone: Vec<u64>,
 }
 
-impl Stale {
-    /// Hosts died: all others that answer with their addresses now are watched.
-    pub fn died(&mut self, flock: &Flock, hosts: &[usize], services: &[String], at_ms: u64) {
+impl StaleAnswers {
+    /// Starts watching every answer that contains the address of one of these dead hosts.
+    pub fn watch_dead_hosts(&mut self, harness: &Harness, hosts: &[usize], services: &[String], at_ms: u64) {
         self.since_ms = at_ms;
-        let dead: Vec<Ipv4Addr> = hosts.iter().map(|n| flock.cluster.nodes[*n].address).collect();
-        for by in flock.up() {
+        let dead: Vec<Ipv4Addr> = hosts.iter().map(|n| harness.cluster.nodes[*n].address).collect();
+        for by in harness.up() {
             for service in services {
-                let found = ask::addresses(ask::server(&flock.cluster, by), service).unwrap_or_default();
+                let found = query::addresses(query::server(&harness.cluster, by), service).unwrap_or_default();
                 let stale = found.into_iter().filter(|address| dead.contains(address));
                 self.answering.extend(stale.map(|address| (by, service.clone(), address)));
             }
         }
     }
 
-    /// True while somebody still answers so.
+    /// True while a server still gives a stale answer.
     #[must_use]
-    pub fn is_open(&self) -> bool {
+    pub fn is_pending(&self) -> bool {
         !self.answering.is_empty()
     }
 
-    /// Asks everybody again.
-    pub fn look(&mut self, flock: &Flock) {
+    /// Repeats the queries whose answers were stale.
+    pub fn poll(&mut self, harness: &Harness) {
         let asked: BTreeSet<(usize, String)> =
             self.answering.iter().map(|(by, service, _)| (*by, service.clone())).collect();
         for (by, service) in asked {
-            // No answer proves nothing: it is asked again.
-            let Ok(found) = ask::addresses(ask::server(&flock.cluster, by), &service) else { continue };
+            // A missing answer proves nothing, so the next poll retries.
+            let Ok(found) = query::addresses(query::server(&harness.cluster, by), &service) else { continue };
             let (after, before) = (now_ms() - self.since_ms, self.answering.len());
             self.answering.retain(|(who, what, address)| (*who, what) != (by, &service) || found.contains(address));
             self.gone.extend(std::iter::repeat_n(after, before - self.answering.len()));
         }
     }
 
-    /// Nobody waits for these answers any more.
+    /// Stops watching the remaining answers.
     pub fn close(&mut self) {
         self.answering.clear();
     }
 }
 
-/// How long it takes until all agree: on who is there, and on the state.
+/// Measures how long it takes until all nodes agree on membership and on state.
 #[derive(Debug, Default)]
 pub struct Agreement {
     members_since_ms: Option<u64>,
     state_since_ms: Option<u64>,
-    /// From when to when: from a change of who is there to everyone knowing it.
+    /// The (start, end) times from a membership change until all nodes know of it.
     pub members: Vec<(u64, u64)>,
-    /// From a write or a heal to all states being equal.
+    /// The (start, end) times from a write or a heal until all states are equal.
     pub state: Vec<(u64, u64)>,
 }
 
 impl Agreement {
-    /// Who is there has changed.
+    /// Starts a measurement at a membership change.
     pub const fn members_changed(&mut self, at_ms: u64) {
         self.members_since_ms = Some(at_ms);
     }
 
-    /// A write, or the end of a partition.
+    /// Starts a measurement at a write or at the end of a partition.
     pub const fn state_changed(&mut self, at_ms: u64) {
         self.state_since_ms = Some(at_ms);
     }
 
-    /// True while something has changed and not all agree.
+    /// True while a measurement is pending.
     #[must_use]
-    pub const fn is_open(&self) -> bool {
+    pub const fn is_pending(&self) -> bool {
         self.members_since_ms.is_some() || self.state_since_ms.is_some()
     }
 
-    /// Looks whether all agree now.
-    pub fn look(&mut self, flock: &Flock) {
+    /// Completes each pending measurement on which all nodes agree.
+    pub fn poll(&mut self, harness: &Harness) {
         if let Some(since) = self.members_since_ms
-            && flock.up().into_iter().all(|n| knows_who_is_there(flock, n))
+            && harness.up().into_iter().all(|n| has_correct_membership(harness, n))
         {
             self.members.push((since, now_ms()));
             self.members_since_ms = None;
         }
         if let Some(since) = self.state_since_ms
-            && states_are_equal(flock)
+            && states_are_equal(harness)
         {
             self.state.push((since, now_ms()));
             self.state_since_ms = None;
@@ -202,18 +204,18 @@ impl Agreement {
     }
 }
 
-/// It holds exactly those alive whom it can reach, and nobody in doubt.
-fn knows_who_is_there(flock: &Flock, n: usize) -> bool {
-    let there = flock.up().into_iter().filter(|other| *other == n || flock.reach(n, *other)).count();
-    let Ok(status) = ask::agent(&flock.cluster, n, "status") else { return false };
+/// True if node `n` counts as many members alive as it can reach, and suspects none.
+fn has_correct_membership(harness: &Harness, n: usize) -> bool {
+    let there = harness.up().into_iter().filter(|other| *other == n || harness.can_reach(n, *other)).count();
+    let Ok(status) = query::agent(&harness.cluster, n, "status") else { return false };
     let count = |state: &str| status["members"][state].as_u64().and_then(|n| usize::try_from(n).ok());
     count("alive") == Some(there) && count("suspect") == Some(0)
 }
 
-fn states_are_equal(flock: &Flock) -> bool {
+fn states_are_equal(harness: &Harness) -> bool {
     let mut first = None;
-    flock.up().into_iter().filter(|n| !flock.stands_still(*n)).all(|n| {
-        let Ok(status) = ask::agent(&flock.cluster, n, "status") else { return false };
+    harness.up().into_iter().filter(|n| !harness.is_paused(*n)).all(|n| {
+        let Ok(status) = query::agent(&harness.cluster, n, "status") else { return false };
         let hash = status["state_hash"].as_str().unwrap_or_default().to_owned();
         *first.get_or_insert_with(|| hash.clone()) == hash
     })

@@ -1,19 +1,19 @@
-//! The files of the page "How the outside gets in", with Debian's nginx in a container.
+//! Runs the example files of docs/src/howto/outside.md, with Debian's nginx in a container.
 
 use std::path::Path;
 use std::process::Command;
 
 use dunlin_test_host::engine::{Image, docker};
-use dunlin_tests::cluster::{PATIENCE, text};
-use dunlin_tests::env::{has_program, left_out};
+use dunlin_tests::cluster::{TIMEOUT, text};
+use dunlin_tests::env::{has_program, skip_test};
 use dunlin_tests::wait::until;
 use tempfile::TempDir;
 
-use super::{BRIDGE_DNS, Flock, get};
+use super::{BRIDGE_DNS, Fixture, get};
 
 const PAGE: &str = include_str!("../../../docs/src/howto/outside.md");
 
-/// Imports nginx, its libraries and a shell as the image `$2`, by way of the folder `$1`.
+/// A script that imports nginx, its libraries and a shell as the image `$2`. It uses `$1` as a scratch folder.
 const IMPORT: &str = r#"
 set -e; cd "$1"; nginx=$(command -v nginx)
 mkdir -p bin etc/nginx/conf.d run var/lib/nginx var/log/nginx
@@ -32,7 +32,7 @@ services:
     ports: ["19182:80"]
 "#;
 
-/// The block of the page that follows a text.
+/// The first code block of the page after `text`.
 fn block_after(text: &str) -> &'static str {
     let block = PAGE.split_once(text).and_then(|(_, rest)| rest.split("```").nth(1)).expect("a block");
     block.split_once('\n').expect("its language").1
@@ -49,21 +49,21 @@ fn import_nginx(dir: &Path) -> Image {
 fn documented_proxy_reaches_a_service_of_another_stack() {
     let test = "documented_proxy_reaches_a_service_of_another_stack";
     if !has_program("nginx") {
-        return left_out(test, "no nginx here");
+        return skip_test(test, "no nginx here");
     }
     let (_dns, dir) = (BRIDGE_DNS.lock(), TempDir::new().expect("a folder"));
-    let Some(mut flock) = Flock::start_with(test, 1, &["--workload-dns", "auto"]) else { return };
+    let Some(mut fixture) = Fixture::start_with(test, 1, &["--workload-dns", "auto"]) else { return };
     let nginx = import_nginx(dir.path());
     // A container does not reach a node on a loopback address, so the node moves to the engine's bridge.
-    let gateway = ["run", "--rm", &flock.image.name, "busybox", "ip", "route", "show", "default"];
+    let gateway = ["run", "--rm", &fixture.image.name, "busybox", "ip", "route", "show", "default"];
     let route = docker(&gateway).expect("a container's route");
-    let cluster = &mut flock.cluster;
+    let cluster = &mut fixture.cluster;
     cluster.kill_agent(0);
     cluster.nodes[0].address = route.split(' ').nth(2).and_then(|ip| ip.parse().ok()).expect("the bridge's address");
     cluster.start_agent(0);
     cluster.wait_for_all_alive();
 
-    let deployed = cluster.deploy(0, &SHOP.replace("${IMAGE}", &flock.image.name), &[]);
+    let deployed = cluster.deploy(0, &SHOP.replace("${IMAGE}", &fixture.image.name), &[]);
     assert!(deployed.status.success(), "{}", text(&deployed.stderr));
     let compose = block_after("`edge/compose.yaml`:").replace("nginx:1.29", &nginx.name).replace("80:80", "19181:80");
     let file = dir.path().join("compose.yaml");
@@ -72,10 +72,10 @@ fn documented_proxy_reaches_a_service_of_another_stack() {
         .expect("a file");
     let deployed = cluster.nodes[0].run(&["deploy", "-f", &file.display().to_string()]);
     assert!(deployed.status.success(), "{}", text(&deployed.stderr));
-    until("the shop's page through the proxy", PATIENCE, || match get("127.0.0.1:19181") {
+    until("the shop's page through the proxy", TIMEOUT, || match get("127.0.0.1:19181") {
         Ok(page) if page.contains("from the shop") => Ok(()),
         other => Err(format!("{other:?} {}", text(&cluster.nodes[0].run(&["logs", "edge/proxy"]).stdout))),
     });
-    // The containers go before their image.
-    drop(flock);
+    // Remove the containers before their image.
+    drop(fixture);
 }

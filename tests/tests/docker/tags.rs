@@ -1,15 +1,15 @@
-//! A tag that moves in a real registry, deployed through a node that has no engine.
+//! Tests a tag that moves in a real registry, deployed through a node that has no engine.
 
 use std::net::{TcpListener, TcpStream};
 use std::process::{Child, Command, Stdio};
 
 use dunlin_test_host::engine::{Image, docker};
-use dunlin_tests::cluster::{PATIENCE, text};
-use dunlin_tests::env::{has_program, left_out};
+use dunlin_tests::cluster::{TIMEOUT, text};
+use dunlin_tests::env::{has_program, skip_test};
 use dunlin_tests::wait::until;
 use tempfile::TempDir;
 
-use super::Flock;
+use super::Fixture;
 
 /// Debian's `docker-registry` on a loopback port. Dropping it also removes its images from the engine.
 struct Registry {
@@ -28,11 +28,11 @@ impl Registry {
         let mut command = Command::new("docker-registry");
         let server = command.arg("serve").arg(config).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
         let registry = Self { server: server.expect("it starts"), repository: format!("{address}/app"), _dir: dir };
-        until("the registry", PATIENCE, || TcpStream::connect(address).map_err(|error| error.to_string()));
+        until("the registry", TIMEOUT, || TcpStream::connect(address).map_err(|error| error.to_string()));
         registry
     }
 
-    /// Moves the tag `latest` to an image that has `VERSION` in its environment, and that the engine does not keep.
+    /// Moves the tag `latest` to an image that has `VERSION` in its environment. The engine keeps no copy.
     fn push(&self, version: &str) {
         let image = Image::make(&[&format!("ENV VERSION={version}")]).expect("an image");
         docker(&["tag", &image.name, &self.repository]).expect("docker tag");
@@ -58,11 +58,11 @@ impl Drop for Registry {
 fn moved_tag_replaces_replicas_and_a_stopped_registry_changes_nothing() {
     let test = "moved_tag_replaces_replicas_and_a_stopped_registry_changes_nothing";
     if !has_program("docker-registry") {
-        return left_out(test, "no docker-registry here");
+        return skip_test(test, "no docker-registry here");
     }
     let mut registry = Registry::start();
-    let Some(mut flock) = Flock::start_with(test, 2, &["--workload-dns", "off"]) else { return };
-    let cluster = &mut flock.cluster;
+    let Some(mut fixture) = Fixture::start_with(test, 2, &["--workload-dns", "off"]) else { return };
+    let cluster = &mut fixture.cluster;
     cluster.kill_agent(1);
     cluster.start_agent_with(1, &[("DOCKER_HOST", "unix:///nonexistent/docker.sock")]);
     cluster.wait_for_all_alive();
@@ -75,9 +75,9 @@ fn moved_tag_replaces_replicas_and_a_stopped_registry_changes_nothing() {
         text(&deployed.stderr)
     };
     let runs = |version: &str| {
-        until("the version to run", PATIENCE, || {
-            let said = text(&node.run(&["exec", "shop/app", "--", "sh", "-c", "echo $VERSION"]).stdout);
-            if said.trim() == version { Ok(()) } else { Err(said) }
+        until("the version to run", TIMEOUT, || {
+            let printed = text(&node.run(&["exec", "shop/app", "--", "sh", "-c", "echo $VERSION"]).stdout);
+            if printed.trim() == version { Ok(()) } else { Err(printed) }
         });
     };
     let service = || node.json(&["services"]).expect("services")[0].clone();

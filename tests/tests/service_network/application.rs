@@ -5,8 +5,8 @@ use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use dunlin_tests::cluster::PATIENCE;
-use dunlin_tests::env::left_out;
+use dunlin_tests::cluster::TIMEOUT;
+use dunlin_tests::env::skip_test;
 use dunlin_tests::hosts::{Hosts, can_run};
 use dunlin_tests::wait::until;
 
@@ -14,7 +14,7 @@ use super::support::address;
 
 const TEST: &str = "application_works_again_after_its_host_dies";
 
-/// Laid over the application's own file, so that each hop crosses hosts and the application has a host to itself.
+/// An override file that makes each hop cross hosts and gives the application a host to itself.
 const PLACEMENT: &str = "services:
   proxy: {deploy: {placement: {constraints: [node.hostname == h1]}}}
   db: {deploy: {placement: {constraints: [node.hostname == h2]}}}
@@ -22,7 +22,7 @@ const PLACEMENT: &str = "services:
   app: {deploy: {placement: {constraints: [node.labels.app == yes]}}}
 ";
 
-/// Asks the proxy's published port from outside the cluster, and returns the body of a successful answer.
+/// Requests a page at the proxy's published port from outside the cluster, and returns the body on success.
 fn request(hosts: &Hosts, line: &str) -> Result<String, String> {
     let (proxy, mut answer) = ((hosts.all[0].address, 8080).into(), String::new());
     let asked = hosts.at_gateway(|| {
@@ -40,7 +40,7 @@ fn request(hosts: &Hosts, line: &str) -> Result<String, String> {
 
 /// Waits for the page, checks the rows from PostgreSQL, and returns the counter from Redis.
 fn read_page(hosts: &Hosts) -> u32 {
-    let page = until("the page", PATIENCE, || request(hosts, "GET /"));
+    let page = until("the page", TIMEOUT, || request(hosts, "GET /"));
     let visits = page.strip_prefix("guests: Ada, Grace\nvisits: ").and_then(|visits| visits.trim().parse().ok());
     visits.unwrap_or_else(|| panic!("the page is {page:?}"))
 }
@@ -48,7 +48,7 @@ fn read_page(hosts: &Hosts) -> u32 {
 #[test]
 fn application_works_again_after_its_host_dies() {
     let Some(image) = std::env::var_os("DUNLIN_APPS_IMAGE").map(PathBuf::from) else {
-        return left_out(TEST, "DUNLIN_APPS_IMAGE names no image; .ci/debian-apps makes one");
+        return skip_test(TEST, "DUNLIN_APPS_IMAGE names no image; .ci/debian-apps makes one");
     };
     if !can_run(TEST) {
         return;
@@ -62,7 +62,7 @@ fn application_works_again_after_its_host_dies() {
     hosts.deploy_files("guestbook", &[&compose, &hosts.write_file("placement", PLACEMENT)]);
     allow_app("h2");
     for guest in ["Grace", "Ada"] {
-        until("a signature", PATIENCE, || request(&hosts, &format!("POST /guests/{guest}")));
+        until("a signature", TIMEOUT, || request(&hosts, &format!("POST /guests/{guest}")));
     }
     let visits = read_page(&hosts);
     let proxy = hosts.all[0].container("guestbook/proxy.1").expect("the proxy");
@@ -73,7 +73,7 @@ fn application_works_again_after_its_host_dies() {
     hosts.cut_power(2);
     assert!(read_page(&hosts) > visits);
     println!("the page was back after {:?}", began.elapsed());
-    open.set_read_timeout(Some(PATIENCE)).and_then(|()| open.write_all(b"GET")).expect("it is sent");
+    open.set_read_timeout(Some(TIMEOUT)).and_then(|()| open.write_all(b"GET")).expect("it is sent");
     let ended = open.read(&mut [0]).map_err(|error| error.kind());
     assert_eq!(ended, Err(ErrorKind::ConnectionReset), "a connection to the dead host does not hang");
     hosts.all[1].container("guestbook/app.1").expect("the application on the second host");

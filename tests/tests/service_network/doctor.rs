@@ -1,12 +1,12 @@
-//! `dunlin doctor` names what is in the way of the service network.
+//! Checks that `dunlin doctor` names what blocks the service network.
 
-use dunlin_tests::cluster::PATIENCE;
+use dunlin_tests::cluster::TIMEOUT;
 use dunlin_tests::hosts::{Host, Hosts, can_run};
 use dunlin_tests::wait::until;
 
 #[test]
-fn doctor_names_rules_ports_routes_and_paths_that_are_in_the_way() {
-    if !can_run("doctor_names_rules_ports_routes_and_paths_that_are_in_the_way") {
+fn doctor_names_blocking_rules_ports_routes_and_paths() {
+    if !can_run("doctor_names_blocking_rules_ports_routes_and_paths") {
         return;
     }
     let mut hosts = Hosts::new(2);
@@ -20,7 +20,7 @@ fn doctor_names_rules_ports_routes_and_paths_that_are_in_the_way() {
 
 /// Waits until a check has this verdict, and these words in what it has seen.
 fn expect_check(host: &Host, check: &str, verdict: &str, words: &str) {
-    until(words, PATIENCE, || {
+    until(words, TIMEOUT, || {
         let rows = host.json(&["doctor"])?;
         let mut candidates = rows.as_array().into_iter().flatten().filter(|row| row["check"] == check);
         let is_there = candidates.any(|row| row["verdict"] == verdict && row["seen"].to_string().contains(words));

@@ -3,7 +3,7 @@
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use dunlin_tests::cluster::{PATIENCE, text};
+use dunlin_tests::cluster::{TIMEOUT, text};
 use dunlin_tests::hosts::{Container, Hosts, can_run};
 use dunlin_tests::wait::until;
 use nix::sys::signal::{Signal, kill};
@@ -11,7 +11,7 @@ use nix::sys::signal::{Signal, kill};
 use super::support::*;
 
 const NOTHING: [String; 0] = [];
-/// Longer than peers keep the replicas of a silent host.
+/// This is longer than peers wait before they take over a silent host's replicas.
 const LONG_ABSENCE: Duration = Duration::from_secs(4);
 /// With the user-space device a process of ours carries the connections, which is the harder case.
 const USER_SPACE: [&str; 2] = ["--network", "user-space"];
@@ -52,13 +52,13 @@ fn connections_survive_the_agents(hosts: &mut Hosts, client: &Container) {
     for signal in [Signal::SIGTERM, Signal::SIGKILL] {
         for n in 0..2 {
             let what = format!("{signal} at host {n}");
-            hosts.all[n].end_agent(signal);
+            hosts.all[n].stop_agent(signal);
             connections.exchange().unwrap_or_else(|error| panic!("without an agent, after {what}: {error}"));
             if signal == Signal::SIGTERM {
                 stay_without_agent(hosts, n, client, &connections);
             }
             hosts.start_agent(n, &USER_SPACE);
-            until("the first map", PATIENCE, || {
+            until("the first map", TIMEOUT, || {
                 connections.exchange().unwrap_or_else(|error| panic!("during the start, after {what}: {error}"));
                 let status = hosts.all[n].json(&["status"])?["service_network"].clone();
                 if status["address"].is_string() { Ok(()) } else { Err(status.to_string()) }
@@ -71,7 +71,7 @@ fn connections_survive_the_agents(hosts: &mut Hosts, client: &Container) {
 /// Keeps using the network until the other node has long counted host `n` as down.
 fn stay_without_agent(hosts: &Hosts, n: usize, client: &Container, connections: &Connections) {
     let mut down_since = None;
-    until("a long absence", PATIENCE, || {
+    until("a long absence", TIMEOUT, || {
         connections.exchange().expect("the connections while a node is down");
         let members = hosts.all[1 - n].json(&["status"])?["members"].clone();
         let is_long = members["down"] == 1 && down_since.get_or_insert_with(Instant::now).elapsed() > LONG_ABSENCE;
@@ -99,9 +99,9 @@ fn tunnel_returns_after_its_process_is_killed(hosts: &Hosts, client: &Container)
 fn network_returns_after_an_engine_restart_and_a_prune(hosts: &mut Hosts, client: &Container) {
     let host = &mut hosts.all[1];
     let before = container(host, "shop/db.1");
-    host.end_agent(Signal::SIGTERM);
+    host.stop_agent(Signal::SIGTERM);
     host.restart_engine();
-    let pruned = until("the engine", PATIENCE, || host.docker(&["network", "prune", "--force"]));
+    let pruned = until("the engine", TIMEOUT, || host.docker(&["network", "prune", "--force"]));
     assert!(pruned.contains("dunlin-"), "{pruned}");
     hosts.start_agent(1, &USER_SPACE);
     expect_page(client, "http://db/", "db");
@@ -109,7 +109,7 @@ fn network_returns_after_an_engine_restart_and_a_prune(hosts: &mut Hosts, client
 
     // The flush has taken the engine's own rules too. It puts them back now, under a running agent.
     hosts.all[0].restart_engine();
-    until("a new client that reaches the other host", PATIENCE, || {
+    until("a new client that reaches the other host", TIMEOUT, || {
         hosts.all[0].container("shop/client.1")?.fetch("http://db/")
     });
 }
@@ -124,7 +124,7 @@ fn second_agent_on_a_host_stays_off(hosts: &Hosts) {
 }
 
 fn agent_does_not_lose_the_network_silently(hosts: &mut Hosts) {
-    hosts.all[1].end_agent(Signal::SIGTERM);
+    hosts.all[1].stop_agent(Signal::SIGTERM);
     hosts.start_agent(1, &["--workload-dns", "off"]);
     assert_eq!(hosts.all[1].wait_for_agent(), Some(1));
     assert!(hosts.all[1].log().contains("this node had the service network"), "{}", hosts.all[1].log());
@@ -137,7 +137,8 @@ fn wiped_host_joins_again(hosts: &mut Hosts) {
     hosts.start_agent(1, &USER_SPACE);
     expect_page(&container(&hosts.all[0], "shop/client.1"), "http://db/", "db");
     let network = old.networks.keys().next().expect("its network");
-    let has_old = || hosts.all[1].docker(&["network", "inspect", network]).is_ok_and(|said| said.contains(&old.id));
+    let has_old =
+        || hosts.all[1].docker(&["network", "inspect", network]).is_ok_and(|printed| printed.contains(&old.id));
     expect("the former node's network", &false, has_old);
 }
 
@@ -153,8 +154,8 @@ fn removed_node_leaves_nothing(hosts: &mut Hosts) {
 fn removal_leaves_nothing_and_containers_run_on(hosts: &mut Hosts) {
     let host = &mut hosts.all[0];
     let before = container(host, "shop/client.1");
-    assert!(text(&host.dunlin(&["node", "remove-network"]).stderr).contains("the agent runs"));
-    host.end_agent(Signal::SIGTERM);
+    assert!(text(&host.dunlin(&["node", "remove-network"]).stderr).contains("the agent is running"));
+    host.stop_agent(Signal::SIGTERM);
     assert_ne!(traces_of_network(host), NOTHING);
     let removed = host.dunlin(&["node", "remove-network"]);
     assert!(removed.status.success(), "{}", text(&removed.stderr));

@@ -1,23 +1,23 @@
-//! Real applications over three hosts that take too long for the gate: WordPress with MariaDB, and etcd with Prometheus.
-//! `.ci/nightly` runs them.
+//! Real applications over three hosts: WordPress with MariaDB, and etcd with Prometheus. They take too long for
+//! `.ci/run`, so `.ci/nightly` runs them.
 
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 
-use dunlin_tests::cluster::{PATIENCE, text};
+use dunlin_tests::cluster::{TIMEOUT, text};
 use dunlin_tests::hosts::Hosts;
 use dunlin_tests::wait::until;
 use serde_json::{Value, json};
 
-/// Laid over the blog's own file, so that the proxy has a known address and each hop crosses hosts.
+/// An override file that gives the proxy a known address and makes each hop cross hosts.
 const BLOG_PLACEMENT: &str = "services:
   proxy: {deploy: {placement: {constraints: [node.hostname == h1]}}}
   db: {deploy: {placement: {constraints: [node.hostname == h1]}}}
   wordpress: {deploy: {placement: {constraints: [node.hostname != h1], max_replicas_per_node: 1}}}
 ";
 
-/// Laid over etcd's own file, so that each member has a host of its own.
+/// An override file that gives each etcd member its own host.
 const ETCD_PLACEMENT: &str = "services:
   etcd1: {deploy: {placement: {constraints: [node.hostname == h1]}}}
   etcd2: {deploy: {placement: {constraints: [node.hostname == h2]}}}
@@ -47,8 +47,8 @@ fn curl(hosts: &Hosts, host: usize, port_and_path: &str, args: &[&str]) -> Resul
     command.args(["--silent", "--show-error", "--fail-with-body", "--noproxy", "*", "--max-time", "50"]).args(args);
     command.arg(format!("http://{}:{port_and_path}", hosts.all[host].address));
     let output = hosts.at_gateway(|| command.output()).expect("curl starts");
-    let said = text(&output.stdout) + &text(&output.stderr);
-    if output.status.success() { Ok(said) } else { Err(said) }
+    let printed = text(&output.stdout) + &text(&output.stderr);
+    if output.status.success() { Ok(printed) } else { Err(printed) }
 }
 
 /// Posts a body to a published port of a host, and parses the JSON in the response.
@@ -57,9 +57,9 @@ fn post(hosts: &Hosts, host: usize, port_and_path: &str, body: &str) -> Result<V
     serde_json::from_str(&response).map_err(|_| response)
 }
 
-/// Waits for the blog's front page, checks its content from MariaDB, and returns the address of the replica that served it.
+/// Waits for the blog's front page and checks its content from MariaDB. Returns the serving replica's address.
 fn read_front_page(hosts: &Hosts) -> String {
-    let page = until("the front page", PATIENCE, || curl(hosts, 0, "8080/", &["--max-time", "10", "--include"]));
+    let page = until("the front page", TIMEOUT, || curl(hosts, 0, "8080/", &["--max-time", "10", "--include"]));
     assert!(page.contains("<title>Shorebirds"), "the title is missing: {page}");
     assert!(page.contains("Hello world!"), "the first post is missing: {page}");
     page.lines().find_map(|line| line.strip_prefix("X-Served-By: ")).expect("the replica's address").to_owned()
@@ -69,11 +69,11 @@ fn read_front_page(hosts: &Hosts) -> String {
 #[ignore = "takes minutes and an image of its own; .ci/nightly runs it"]
 fn wordpress_installs_and_serves_after_a_host_dies() {
     let mut hosts = deploy_application("blog", BLOG_PLACEMENT);
-    until("the installer", PATIENCE, || curl(&hosts, 0, "8080/wp-admin/install.php", &[]));
+    until("the installer", TIMEOUT, || curl(&hosts, 0, "8080/wp-admin/install.php", &[]));
     let installed = curl(&hosts, 0, "8080/wp-admin/install.php?step=2", &["--data", INSTALL_FORM]).expect("a response");
     assert!(installed.contains("WordPress has been installed"), "{installed}");
     let mut replicas = BTreeSet::new();
-    until("a page from each replica", PATIENCE, || {
+    until("a page from each replica", TIMEOUT, || {
         replicas.insert(read_front_page(&hosts));
         if replicas.len() == 2 { Ok(()) } else { Err(format!("only from {replicas:?}")) }
     });
@@ -87,7 +87,7 @@ fn wordpress_installs_and_serves_after_a_host_dies() {
 fn write_and_read(hosts: &Hosts, writer: usize, reader: usize, value: &str) {
     let call = |host: usize, method: &str, body: Value| {
         let port_and_path = format!("{}/v3/kv/{method}", 23791 + host);
-        until(&port_and_path, PATIENCE, || post(hosts, host, &port_and_path, &body.to_string()))
+        until(&port_and_path, TIMEOUT, || post(hosts, host, &port_and_path, &body.to_string()))
     };
     call(writer, "put", json!({"key": "YmlyZA==", "value": value}));
     assert_eq!(call(reader, "range", json!({"key": "YmlyZA=="}))["kvs"][0]["value"], value);
@@ -97,7 +97,7 @@ fn write_and_read(hosts: &Hosts, writer: usize, reader: usize, value: &str) {
 fn expect_scraped_members(hosts: &Hosts, count: &str) {
     for job in ["alias", "tasks"] {
         let query = format!("query=count(count by (server_id) (etcd_server_id{{job='{job}'}}))");
-        until(&format!("{count} members in the job {job}"), PATIENCE, || {
+        until(&format!("{count} members in the job {job}"), TIMEOUT, || {
             let response = post(hosts, 0, "9090/api/v1/query", &query)?;
             if response["data"]["result"][0]["value"][1] == count {
                 return Ok(());

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, TcpListener, TcpStream, UdpSocket};
 
-use dunlin_tests::cluster::{PATIENCE, text};
+use dunlin_tests::cluster::{TIMEOUT, text};
 use dunlin_tests::hosts::{Container, GATEWAY, Hosts, can_run};
 use dunlin_tests::wait::until;
 
@@ -94,7 +94,7 @@ fn names_lead_to_unpublished_ports(Stacks { client, blog_api, .. }: &Stacks) {
     expect_page(client, "http://client/", "client");
     expect_page(client, "http://172.28.0.5/", "db");
     // A container in the namespace of `web` serves at its address.
-    until("the sidecar", PATIENCE, || client.fetch("http://web:81/hosts"));
+    until("the sidecar", TIMEOUT, || client.fetch("http://web:81/hosts"));
     // The external network connects both stacks, and each has its own `db` on port 80.
     expect_page(client, "http://api/", "api");
     expect_page(blog_api, "http://client/", "client");
@@ -103,7 +103,7 @@ fn names_lead_to_unpublished_ports(Stacks { client, blog_api, .. }: &Stacks) {
 }
 
 fn server_sees_the_address_of_its_client(Stacks { client, .. }: &Stacks) {
-    // On another host, and on the same bridge.
+    // One server is on another host, and one is on the same bridge.
     for name in ["db", "cache"] {
         expect_page(client, &format!("http://{name}/cgi-bin/client"), &address(client).to_string());
     }
@@ -132,7 +132,7 @@ fn udp_and_icmp_arrive(Stacks { client, db, .. }: &Stacks) {
 fn large_answer_arrives(Stacks { client, db, .. }: &Stacks) {
     let (listener, to) = (listen(db, 9000), (resolve_one(client, "db"), 9000).into());
     let mut stream = client.within(|| TcpStream::connect_timeout(&to, ARRIVES)).expect("a connection");
-    stream.set_read_timeout(Some(ARRIVES)).expect("a time-out");
+    stream.set_read_timeout(Some(ARRIVES)).expect("a timeout");
     let answer: Vec<u8> = (0..=250).cycle().take(8 << 20).collect();
     let sent = answer.clone();
     std::thread::spawn(move || listener.accept()?.0.write_all(&sent));
@@ -142,7 +142,7 @@ fn large_answer_arrives(Stacks { client, db, .. }: &Stacks) {
 }
 
 fn other_networks_are_closed(Stacks { client, web, db, cache, blog_db, .. }: &Stacks) {
-    // Neighbours on one bridge, containers on two hosts, and the same across stacks.
+    // The pairs are neighbours on one bridge and containers on two hosts, within a stack and across stacks.
     for (from, to) in [(web, db), (web, cache), (client, blog_db), (blog_db, web)] {
         assert!(!can_connect(from, (address(to), 80)), "{from:?} reaches {to:?}");
     }
@@ -158,7 +158,7 @@ fn internal_network_has_no_way_out(hosts: &Hosts, Stacks { client, db, .. }: &St
 }
 
 fn dnsrr_returns_the_replicas(hosts: &Hosts, Stacks { client, .. }: &Stacks) {
-    let found: BTreeSet<Ipv4Addr> = until("two addresses", PATIENCE, || match client.resolve("pair") {
+    let found: BTreeSet<Ipv4Addr> = until("two addresses", TIMEOUT, || match client.resolve("pair") {
         found if found.len() == 2 => Ok(found.into_iter().collect()),
         found => Err(format!("{found:?}")),
     });
@@ -170,7 +170,7 @@ fn dnsrr_returns_the_replicas(hosts: &Hosts, Stacks { client, .. }: &Stacks) {
 }
 
 fn process_is_a_member(hosts: &Hosts, Stacks { client, .. }: &Stacks) {
-    until("the process", PATIENCE, || client.fetch("http://process:8090/health"));
+    until("the process", TIMEOUT, || client.fetch("http://process:8090/health"));
     let ask =
         ["exec", "shop/process", "busybox", "timeout", "5", "busybox", "wget", "-Y", "off", "-qO-", "http://client/"];
     expect("the page of a container", &"client\n".to_owned(), || text(&hosts.all[1].dunlin(&ask).stdout));
@@ -213,7 +213,7 @@ fn status_and_metrics_show_the_tunnel(hosts: &Hosts) {
     let status = network_status(&hosts.all[0]);
     assert!(status["kind"] == "kernel" || status["kind"] == "user-space", "{status}");
     assert!(status["failure"].is_null(), "{status}");
-    until("the peer's metrics", PATIENCE, || {
+    until("the peer's metrics", TIMEOUT, || {
         let page = hosts.all[0].metrics()?;
         let value = |name: &str| {
             let line = page.lines().find(|line| line.starts_with(name) && line.contains("node=\"h2\""))?;

@@ -1,10 +1,10 @@
-//! Shared parts of the tests of the service network: a small server, open connections, and a look at a host.
+//! Helpers for the service network tests: a small server, open connections, and inspection of a host.
 
 use std::io::{Read as _, Result, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::time::Duration;
 
-use dunlin_tests::cluster::PATIENCE;
+use dunlin_tests::cluster::TIMEOUT;
 use dunlin_tests::hosts::{Container, Host};
 use dunlin_tests::wait::until;
 use serde_json::Value;
@@ -33,7 +33,7 @@ pub(crate) fn server_with_deploy(name: &str, deploy: &str, keys: &str) -> String
 }
 
 pub(crate) fn container(host: &Host, replica: &str) -> Container {
-    until(replica, PATIENCE, || host.container(replica))
+    until(replica, TIMEOUT, || host.container(replica))
 }
 
 pub(crate) fn address(container: &Container) -> Ipv4Addr {
@@ -42,7 +42,7 @@ pub(crate) fn address(container: &Container) -> Ipv4Addr {
 
 /// Waits until `probe` returns the expected value.
 pub(crate) fn expect<T: PartialEq + std::fmt::Debug>(what: &str, expected: &T, mut probe: impl FnMut() -> T) {
-    until(what, PATIENCE, || match probe() {
+    until(what, TIMEOUT, || match probe() {
         found if found == *expected => Ok(()),
         found => Err(format!("{found:?}, and not {expected:?}")),
     });
@@ -55,7 +55,7 @@ pub(crate) fn expect_page(client: &Container, url: &str, page: &str) {
 
 /// The one address that a name has for a container.
 pub(crate) fn resolve_one(client: &Container, name: &str) -> Ipv4Addr {
-    until(name, PATIENCE, || match client.resolve(name)[..] {
+    until(name, TIMEOUT, || match client.resolve(name)[..] {
         [address] => Ok(address),
         ref found => Err(format!("{found:?}")),
     })
@@ -69,12 +69,12 @@ pub(crate) fn can_connect(client: &Container, to: impl Into<SocketAddr>) -> bool
 
 /// The `service_network` of a host's `status`.
 pub(crate) fn network_status(host: &Host) -> Value {
-    until("status", PATIENCE, || host.json(&["status"]))["service_network"].clone()
+    until("status", TIMEOUT, || host.json(&["status"]))["service_network"].clone()
 }
 
 /// Waits for an event of the agent whose text has these words.
 pub(crate) fn expect_event(host: &Host, words: &str) {
-    until(words, PATIENCE, || match host.json(&["events"])?.to_string() {
+    until(words, TIMEOUT, || match host.json(&["events"])?.to_string() {
         events if events.contains(words) => Ok(()),
         events => Err(events),
     });
@@ -85,7 +85,7 @@ pub(crate) fn change_pool(hosts: &[Host]) {
     assert!(hosts[0].dunlin(&["network", "pool", "10.111.0.0/16"]).status.success());
     for host in hosts {
         // Each container moves by two calls to the engine, one container after the other.
-        until("the new Docker network alone", 3 * PATIENCE, || {
+        until("the new Docker network alone", 3 * TIMEOUT, || {
             let names = host.docker(&["network", "ls", "--filter", "name=dunlin-", "--format", "{{.Name}}"])?;
             if names.lines().count() == 1 && names.contains("-10.111.") { Ok(()) } else { Err(names) }
         });

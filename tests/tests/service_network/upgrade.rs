@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use dunlin_tests::cluster::PATIENCE;
+use dunlin_tests::cluster::TIMEOUT;
 use dunlin_tests::hosts::{Hosts, can_run};
 use dunlin_tests::wait::until;
 use nix::sys::signal::Signal;
@@ -24,17 +24,17 @@ fn running_containers_join_the_network_without_losing_a_connection() {
 
     let services =
         [server("client", "h1", ""), server("db", "h2", "ports: ['9000:9000']"), server("cache", "h2", "expose: [80]")];
-    let said = hosts.deploy("shop", &format!("services:\n{}", services.concat()));
-    assert!(said.contains("no service network on"), "a deploy that relies on the network says so: {said}");
+    let printed = hosts.deploy("shop", &format!("services:\n{}", services.concat()));
+    assert!(printed.contains("no service network on"), "a deploy that relies on the network says so: {printed}");
     let (client, db) = (container(&hosts.all[0], "shop/client.1"), container(&hosts.all[1], "shop/db.1"));
     assert_eq!(resolve_one(&client, "db"), hosts.all[1].address);
     let (listener, published) = (listen(&db, 9000), SocketAddr::from((hosts.all[1].address, 9000)));
     let connections = Connections::open(&client, published, &listener, 100);
 
     for (n, replica, before) in [(1, "shop/db.1", &db), (0, "shop/client.1", &client)] {
-        hosts.all[n].end_agent(Signal::SIGTERM);
+        hosts.all[n].stop_agent(Signal::SIGTERM);
         hosts.start_agent(n, &[]);
-        let after = until("its address", PATIENCE, || {
+        let after = until("its address", TIMEOUT, || {
             connections.exchange().expect("the connections from before");
             Some(hosts.all[n].container(replica)?).filter(|found| found.address().is_some()).ok_or_else(String::new)
         });
@@ -55,11 +55,11 @@ fn running_containers_join_the_network_without_losing_a_connection() {
 fn restart_by_hand_keeps_the_routes(hosts: &Hosts) {
     let host = &hosts.all[0];
     host.docker(&["restart", "--time", "0", &container(host, "shop/client.1").id]).expect("docker restart");
-    until("the other host", PATIENCE, || host.container("shop/client.1")?.fetch("http://cache/"));
+    until("the other host", TIMEOUT, || host.container("shop/client.1")?.fetch("http://cache/"));
 }
 
 fn turning_off_removes_the_network(hosts: &mut Hosts) {
-    hosts.all[0].end_agent(Signal::SIGTERM);
+    hosts.all[0].stop_agent(Signal::SIGTERM);
     hosts.start_agent(0, &OFF);
     expect_event(&hosts.all[0], "service network removed");
     assert_eq!(traces_of_network(&hosts.all[0]), [""; 0]);

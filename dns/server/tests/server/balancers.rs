@@ -1,4 +1,4 @@
-//! Programs that spread requests, or scrape, over what names lead to: each follows when an instance goes.
+//! Tests that load balancers and Prometheus discover instances through DNS and follow changes.
 
 use std::fmt::Write as _;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use dunlin_dns::DnsServer;
 use dunlin_gossip::id::NodeId;
-use dunlin_names::{About, Instance, NameChange};
-use dunlin_test_host::left_out;
+use dunlin_names::{Instance, NameChange, ServiceInfo};
+use dunlin_test_host::skip_test;
 
 use crate::clients::{Daemon, Folder, PORT, block, free_port, has, run, until};
 use crate::wire::*;
 
-/// What a server at this address says to an HTTP request; empty if it does not.
+/// The response to an HTTP GET, or an empty string on failure.
 fn get(at: &str, path: &str) -> String {
     let asked = || -> std::io::Result<String> {
         let mut stream = TcpStream::connect(at)?;
@@ -27,14 +27,14 @@ fn get(at: &str, path: &str) -> String {
     asked().unwrap_or_default()
 }
 
-/// Answers one HTTP request, with this as its page.
+/// Answers one HTTP request with `page` as the body.
 fn answer(mut stream: &TcpStream, page: &str) {
     let mut line = String::new();
     let _asked = BufReader::new(stream).read_line(&mut line);
     let _gone = write!(stream, "HTTP/1.0 200 OK\r\nContent-Length: {}\r\n\r\n{page}", page.len());
 }
 
-/// Two HTTP servers on one port of two addresses of this host; each says its address.
+/// Starts two HTTP servers on the same port of two loopback addresses. Each replies with its address.
 fn backends() -> (u16, [String; 2]) {
     let net = std::process::id() % 200 + 10;
     let addresses = [1, 2].map(|n| format!("127.{net}.80.{n}"));
@@ -64,7 +64,7 @@ fn serving(port: u16, addresses: &[String]) -> Vec<Instance> {
     instances(2).into_iter().zip(addresses).map(place).collect()
 }
 
-/// An HAProxy with the page's configuration, its two name servers, and so many places for servers.
+/// An HAProxy with the how-to page's configuration and two name servers.
 struct Haproxy {
     _running: Daemon,
     folder: Folder,
@@ -72,10 +72,10 @@ struct Haproxy {
 }
 
 impl Haproxy {
-    fn start(name: &str, [local, other]: [SocketAddr; 2], places: u8) -> Self {
+    fn start(name: &str, [local, other]: [SocketAddr; 2], slots: u8) -> Self {
         let folder = Folder::new(name);
         let (page, listens) = (include_str!("../../../../docs/src/howto/dns/haproxy.md"), free_port());
-        let template = format!("server-template web {places} ");
+        let template = format!("server-template web {slots} ");
         let shown = block(
             page,
             "text",
@@ -94,7 +94,7 @@ impl Haproxy {
         Self { _running: running, folder, listens }
     }
 
-    /// Address and port of each server that it has, and whether that passes its checks.
+    /// The address and port of each backend server, marked `/down` if it fails its checks.
     fn servers(&self) -> String {
         let Ok(mut stream) = UnixStream::connect(self.folder.0.join("stats.sock")) else { return String::new() };
         let mut text = String::new();
@@ -104,7 +104,7 @@ impl Haproxy {
         }
         let mut found = String::new();
         for line in text.lines() {
-            // Columns 5, 6 and 19 of version 1.
+            // Columns 5, 6 and 19 of state format version 1.
             let words: Vec<&str> = line.split_whitespace().collect();
             if let [_, _, _, _, address, state, ..] = words[..]
                 && address.parse::<IpAddr>().is_ok()
@@ -116,7 +116,7 @@ impl Haproxy {
         found
     }
 
-    /// What it says to so many requests, one after another.
+    /// The concatenated responses to `count` sequential requests.
     async fn pages(&self, count: usize) -> String {
         let at = format!("127.0.0.1:{}", self.listens);
         let pages = move || (0..count).map(|_| get(&at, "/")).collect::<String>();
@@ -125,8 +125,8 @@ impl Haproxy {
 }
 
 #[tokio::test]
-async fn haproxy_fills_a_backend_from_srv_and_follows() {
-    if !has("haproxy_fills_a_backend_from_srv_and_follows", "haproxy") {
+async fn haproxy_fills_a_backend_from_srv_and_follows_changes() {
+    if !has("haproxy_fills_a_backend_from_srv_and_follows_changes", "haproxy") {
         return;
     }
     let (server, at) = server().await;
@@ -134,38 +134,38 @@ async fn haproxy_fills_a_backend_from_srv_and_follows() {
     let look = async || haproxy.servers();
     until("haproxy", look, |seen| seen.contains("10.0.0.1:8001") && seen.contains("10.0.0.2:8002")).await;
     server.apply(&[NameChange::Service {
-        about: About::default(),
+        about: ServiceInfo::default(),
         service: service(),
         instances: instances(3).split_off(1),
     }]);
     until("haproxy", look, |seen| seen.contains("10.0.0.3:8003") && !seen.contains("10.0.0.1:")).await;
-    // Whatever names say, it finds out by itself that nobody is there.
+    // HAProxy's own health check detects a dead instance that DNS still lists.
     let mut dead = instances(1);
     (dead[0].address, dead[0].ports[0].outer) = ([127, 0, 80, 1].into(), 1);
-    server.apply(&[NameChange::Service { about: About::default(), service: service(), instances: dead }]);
+    server.apply(&[NameChange::Service { about: ServiceInfo::default(), service: service(), instances: dead }]);
     until("haproxy", look, |seen| seen.contains("127.0.80.1:1/down")).await;
 }
 
 #[tokio::test]
-async fn haproxy_sends_requests_to_who_is_there() {
-    if !has("haproxy_sends_requests_to_who_is_there", "haproxy") {
+async fn haproxy_sends_requests_only_to_listed_instances() {
+    if !has("haproxy_sends_requests_only_to_listed_instances", "haproxy") {
         return;
     }
     let (server, at) = server().await;
     let (port, addresses) = backends();
     let mut two = serving(port, &addresses);
-    server.apply(&[NameChange::Service { about: About::default(), service: service(), instances: two.clone() }]);
+    server.apply(&[NameChange::Service { about: ServiceInfo::default(), service: service(), instances: two.clone() }]);
     let haproxy = Haproxy::start("haproxy-requests", [at, at], 5);
     let look = async || haproxy.pages(20).await;
     until("haproxy", look, |seen| addresses.iter().all(|ip| seen.contains(ip.as_str()))).await;
     two.remove(0);
-    server.apply(&[NameChange::Service { about: About::default(), service: service(), instances: two }]);
+    server.apply(&[NameChange::Service { about: ServiceInfo::default(), service: service(), instances: two }]);
     until("haproxy", look, |seen| seen.contains(&addresses[1]) && !seen.contains(&addresses[0])).await;
 }
 
 #[tokio::test]
-async fn haproxy_follows_while_one_of_two_name_servers_is_gone() {
-    if !has("haproxy_follows_while_one_of_two_name_servers_is_gone", "haproxy") {
+async fn haproxy_follows_changes_with_one_name_server_down() {
+    if !has("haproxy_follows_changes_with_one_name_server_down", "haproxy") {
         return;
     }
     let ((first, at), (second, other)) = (server().await, server().await);
@@ -174,7 +174,7 @@ async fn haproxy_follows_while_one_of_two_name_servers_is_gone() {
     until("haproxy", look, |seen| seen.contains("10.0.0.1:8001") && seen.contains("10.0.0.2:8002")).await;
     first.stop(Duration::from_secs(5)).await;
     second.apply(&[NameChange::Service {
-        about: About::default(),
+        about: ServiceInfo::default(),
         service: service(),
         instances: instances(3).split_off(1),
     }]);
@@ -182,14 +182,14 @@ async fn haproxy_follows_while_one_of_two_name_servers_is_gone() {
 }
 
 #[tokio::test]
-async fn haproxy_turns_to_another_server_when_one_has_died() {
-    if !has("haproxy_turns_to_another_server_when_one_has_died", "haproxy") {
+async fn haproxy_retries_on_another_server_when_one_dies() {
+    if !has("haproxy_retries_on_another_server_when_one_dies", "haproxy") {
         return;
     }
     let (server, at) = server().await;
     let (port, addresses) = backends();
     let mut two = serving(port, &addresses);
-    // It is there for one connection, so that HAProxy takes it for well when it is gone.
+    // This server accepts one connection and exits, so HAProxy still considers it healthy.
     let mortal = TcpListener::bind(("127.0.0.1", free_port())).unwrap();
     let there = mortal.local_addr().unwrap();
     (two[0].address, two[0].ports[0].outer) = (there.ip(), there.port());
@@ -197,7 +197,7 @@ async fn haproxy_turns_to_another_server_when_one_has_died() {
         let (stream, _) = mortal.accept().unwrap();
         answer(&stream, "the last");
     });
-    server.apply(&[NameChange::Service { about: About::default(), service: service(), instances: two }]);
+    server.apply(&[NameChange::Service { about: ServiceInfo::default(), service: service(), instances: two }]);
     let haproxy = Haproxy::start("haproxy-died", [at, at], 5);
     until("haproxy", async || haproxy.pages(1).await, |_| life.is_finished()).await;
     let pages = haproxy.pages(4).await;
@@ -205,32 +205,36 @@ async fn haproxy_turns_to_another_server_when_one_has_died() {
 }
 
 #[tokio::test]
-async fn haproxy_has_each_of_many_instances() {
-    if !has("haproxy_has_each_of_many_instances", "haproxy") {
+async fn haproxy_finds_all_instances_up_to_the_documented_limit() {
+    if !has("haproxy_finds_all_instances_up_to_the_documented_limit", "haproxy") {
         return;
     }
     let page = include_str!("../../../../docs/src/howto/dns/haproxy.md");
     let limit = page.split_once("of more than some ").and_then(|(_, rest)| rest.split_once(' ')).expect("its limit").0;
     let most: u8 = limit.parse().unwrap();
     let (server, at) = server().await;
-    // The names of nodes are part of what each instance takes up.
+    // Node names count towards the size of each SRV record.
     let node = |n: u8| host(NodeId([n; 16]), &format!("node-{n:03}"), [10, 0, 0, n]);
     server.apply(&(1..=most).map(node).collect::<Vec<_>>());
-    server.apply(&[NameChange::Service { about: About::default(), service: service(), instances: instances(most) }]);
+    server.apply(&[NameChange::Service {
+        about: ServiceInfo::default(),
+        service: service(),
+        instances: instances(most),
+    }]);
     let haproxy = Haproxy::start("haproxy-many", [at, at], most);
     until("haproxy", async || haproxy.servers(), |seen| seen.split_whitespace().count() == usize::from(most)).await;
 }
 
 #[tokio::test]
-async fn nginx_asks_again_and_follows() {
-    let test = "nginx_asks_again_and_follows";
+async fn nginx_resolves_again_and_follows_changes() {
+    let test = "nginx_resolves_again_and_follows_changes";
     if !has(test, "nginx") {
         return;
     }
     let (server, at) = server().await;
     let (port, addresses) = backends();
     let two = serving(port, &addresses);
-    server.apply(&[NameChange::Service { about: About::default(), service: service(), instances: two.clone() }]);
+    server.apply(&[NameChange::Service { about: ServiceInfo::default(), service: service(), instances: two.clone() }]);
     let (folder, listen) = (Folder::new("nginx"), free_port());
     let f = folder.0.display();
     let temporary = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"];
@@ -247,7 +251,11 @@ async fn nginx_asks_again_and_follows() {
         pages.concat()
     };
     until("nginx", look, |seen| addresses.iter().all(|ip| seen.contains(ip.as_str()))).await;
-    server.apply(&[NameChange::Service { about: About::default(), service: service(), instances: two[1..].to_vec() }]);
+    server.apply(&[NameChange::Service {
+        about: ServiceInfo::default(),
+        service: service(),
+        instances: two[1..].to_vec(),
+    }]);
     until("nginx", look, |seen| seen.contains(&addresses[1]) && !seen.contains(&addresses[0])).await;
 }
 
@@ -259,19 +267,19 @@ fn targets(listen: u16) -> String {
 }
 
 #[tokio::test]
-async fn prometheus_finds_its_targets_and_follows() {
-    let test = "prometheus_finds_its_targets_and_follows";
+async fn prometheus_finds_its_targets_and_follows_changes() {
+    let test = "prometheus_finds_its_targets_and_follows_changes";
     if !has(test, "prometheus") || !has(test, "unshare") {
         return;
     }
-    // It reads resolv.conf, which has no ports: port 53 of an address of this host that nobody else has.
+    // Prometheus reads resolv.conf, which cannot specify a port, so use port 53 of an unused loopback address.
     let address = format!("127.{}.53.2", std::process::id() % 200 + 10);
     let mut config = config();
     config.listen = vec![format!("{address}:53").parse().unwrap()];
     let Ok(server) = DnsServer::start(config) else {
-        return left_out(test, "port 53 cannot be opened: not root?");
+        return skip_test(test, "port 53 cannot be opened: not root?");
     };
-    server.apply(&[NameChange::Service { about: About::default(), service: service(), instances: instances(2) }]);
+    server.apply(&[NameChange::Service { about: ServiceInfo::default(), service: service(), instances: instances(2) }]);
     let (folder, listen) = (Folder::new("prometheus"), free_port());
     let resolv = folder.write("resolv.conf", &format!("nameserver {address}\n"));
     let page = include_str!("../../../../docs/src/howto/dns/prometheus.md");
@@ -280,7 +288,7 @@ async fn prometheus_finds_its_targets_and_follows() {
     let bind = format!("mount --bind {resolv} /etc/resolv.conf");
     let tried = run("sh", &["-c", &format!("unshare --mount sh -c '{bind}' && echo yes || true")]).await;
     if tried.trim() != "yes" {
-        return left_out(test, "no mount namespace can be made");
+        return skip_test(test, "no mount namespace can be made");
     }
     let start = format!(
         "{bind} && exec prometheus --config.file={config} --storage.tsdb.path={} --web.listen-address=127.0.0.1:{listen}",
@@ -290,7 +298,7 @@ async fn prometheus_finds_its_targets_and_follows() {
     let look = async || tokio::task::spawn_blocking(move || targets(listen)).await.unwrap();
     until("prometheus", look, |seen| seen.contains("1.web.shop.dunlin.internal:8001") && seen.contains(":8002")).await;
     server.apply(&[NameChange::Service {
-        about: About::default(),
+        about: ServiceInfo::default(),
         service: service(),
         instances: instances(3).split_off(1),
     }]);

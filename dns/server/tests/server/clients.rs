@@ -1,4 +1,4 @@
-//! Real clients, each with the configuration that its how-to page shows. One that is not installed is left out, and says so.
+//! Tests with real clients, configured as their how-to pages show. A client that is missing is reported as left out.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -6,24 +6,24 @@ use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
-use dunlin_names::{About, NameChange};
-use dunlin_test_host::left_out;
+use dunlin_names::{NameChange, ServiceInfo};
+use dunlin_test_host::skip_test;
 use dunlin_test_host::wait::until_async;
 
 use crate::wire::*;
 
-/// True if a program is there; else the test is noted as left out.
+/// True if the program is installed. Otherwise reports the test as left out.
 pub(crate) fn has(test: &str, program: &str) -> bool {
     let path = std::env::var("PATH").unwrap_or_default();
     let places = path.split(':').chain(["/usr/sbin", "/sbin"]);
     let there = places.map(|place| Path::new(place).join(program)).any(|file| file.is_file());
     if !there {
-        left_out(test, &format!("no {program} here"));
+        skip_test(test, &format!("no {program} here"));
     }
     there
 }
 
-/// Runs a command to its end, off the test's runtime, and gives what it printed.
+/// Runs a command on a blocking thread and returns its standard output.
 pub(crate) async fn run(program: &str, args: &[&str]) -> String {
     let mut command = Command::new(program);
     command.args(args).stdin(Stdio::null());
@@ -33,7 +33,7 @@ pub(crate) async fn run(program: &str, args: &[&str]) -> String {
     text(&output.stdout)
 }
 
-/// A server of another program; killed when dropped.
+/// A third-party server process. It is killed when dropped.
 pub(crate) struct Daemon(Child);
 
 impl Daemon {
@@ -51,7 +51,7 @@ impl Drop for Daemon {
     }
 }
 
-/// A directory of its own for one test; removed when dropped.
+/// A temporary directory for one test. It is removed when dropped.
 pub(crate) struct Folder(pub(crate) PathBuf);
 
 impl Folder {
@@ -74,7 +74,7 @@ impl Drop for Folder {
     }
 }
 
-/// A port that nobody has now, UDP and TCP, and nobody gets who takes any: the kernel gives those from 32768 on.
+/// A port that is free for UDP and TCP. It is below the ephemeral range (32768 and up), so port 0 never takes it.
 pub(crate) fn free_port() -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     let first = u16::try_from(std::process::id() % 100).unwrap() * 200;
@@ -97,7 +97,7 @@ fn lines(text: &str) -> Vec<String> {
     lines
 }
 
-/// Asks again until an answer holds what is expected.
+/// Polls `look` until `fits` accepts its result.
 pub(crate) async fn until(what: &str, mut look: impl AsyncFnMut() -> String, fits: impl Fn(&str) -> bool) {
     let probe = async || {
         let seen = look().await;
@@ -106,19 +106,19 @@ pub(crate) async fn until(what: &str, mut look: impl AsyncFnMut() -> String, fit
     until_async(what, Duration::from_secs(30), probe).await;
 }
 
-/// The first block of a kind in a how-to page, with what stands here in the place of what stands there: the page and the test
-/// cannot part.
+/// The first code block of language `kind` in a how-to page, with the replacements `instead`. Reading the page keeps
+/// the docs and the test in sync.
 pub(crate) fn block(page: &str, kind: &str, instead: &[(&str, &str)]) -> String {
     let rest = page.split_once(&format!("```{kind}\n")).expect("a block of that kind").1;
     let mut text = rest.split_once("```").expect("its end").0.to_owned();
     for (there, here) in instead {
-        assert!(text.contains(there), "{there} does not stand in the page: {text}");
+        assert!(text.contains(there), "{there} is not in the page: {text}");
         text = text.replace(there, here);
     }
     text
 }
 
-/// The port of the server in all pages.
+/// The server port that all how-to pages use.
 pub(crate) const PORT: &str = "7453";
 
 #[tokio::test]
@@ -130,8 +130,8 @@ async fn dig_kdig_drill_and_delv_read_the_answers() {
     for line in lines_of_page.lines() {
         let program = line.split(' ').next().unwrap_or_default();
         if has("dig_kdig_drill_and_delv_read_the_answers", program) {
-            let told = run("sh", &["-ec", line]).await;
-            assert!(both.iter().all(|ip| told.contains(ip)), "{line}: {told}");
+            let output = run("sh", &["-ec", line]).await;
+            assert!(both.iter().all(|ip| output.contains(ip)), "{line}: {output}");
         }
     }
     if has("dig reads the answers", "dig") {
@@ -150,23 +150,23 @@ async fn dig_kdig_drill_and_delv_read_the_answers() {
     }
     if has("kdig reads the answers", "kdig") {
         for how in ["+notcp", "+tcp", "+cookie", "+noedns", "+keepopen"] {
-            let told = run("kdig", &["@127.0.0.1", "-p", &p, "+short", how, WEB, "A", WEB, "A"]).await;
-            assert_eq!(lines(&told), ["10.0.0.1", "10.0.0.1", "10.0.0.2", "10.0.0.2"], "{how}");
+            let output = run("kdig", &["@127.0.0.1", "-p", &p, "+short", how, WEB, "A", WEB, "A"]).await;
+            assert_eq!(lines(&output), ["10.0.0.1", "10.0.0.1", "10.0.0.2", "10.0.0.2"], "{how}");
         }
     }
     if has("drill reads the answers", "drill") {
-        let told = run("drill", &["-p", &p, "@127.0.0.1", WEB, "SRV"]).await;
-        assert!(told.contains("rcode: NOERROR") && told.contains("8002 2.web.shop.dunlin.internal."), "{told}");
+        let output = run("drill", &["-p", &p, "@127.0.0.1", WEB, "SRV"]).await;
+        assert!(output.contains("rcode: NOERROR") && output.contains("8002 2.web.shop.dunlin.internal."), "{output}");
     }
     if has("delv reads the answers", "delv") {
-        let told = run("delv", &["-i", "@127.0.0.1", "-p", &p, WEB, "A", "+short"]).await;
-        assert_eq!(lines(&told), both);
+        let output = run("delv", &["-i", "@127.0.0.1", "-p", &p, WEB, "A", "+short"]).await;
+        assert_eq!(lines(&output), both);
     }
     assert!(server.answers().with_code("formerr") == 0, "{:?}", server.answers());
 }
 
 #[tokio::test]
-async fn dnspython_resolves_and_tells_a_no_from_nothing() {
+async fn dnspython_resolves_and_distinguishes_nxdomain_from_nodata() {
     if !has("dnspython resolves", "python3") {
         return;
     }
@@ -174,15 +174,15 @@ async fn dnspython_resolves_and_tells_a_no_from_nothing() {
     let program = block(include_str!("../../../../docs/src/howto/dns/dnspython.md"), "python", &[(PORT, &port(at))]);
     let probe = "try:\n    import dns.resolver\nexcept ImportError:\n    print('absent'); raise SystemExit\n";
     let script = format!("{probe}{program}");
-    // A distribution's package is for the distribution's python, which need not be the first in the path.
-    let mut told = run("python3", &["-c", &script]).await;
-    if told.trim() == "absent" && has("dnspython resolves", "/usr/bin/python3") {
-        told = run("/usr/bin/python3", &["-c", &script]).await;
+    // The distribution's package is for its own Python, which may not be first in the path.
+    let mut output = run("python3", &["-c", &script]).await;
+    if output.trim() == "absent" && has("dnspython resolves", "/usr/bin/python3") {
+        output = run("/usr/bin/python3", &["-c", &script]).await;
     }
-    if told.trim() == "absent" {
-        return left_out("dnspython resolves", "no python3-dnspython here");
+    if output.trim() == "absent" {
+        return skip_test("dnspython resolves", "no python3-dnspython here");
     }
-    assert_eq!(told.trim(), "['10.0.0.1', '10.0.0.2']\n[8001, 8002]\nNXDOMAIN\nNoAnswer");
+    assert_eq!(output.trim(), "['10.0.0.1', '10.0.0.2']\n[8001, 8002]\nNXDOMAIN\nNoAnswer");
 }
 
 #[tokio::test]
@@ -191,20 +191,20 @@ async fn getaddrinfo_resolves_short_names_through_resolv_conf() {
     if !has(test, "unshare") || !has(test, "getent") {
         return;
     }
-    // Port 53 of an address of this host that nobody else has: resolv.conf has no ports.
+    // resolv.conf cannot specify a port, so use port 53 of an unused loopback address.
     let address = format!("127.{}.53.1", std::process::id() % 200 + 10);
     let mut config = config();
     config.listen = vec![format!("{address}:53").parse().unwrap()];
     let Ok(server) = dunlin_dns::DnsServer::start(config) else {
-        return left_out(test, "port 53 cannot be opened: not root?");
+        return skip_test(test, "port 53 cannot be opened: not root?");
     };
     let mut both = instances(2);
     both[0].second = Some("fd00::1".parse().unwrap());
-    server.apply(&[NameChange::Service { about: About::default(), service: service(), instances: both }]);
+    server.apply(&[NameChange::Service { about: ServiceInfo::default(), service: service(), instances: both }]);
     let folder = Folder::new("resolv");
     let page = include_str!("../../../../docs/src/howto/dns/resolv-conf.md");
     let resolv = folder.write("resolv.conf", &block(page, "text", &[("127.0.0.53", &address)]));
-    // Both families at once, as most programs ask; `-A`: also where this host has no address of one.
+    // Query both families, as most programs do. `-A` includes a family that this host has no address of.
     let ask = |name: &str| {
         format!("mount --bind {resolv} /etc/resolv.conf && getent -A ahosts {name} | cut -d' ' -f1 | sort -u")
     };
@@ -216,36 +216,36 @@ async fn getaddrinfo_resolves_short_names_through_resolv_conf() {
     .trim()
         != "yes"
     {
-        return left_out(test, "no mount namespace can be made");
+        return skip_test(test, "no mount namespace can be made");
     }
     for name in ["web", "WEB", "web.shop.dunlin.internal", "1.web", "2.web", "nearest.web"] {
-        let told = run("unshare", &["--mount", "sh", "-c", &ask(name)]).await;
+        let output = run("unshare", &["--mount", "sh", "-c", &ask(name)]).await;
         let expected: &[&str] = match name {
             "1.web" => &["10.0.0.1", "fd00::1"],
             "2.web" => &["10.0.0.2"],
             _ => &["10.0.0.1", "10.0.0.2", "fd00::1"],
         };
-        assert_eq!(lines(&told), expected, "{name}");
+        assert_eq!(lines(&output), expected, "{name}");
     }
     assert_eq!(run("unshare", &["--mount", "sh", "-c", &ask("none")]).await.trim(), "");
 }
 
-/// The addresses that a resolver on this host tells to a question that is sent once.
+/// The addresses that a local resolver returns for a single query without retries.
 async fn addresses(port: u16, name: &str) -> Vec<String> {
     let asked = format!("@127.0.0.1 -p {port} {name} A +short +tries=1 +time=5");
     let output = tokio::task::spawn_blocking(move || Command::new("dig").args(asked.split(' ')).output()).await;
     lines(&String::from_utf8_lossy(&output.unwrap().unwrap().stdout))
 }
 
-/// Waits until it passes on what the service's name leads to.
-async fn until_passed_on(program: &str, port: u16) {
+/// Waits until the resolver on `port` returns the service's addresses.
+async fn until_forwarded(program: &str, port: u16) {
     let both = |seen: &str| seen == "10.0.0.1 10.0.0.2";
     until(program, async || addresses(port, WEB).await.join(" "), both).await;
 }
 
 const DNSMASQ: &str = include_str!("../../../../docs/src/howto/dns/dnsmasq.md");
 
-/// A dnsmasq with these lines, and its port.
+/// Starts a dnsmasq with the extra configuration `text`, and returns it with its port.
 fn dnsmasq(folder: &Folder, text: &str) -> (Daemon, u16) {
     let port = free_port();
     let own = format!(
@@ -256,8 +256,8 @@ fn dnsmasq(folder: &Folder, text: &str) -> (Daemon, u16) {
 }
 
 #[tokio::test]
-async fn dnsmasq_has_an_answer_to_each_question_while_one_of_two_nodes_is_gone() {
-    let test = "dnsmasq_has_an_answer_to_each_question_while_one_of_two_nodes_is_gone";
+async fn dnsmasq_answers_every_query_with_one_of_two_nodes_down() {
+    let test = "dnsmasq_answers_every_query_with_one_of_two_nodes_down";
     if !has(test, "dig") || !has(test, "dnsmasq") {
         return;
     }
@@ -267,19 +267,19 @@ async fn dnsmasq_has_an_answer_to_each_question_while_one_of_two_nodes_is_gone()
     let more = block(more, "text", &[("192.0.2.8#7453", &format!("127.0.0.1#{}", second.port()))]);
     let folder = Folder::new("dnsmasq-two");
     let (_dnsmasq, listen) = dnsmasq(&folder, &(block(DNSMASQ, "text", &[(PORT, &port(at))]) + &more));
-    // Only the first is there as yet, so that this is the one that it would keep to.
-    until_passed_on("dnsmasq", listen).await;
+    // Only the first server runs yet, so dnsmasq would prefer it.
+    until_forwarded("dnsmasq", listen).await;
     let mut config = config();
     config.listen = vec![second];
     let _second = started(config).await;
     first.stop(Duration::from_secs(5)).await;
-    // Another name: it may still know what it was asked before.
+    // Query another name, because the first may still be cached.
     assert_eq!(addresses(listen, &format!("1.{WEB}")).await, ["10.0.0.1"]);
 }
 
 #[tokio::test]
-async fn dnsmasq_and_unbound_pass_the_zone_on() {
-    let test = "dnsmasq_and_unbound_pass_the_zone_on";
+async fn dnsmasq_and_unbound_forward_the_zone() {
+    let test = "dnsmasq_and_unbound_forward_the_zone";
     if !has(test, "dig") {
         return;
     }
@@ -288,12 +288,12 @@ async fn dnsmasq_and_unbound_pass_the_zone_on() {
     let folder = Folder::new("forward");
     if has(test, "dnsmasq") {
         let (_dnsmasq, listen) = dnsmasq(&folder, &block(DNSMASQ, "text", &[(PORT, &p)]));
-        until_passed_on("dnsmasq", listen).await;
+        until_forwarded("dnsmasq", listen).await;
     }
     if has(test, "unbound") {
         let listen = free_port();
         let page = include_str!("../../../../docs/src/howto/dns/unbound.md");
-        // With the root's key it validates, and with this private network it drops such addresses, but for what the page says.
+        // The trust anchor enables validation, and `private-address` drops these addresses. The page must handle both.
         let own = format!(
             "server:\n  interface: 127.0.0.1@{listen}\n  do-daemonize: no\n  username: \"\"\n  chroot: \"\"\n  use-syslog: no\n  \
              pidfile: \"\"\n  module-config: \"validator iterator\"\n  trust-anchor: \"{ROOT}\"\n  private-address: 10.0.0.0/8\n\
@@ -301,9 +301,9 @@ async fn dnsmasq_and_unbound_pass_the_zone_on() {
             block(page, "text", &[(PORT, &p)])
         );
         let _unbound = Daemon::start("unbound", &["-d", "-c", &folder.write("unbound.conf", &own)]);
-        until_passed_on("unbound", listen).await;
+        until_forwarded("unbound", listen).await;
     }
 }
 
-/// The root's key of 2017.
+/// The DS record of the 2017 root key.
 const ROOT: &str = ". IN DS 20326 8 2 E06D44B80B8F1D39A95C0B0D7C65D08458E880409BBC683457104237C7F8EC8D";

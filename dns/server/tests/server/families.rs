@@ -1,11 +1,11 @@
-//! Both families: clients that come over IPv6, nodes and instances that have addresses of either or both.
+//! Dual-stack tests: IPv6 clients, and nodes and instances with addresses of either or both families.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::NodeName;
-use dunlin_names::{About, Instance, NameChange, reverse};
+use dunlin_names::{Instance, NameChange, ServiceInfo, reverse};
 use tokio::net::UdpSocket;
 
 use crate::wire::*;
@@ -13,7 +13,7 @@ use crate::wire::*;
 const PTR: u16 = 12;
 const HTTPS: u16 = 65;
 
-/// What the answers say, sorted.
+/// The data of the answer records, sorted.
 fn data(reply: &Reply) -> Vec<String> {
     let mut texts: Vec<String> = reply.message.answers.iter().map(|record| record.data.to_string()).collect();
     texts.sort();
@@ -21,9 +21,9 @@ fn data(reply: &Reply) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn what_has_both_families_is_found_by_clients_of_either() {
+async fn dual_stack_names_resolve_over_ipv4_and_ipv6() {
     if std::net::UdpSocket::bind("[::1]:0").is_err() {
-        return dunlin_test_host::left_out("what_has_both_families_is_found_by_clients_of_either", "no IPv6 here");
+        return dunlin_test_host::skip_test("dual_stack_names_resolve_over_ipv4_and_ipv6", "no IPv6 here");
     }
     let mut config = config();
     config.listen = vec!["[::1]:0".parse().unwrap(), "127.0.0.1:0".parse().unwrap()];
@@ -42,7 +42,7 @@ async fn what_has_both_families_is_found_by_clients_of_either() {
             second: Some(v6),
             labels: BTreeMap::new(),
         },
-        NameChange::Service { service: service(), about: About::default(), instances },
+        NameChange::Service { service: service(), about: ServiceInfo::default(), instances },
     ]);
     for at in at {
         let socket = UdpSocket::bind((at.ip(), 0)).await.unwrap();

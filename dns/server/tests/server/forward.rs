@@ -1,4 +1,4 @@
-//! Names of other zones: asked of resolvers, once, kept; with resolvers that fail, lie, cut their answers or ask us back.
+//! Tests of forwarding and caching, with resolvers that fail, send wrong ids, truncate or forward back.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, UdpSocket};
@@ -15,9 +15,9 @@ use tokio::io::AsyncWriteExt as _;
 
 use crate::wire::*;
 
-/// A resolver that answers as a function says, over UDP and TCP, and counts what it was asked (loop probes aside).
+/// A fake UDP and TCP resolver that answers through a callback and counts its queries, except loop probes.
 ///
-/// On threads of its own: an answer that is held back must hold back no task of the server that waits for it.
+/// It has its own threads, so that a delayed answer blocks no task of the server under test.
 struct Fake {
     at: SocketAddr,
     asked: Arc<AtomicUsize>,
@@ -84,7 +84,7 @@ fn first(reply: &Reply) -> String {
 }
 
 #[tokio::test]
-async fn names_of_other_zones_are_asked_once_and_kept_in_the_asker_s_letters() {
+async fn forwarded_answers_are_cached_and_keep_the_query_letter_case() {
     let resolver = fake(|message, _| address(message, 60, 1));
     let (server, at) = started(forwarding(&[&resolver.at.to_string()])).await;
     let reply = udp(at, &ask("Example.ORG")).await;
@@ -98,10 +98,10 @@ async fn names_of_other_zones_are_asked_once_and_kept_in_the_asker_s_letters() {
     let done = server.answers().forwarded;
     assert_eq!((done.hits, done.misses, done.cached, done.healthy), (2, 2, 2, 1));
     assert_eq!(resolver.asked.load(Ordering::SeqCst), 2);
-    // Our own zone is never asked elsewhere, and who does not want recursion is refused.
+    // Names in the zone are never forwarded, and a query without RD is refused.
     assert_eq!(udp(at, &ask("no.shop.dunlin.internal")).await.code(), 3);
     assert_eq!(udp(at, &Query::of("example.org", A)).await.code(), 5);
-    // Nobody else is asked for this host either (RFC 6761 section 6.3).
+    // `localhost` is not forwarded either (RFC 6761 section 6.3).
     for (name, kind, address) in [("localhost", A, "127.0.0.1"), ("db.LocalHost", AAAA, "::1")] {
         assert_eq!(first(&udp(at, &Query::of(name, kind).flags(RD)).await), address, "{name}");
     }
@@ -110,8 +110,8 @@ async fn names_of_other_zones_are_asked_once_and_kept_in_the_asker_s_letters() {
 }
 
 #[tokio::test]
-async fn whether_an_answer_was_validated_is_told_to_who_wants_to_know() {
-    // It leaves AD as it was asked, as one does that has validated the answer (RFC 6840 section 5.8).
+async fn ad_flag_is_returned_only_to_clients_that_request_it() {
+    // The fake echoes AD, like a resolver that has validated the answer (RFC 6840 section 5.8).
     let resolver = fake(|message, _| address(message, 60, 1));
     let (_server, at) = started(forwarding(&[&resolver.at.to_string()])).await;
     for flags in [RD, RD | AD, RD] {
@@ -121,7 +121,7 @@ async fn whether_an_answer_was_validated_is_told_to_who_wants_to_know() {
 }
 
 #[tokio::test]
-async fn a_kept_answer_goes_to_each_of_many_questions_in_one_segment() {
+async fn pipelined_tcp_queries_all_get_the_cached_answer() {
     let resolver = fake(|message, _| address(message, 60, 1));
     let (_server, at) = started(forwarding(&[&resolver.at.to_string()])).await;
     assert_eq!(udp(at, &ask("example.org")).await.code(), 0);
@@ -136,13 +136,13 @@ async fn a_kept_answer_goes_to_each_of_many_questions_in_one_segment() {
 }
 
 #[tokio::test]
-async fn a_crowd_that_asks_the_same_is_one_question() {
-    // Held back until told, or until this test is over either way.
+async fn concurrent_identical_queries_cause_one_lookup() {
+    // The resolver holds its answer until `release` is dropped.
     let (release, held) = mpsc::channel::<()>();
     let held = Mutex::new(held);
     let resolver = fake(move |message, _| {
         if message.queries[0].name().to_string() == "crowd.example." {
-            let _told = held.lock().unwrap().recv();
+            let _released = held.lock().unwrap().recv();
         }
         address(message, 60, 1);
     });
@@ -153,7 +153,7 @@ async fn a_crowd_that_asks_the_same_is_one_question() {
         bytes[1] = id;
         crowd.send_to(&bytes, at).await.unwrap();
     }
-    // Datagrams of one client are taken in order: once this is answered, all of the crowd wait.
+    // One client's datagrams are handled in order, so all 200 queries are waiting once this one is answered.
     assert_eq!(exchange(&crowd, at, &Query::of(WEB, A).bytes()).await.code(), 0);
     drop(release);
     let mut ids = std::collections::BTreeSet::new();
@@ -169,7 +169,7 @@ async fn a_crowd_that_asks_the_same_is_one_question() {
 }
 
 #[tokio::test]
-async fn what_does_not_exist_is_kept_as_its_soa_says() {
+async fn nxdomain_is_cached_according_to_its_soa() {
     let resolver = fake(|message, _| {
         message.metadata.response_code = ResponseCode::NXDomain;
         let soa = Soa::new(Name::root(), Name::root(), 1, 1, 1, 1, 60);
@@ -183,7 +183,7 @@ async fn what_does_not_exist_is_kept_as_its_soa_says() {
 }
 
 #[tokio::test]
-async fn a_cut_answer_is_fetched_whole_and_cut_for_the_asker() {
+async fn truncated_upstream_answer_is_refetched_over_tcp() {
     let resolver = fake(|message, is_tcp| {
         message.metadata.truncation = !is_tcp;
         (0..if is_tcp { 100 } else { 0 }).for_each(|n| address(message, 60, n));
@@ -197,7 +197,7 @@ async fn a_cut_answer_is_fetched_whole_and_cut_for_the_asker() {
 }
 
 #[tokio::test]
-async fn resolvers_that_fail_are_passed_over_and_zones_go_their_own_way() {
+async fn failing_resolvers_are_skipped_and_zones_use_their_own() {
     let failing = fake(|message, _| message.metadata.response_code = ResponseCode::ServFail);
     let lying = fake(|message, _| message.metadata.id ^= 1);
     let good = fake(|message, _| address(message, 60, 1));
@@ -213,9 +213,9 @@ async fn resolvers_that_fail_are_passed_over_and_zones_go_their_own_way() {
     assert_eq!(server.answers().forwarded.resolvers, 4);
 }
 
-/// RFC 6891 section 7 wants FORMERR of those who do not know EDNS; some say NOTIMP, and none of them says to what.
+/// RFC 6891 section 7 requires FORMERR from a resolver without EDNS. Some send NOTIMP, and they omit the question.
 #[tokio::test]
-async fn a_resolver_that_does_not_know_edns_is_asked_without() {
+async fn resolver_without_edns_support_is_queried_without_it() {
     for code in [ResponseCode::FormErr, ResponseCode::NotImp] {
         let resolver = fake(move |message, _| {
             if message.edns.take().is_some() {
@@ -229,14 +229,14 @@ async fn a_resolver_that_does_not_know_edns_is_asked_without() {
         for name in ["a.example", "b.example", "c.example"] {
             assert_eq!(first(&udp(at, &ask(name)).await), "192.0.2.1", "{name} after {code}");
         }
-        // Once with EDNS at most: that it does not know it is remembered.
+        // At most one query uses EDNS, because the result is remembered.
         assert!(resolver.asked.load(Ordering::SeqCst) <= 4);
         assert_eq!(server.answers().forwarded.healthy, 1);
     }
 }
 
 #[tokio::test]
-async fn a_failure_without_the_question_is_told_and_is_no_silence() {
+async fn error_response_without_question_is_relayed_and_resolver_stays_healthy() {
     let resolver = fake(|message, _| {
         message.queries.clear();
         message.metadata.response_code = ResponseCode::Refused;
@@ -249,21 +249,21 @@ async fn a_failure_without_the_question_is_told_and_is_no_silence() {
 }
 
 #[tokio::test]
-async fn the_next_resolver_is_asked_while_a_silent_one_may_still_answer() {
+async fn next_resolver_is_queried_while_a_slow_one_may_still_answer() {
     let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
     let good = fake(|message, _| address(message, 60, 1));
     let (_server, at) = started(forwarding(&[&silent.local_addr().unwrap().to_string(), &good.at.to_string()])).await;
     let since = Instant::now();
     assert_eq!(first(&udp(at, &ask("a.example")).await), "192.0.2.1");
-    // Before the silent one is given up, which takes 1.5 s.
+    // The answer arrives before the silent resolver's timeout of 1.5 s.
     assert!(since.elapsed() < Duration::from_millis(1_400), "{:?}", since.elapsed());
 
-    // One answers its first question only once the other was asked, which never answers.
-    let ((other_is_asked, is_told), (over, is_over)) = (mpsc::channel::<()>(), mpsc::channel::<()>());
-    let (is_told, is_over) = (Mutex::new(is_told), Mutex::new(is_over));
+    // The first resolver answers only after the second was queried. The second never answers.
+    let ((other_is_asked, late_may_answer), (over, is_over)) = (mpsc::channel::<()>(), mpsc::channel::<()>());
+    let (late_may_answer, is_over) = (Mutex::new(late_may_answer), Mutex::new(is_over));
     let late = fake(move |message, _| {
         if message.queries[0].name().to_string() == "late.example." {
-            let _told = is_told.lock().unwrap().recv();
+            let _released = late_may_answer.lock().unwrap().recv();
         }
         address(message, 60, 2);
     });
@@ -281,8 +281,8 @@ async fn the_next_resolver_is_asked_while_a_silent_one_may_still_answer() {
 }
 
 #[tokio::test]
-async fn when_nobody_answers_the_old_answer_is_told_or_the_failure() {
-    // The first answer holds for a second; afterwards the resolver fails.
+async fn failing_resolver_gives_the_stale_answer_or_servfail() {
+    // The first answer has a TTL of one second. After that the resolver fails.
     static ASKED: AtomicUsize = AtomicUsize::new(0);
     let resolver = fake(|message, _| {
         if message.queries[0].name().to_string().starts_with("old") && ASKED.fetch_add(1, Ordering::SeqCst) == 0 {
@@ -294,7 +294,7 @@ async fn when_nobody_answers_the_old_answer_is_told_or_the_failure() {
     let (server, at) = started(forwarding(&[&resolver.at.to_string()])).await;
     assert_eq!(udp(at, &ask("never.example")).await.code(), 2);
     assert_eq!(first(&udp(at, &ask("old.example")).await), "192.0.2.9");
-    until_true("an old answer to be given", Duration::from_secs(20), async || {
+    until_true("a stale answer", Duration::from_secs(20), async || {
         let reply = udp(at, &ask("old.example")).await;
         assert_eq!((reply.code(), first(&reply).as_str()), (0, "192.0.2.9"));
         server.answers().forwarded.stale > 0
@@ -303,9 +303,9 @@ async fn when_nobody_answers_the_old_answer_is_told_or_the_failure() {
 }
 
 #[tokio::test]
-async fn while_resolvers_are_silent_the_old_answer_is_told_and_they_are_not_asked_each_time() {
+async fn silent_resolver_gives_the_stale_answer_without_repeated_lookups() {
     static ASKED: AtomicUsize = AtomicUsize::new(0);
-    // Silent from the second question on, until the test is over.
+    // The resolver is silent from the second query until the test ends.
     let (over, held) = mpsc::channel::<()>();
     let held = Mutex::new(held);
     let resolver = fake(move |message, _| {
@@ -321,7 +321,7 @@ async fn while_resolvers_are_silent_the_old_answer_is_told_and_they_are_not_aske
         assert_eq!((reply.code(), first(&reply).as_str()), (0, "192.0.2.9"));
         server.answers().forwarded
     };
-    until_true("an old answer to be given", Duration::from_secs(20), async || old().await.stale > 0).await;
+    until_true("a stale answer", Duration::from_secs(20), async || old().await.stale > 0).await;
     let before = server.answers().forwarded;
     for _ in 0..20 {
         let _answered = old().await;
@@ -332,11 +332,11 @@ async fn while_resolvers_are_silent_the_old_answer_is_told_and_they_are_not_aske
 }
 
 #[tokio::test]
-async fn a_resolver_that_asks_us_back_is_found_and_left_out() {
+async fn looping_resolver_is_detected_and_skipped() {
     let socket = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let mirror = socket.local_addr().unwrap();
     let (server, at) = started(forwarding(&[&mirror.to_string()])).await;
-    // What it is asked, it asks us.
+    // The resolver sends every query back to the server.
     tokio::spawn(async move {
         let mut buffer = [0; 2_048];
         while let Ok((length, _)) = socket.recv_from(&mut buffer).await {
@@ -345,7 +345,7 @@ async fn a_resolver_that_asks_us_back_is_found_and_left_out() {
     });
     let is_found = async || server.answers().forwarded.healthy == 0;
     until_true("the loop to be found", Duration::from_secs(20), is_found).await;
-    assert_eq!(udp(at, &ask("example.org")).await.code(), 2, "nobody is left to ask");
+    assert_eq!(udp(at, &ask("example.org")).await.code(), 2, "no usable resolver is left");
     let mut own = config();
     own.listen = vec!["127.0.0.1:0".parse().unwrap()];
     let free = DnsServer::start(own.clone()).unwrap().addresses()[0];
@@ -355,11 +355,11 @@ async fn a_resolver_that_asks_us_back_is_found_and_left_out() {
     assert!(error.contains("itself"), "{error}");
 }
 
-/// A resolver that asks a server for names that end so, or for all others, and answers the rest itself. It is told which server, and
-/// tells when it has dealt with a probe.
-fn asking_back(end: &'static str, others: bool) -> (Fake, mpsc::Sender<SocketAddr>, mpsc::Receiver<()>) {
-    let ((tell, told), (has_dealt, dealt)) = (mpsc::channel(), mpsc::channel());
-    let (told, server) = (Mutex::new(told), OnceLock::new());
+/// A resolver that sends names with the suffix `end` back to the server, or all other names if `others`. It answers the
+/// rest itself. The sender gives it the server's address, and the receiver signals each handled loop probe.
+fn forwarding_back(end: &'static str, others: bool) -> (Fake, mpsc::Sender<SocketAddr>, mpsc::Receiver<()>) {
+    let ((set_server, server_address), (has_dealt, dealt)) = (mpsc::channel(), mpsc::channel());
+    let (server_address, server) = (Mutex::new(server_address), OnceLock::new());
     let resolver = fake(move |message, _| {
         let name = message.queries[0].name().to_string();
         if name.ends_with(end) == others {
@@ -369,7 +369,7 @@ fn asking_back(end: &'static str, others: bool) -> (Fake, mpsc::Sender<SocketAdd
             socket.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
             let mut query = message.clone();
             query.metadata.message_type = MessageType::Query;
-            let server: &SocketAddr = server.get_or_init(|| told.lock().unwrap().recv().unwrap());
+            let server: &SocketAddr = server.get_or_init(|| server_address.lock().unwrap().recv().unwrap());
             socket.send_to(&query.to_vec().unwrap(), server).unwrap();
             let _answered = socket.recv(&mut [0; 2_048]);
         }
@@ -377,44 +377,44 @@ fn asking_back(end: &'static str, others: bool) -> (Fake, mpsc::Sender<SocketAdd
             let _gone = has_dealt.send(());
         }
     });
-    (resolver, tell, dealt)
+    (resolver, set_server, dealt)
 }
 
 #[tokio::test]
-async fn a_resolver_that_asks_back_for_one_zone_is_left_out_for_that_one() {
-    let (resolver, tell, _) = asking_back(".corp.example.", false);
+async fn resolver_that_loops_for_one_zone_is_skipped_only_there() {
+    let (resolver, set_server, _) = forwarding_back(".corp.example.", false);
     let [lab, corp] = ["lab", "corp"].map(|zone| format!("{zone}.example={}", resolver.at));
     let (mut server, at) = started(forwarding(&[&lab])).await;
-    tell.send(at).unwrap();
+    set_server.send(at).unwrap();
     server.forward(&[lab, corp].map(|text| text.parse::<Upstream>().unwrap()));
     let is_found = async || {
         let now = server.answers().forwarded;
         (now.resolvers, now.healthy) == (2, 1)
     };
     until_true("the loop to be found", Duration::from_secs(20), is_found).await;
-    assert_eq!(udp(at, &ask("host.corp.example")).await.code(), 2, "nobody is left to ask");
+    assert_eq!(udp(at, &ask("host.corp.example")).await.code(), 2, "no usable resolver is left");
     assert_eq!(first(&udp(at, &ask("host.lab.example")).await), "192.0.2.1");
 }
 
 #[tokio::test]
-async fn a_resolver_that_asks_us_for_other_zones_than_we_ask_it_for_makes_no_loop() {
-    let (resolver, tell, dealt) = asking_back(".corp.example.", true);
+async fn resolver_that_forwards_other_zones_back_is_not_a_loop() {
+    let (resolver, set_server, dealt) = forwarding_back(".corp.example.", true);
     let (server, at) = started(forwarding(&[&format!("corp.example={}", resolver.at)])).await;
-    tell.send(at).unwrap();
+    set_server.send(at).unwrap();
     tokio::task::spawn_blocking(move || dealt.recv()).await.unwrap().unwrap();
     assert_eq!(server.answers().forwarded.healthy, 1);
     assert_eq!(first(&udp(at, &ask("host.corp.example")).await), "192.0.2.1");
 }
 
 #[tokio::test]
-async fn other_resolvers_are_asked_from_then_on_and_nothing_is_kept_of_those_before() {
+async fn changing_resolvers_clears_the_cache() {
     let (before, after) = (fake(|message, _| address(message, 60, 1)), fake(|message, _| address(message, 60, 2)));
     let (mut server, at) = started(config()).await;
     let upstream = |fake: &Fake| fake.at.to_string().parse::<Upstream>().unwrap();
-    assert_eq!(udp(at, &ask("a.example")).await.code(), 5, "nobody is asked");
+    assert_eq!(udp(at, &ask("a.example")).await.code(), 5, "no resolver is configured");
     server.forward(&[upstream(&before)]);
     assert_eq!(first(&udp(at, &ask("a.example")).await), "192.0.2.1");
-    // The same again changes nothing; nor does a network whose only resolver is this server.
+    // Setting the same resolvers changes nothing, and neither does setting only this server itself.
     server.forward(&[upstream(&before)]);
     server.forward(&[at.to_string().parse().unwrap()]);
     assert_eq!(
@@ -427,13 +427,13 @@ async fn other_resolvers_are_asked_from_then_on_and_nothing_is_kept_of_those_bef
 }
 
 #[tokio::test]
-async fn what_those_before_say_late_is_told_and_not_kept() {
+async fn late_answer_from_a_replaced_resolver_is_served_but_not_cached() {
     let ((is_asked, asked), (release, held)) = (mpsc::channel::<()>(), mpsc::channel::<()>());
     let held = Mutex::new(held);
     let before = fake(move |message, _| {
         if message.queries[0].name().to_string() == "a.example." {
             let _waits = is_asked.send(());
-            let _told = held.lock().unwrap().recv();
+            let _released = held.lock().unwrap().recv();
         }
         address(message, 60, 1);
     });
@@ -448,14 +448,14 @@ async fn what_those_before_say_late_is_told_and_not_kept() {
 }
 
 #[tokio::test]
-async fn names_for_which_there_is_no_resolver_are_refused_until_there_is_one() {
+async fn names_without_a_resolver_are_refused_until_one_is_set() {
     let (corp, all) = (fake(|message, _| address(message, 60, 1)), fake(|message, _| address(message, 60, 2)));
     let of_corp = format!("corp.example={}", corp.at);
     let (mut server, at) = started(forwarding(&[&of_corp])).await;
     let answer = udp(at, &ask("host.corp.example")).await;
     assert_eq!((first(&answer).as_str(), answer.flags()), ("192.0.2.1", QR | RD | RA));
     assert_eq!(udp(at, &ask("a.example")).await.code(), 5);
-    // By the flag RA others tell whether all names can be asked here.
+    // The RA flag shows other nodes whether this server resolves all names.
     let mut offered = Vec::new();
     for kind in [A, SRV] {
         offered.push(udp(at, &Query::of(WEB, kind)).await.flags() & RA);
@@ -468,7 +468,7 @@ async fn names_for_which_there_is_no_resolver_are_refused_until_there_is_one() {
         offered.push(udp(at, &Query::of(WEB, kind)).await.flags() & RA);
     }
     assert_eq!(offered, [0, 0, RA, RA]);
-    // The host asks this server alone from now on: whom it asked before is asked still.
+    // The host's only default resolver becomes this server, so the previous default resolver stays in use.
     server.forward(&[of_corp, own]);
     assert_eq!(first(&udp(at, &ask("b.example")).await), "192.0.2.2");
     assert_eq!(first(&udp(at, &ask("other.corp.example")).await), "192.0.2.1");

@@ -1,4 +1,4 @@
-//! Packets that nobody should send, clients that nobody should answer, and addresses that somebody else has.
+//! Tests with malformed packets, disallowed clients and addresses that are in use.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -14,7 +14,7 @@ use dunlin_test_host::wait::until_true;
 use crate::wire::*;
 
 #[tokio::test]
-async fn garbage_is_survived_and_answered_with_no_more_than_it_was() {
+async fn server_survives_malformed_packets() {
     let (server, at) = server().await;
     let mut rng = Seed(11).rng();
     let socket = client().await;
@@ -24,7 +24,7 @@ async fn garbage_is_survived_and_answered_with_no_more_than_it_was() {
         Query::of("dunlin.internal", ANY)
             .edns(Edns { options: vec![0, 10, 0, 8, 1, 2, 3, 4, 5, 6, 7, 8], ..Edns::default() })
             .bytes(),
-        // A name that points at itself, one that never ends, and counts that promise everything.
+        // A name that points to itself, a name without an end, and maximal section counts.
         [&[0xab, 0xcd, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0][..], &[0xc0, 12, 0, 1, 0, 1]].concat(),
         [&[0xab, 0xcd, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0][..], &[63; 400]].concat(),
         vec![0xab, 0xcd, 0, 0, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff],
@@ -37,7 +37,7 @@ async fn garbage_is_survived_and_answered_with_no_more_than_it_was() {
         }
         bytes.truncate(usize::try_from(rng.below(bytes.len() as u64 + 1)).unwrap().max(bytes.len() / 2));
         socket.send_to(&bytes, at).await.unwrap();
-        // What was answered is read now and then, so that neither side's queue overflows.
+        // Drain the answers regularly, so that neither side's queue overflows.
         if round % 16 == 0 {
             let mut buffer = [0; 4_096];
             while socket.try_recv(&mut buffer).is_ok() {}
@@ -51,18 +51,18 @@ async fn garbage_is_survived_and_answered_with_no_more_than_it_was() {
 }
 
 #[tokio::test]
-async fn answers_are_never_answered() {
+async fn responses_are_never_answered() {
     let (server, at) = server().await;
     let socket = client().await;
     let before = server.answers().all();
     socket.send_to(&Query::of(WEB, A).flags(QR).bytes(), at).await.unwrap();
-    // The next question's answer is the first that comes.
+    // The first datagram to arrive must be the answer to the next query.
     assert_eq!(exchange(&socket, at, &Query::of(WEB, A).bytes()).await.shape(), (0, [2, 0, 0]));
     assert_eq!(server.answers().all(), before + 1);
 }
 
 #[tokio::test]
-async fn strangers_are_refused_with_no_more_bytes_than_they_sent() {
+async fn disallowed_client_is_refused_with_no_more_bytes_than_it_sent() {
     let mut config = config();
     config.allow = vec!["192.0.2.0/24".parse::<Network>().unwrap()];
     let (server, at) = started(config).await;
@@ -71,13 +71,13 @@ async fn strangers_are_refused_with_no_more_bytes_than_they_sent() {
         assert_eq!(reply.shape(), (5, [0, 0, 0]));
         assert!(reply.bytes.len() <= query.bytes().len());
     }
-    // A name that points into the header: written out it is longer than it was.
+    // A name that points into the header is longer once it is expanded.
     let sly = [1, 205, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0, 192, 0, 0, 1, 0, 1];
     let reply = exchange(&client().await, at, &sly).await;
     assert_eq!((reply.code(), reply.bytes.len()), (5, 12));
     assert_eq!(server.answers().disallowed, 4);
     assert_eq!(server.answers().with_code("refused"), 4);
-    // What is not implemented is no secret, and has an OPT record, but no cookie.
+    // A disallowed client still gets NOTIMP, with an OPT record but without a cookie.
     let status = Query::of(WEB, A)
         .flags(2 << 11)
         .edns(Edns { options: vec![0, 10, 0, 8, 1, 2, 3, 4, 5, 6, 7, 8], ..Edns::default() });
@@ -87,7 +87,7 @@ async fn strangers_are_refused_with_no_more_bytes_than_they_sent() {
 }
 
 #[tokio::test]
-async fn nodes_of_the_flock_may_ask_wherever_they_are_until_they_are_gone() {
+async fn cluster_nodes_may_query_from_any_network_until_removed() {
     let mut config = config();
     config.allow = Vec::new();
     let (server, at) = started(config).await;
@@ -108,7 +108,7 @@ async fn nodes_of_the_flock_may_ask_wherever_they_are_until_they_are_gone() {
 }
 
 #[tokio::test]
-async fn a_taken_address_is_named_with_the_remedy() {
+async fn bind_error_names_the_address_and_stop_frees_it() {
     let (_server, at) = server().await;
     let mut second = config();
     second.listen = vec![at];
@@ -121,12 +121,12 @@ async fn a_taken_address_is_named_with_the_remedy() {
     let mut again = config();
     again.listen = vec![at];
     let (_second, at) = started(again).await;
-    assert_eq!(udp(at, &Query::of(WEB, A)).await.code(), 0, "a stopped server leaves its address");
+    assert_eq!(udp(at, &Query::of(WEB, A)).await.code(), 0, "a stopped server frees its address");
 }
 
-/// As `resolv.conf` has it once the host asks this node.
+/// This happens when the host's `resolv.conf` points to this node.
 #[tokio::test]
-async fn a_wildcard_socket_is_asked_for_no_other_zones_at_any_address_of_its_host() {
+async fn wildcard_server_never_forwards_to_its_own_addresses() {
     let mut config = config();
     config.listen = vec!["0.0.0.0:0".parse().unwrap()];
     config.own = ["192.0.2.7".parse().unwrap()].into();
@@ -138,7 +138,7 @@ async fn a_wildcard_socket_is_asked_for_no_other_zones_at_any_address_of_its_hos
     };
     assert!(!forwards(format!("127.0.0.1:{port}")) && !forwards(format!("192.0.2.7:{port}")));
     assert!(forwards("127.0.0.1:9".to_owned()), "another port is another server's");
-    // Nor does one start that is told to.
+    // A server that is configured to forward to itself does not start.
     config.listen = vec!["0.0.0.0:53".parse().unwrap()];
     config.forward = vec!["192.0.2.7".parse().unwrap()];
     let error = DnsServer::start(config).unwrap_err().to_string();
@@ -146,7 +146,7 @@ async fn a_wildcard_socket_is_asked_for_no_other_zones_at_any_address_of_its_hos
 }
 
 #[tokio::test]
-async fn a_wildcard_socket_answers_from_the_address_that_was_asked() {
+async fn wildcard_socket_replies_from_the_queried_address() {
     for (listen, ask) in [("0.0.0.0:0", "127.0.0.2"), ("[::]:0", "::1"), ("[::]:0", "127.0.0.2")] {
         let mut config = config();
         config.listen = vec![listen.parse().unwrap()];
@@ -154,7 +154,7 @@ async fn a_wildcard_socket_answers_from_the_address_that_was_asked() {
         let at = std::net::SocketAddr::new(ask.parse().unwrap(), server.addresses()[0].port());
         let any = if at.is_ipv4() { "127.0.0.1:0" } else { "[::1]:0" };
         let Ok(socket) = tokio::net::UdpSocket::bind(any).await else { continue };
-        // A connected socket hears nobody else.
+        // A connected socket receives only from the address that it queried.
         socket.connect(at).await.unwrap();
         socket.send(&Query::of("dunlin.internal", SOA).bytes()).await.unwrap();
         let mut buffer = [0; 512];
@@ -164,7 +164,7 @@ async fn a_wildcard_socket_answers_from_the_address_that_was_asked() {
 }
 
 #[tokio::test]
-async fn a_server_that_does_not_know_its_zone_yet_sends_clients_to_the_next_one() {
+async fn zone_names_get_servfail_until_the_zone_is_ready() {
     let mut config = config();
     config.knows_zone = false;
     let (server, at) = started(config).await;
@@ -172,14 +172,14 @@ async fn a_server_that_does_not_know_its_zone_yet_sends_clients_to_the_next_one(
         assert_eq!(udp(at, &query).await.shape(), (2, [0, 0, 0]), "{}", query.name);
     }
     assert_eq!(udp(at, &Query::of("example.org", A)).await.code(), 5);
-    server.knows_zone();
+    server.mark_zone_ready();
     assert_eq!(udp(at, &Query::of(WEB, A)).await.shape(), (0, [2, 0, 0]));
     let denies = async || udp(at, &Query::of("no.shop.dunlin.internal", A)).await.code() == 3;
-    until_true("it to say what is not there", Duration::from_secs(10), denies).await;
+    until_true("an NXDOMAIN answer", Duration::from_secs(10), denies).await;
 }
 
 #[tokio::test]
-async fn answers_are_timed_by_the_way_that_they_took() {
+async fn answer_latency_is_recorded_per_transport() {
     let (server, at) = server().await;
     let socket = client().await;
     for _ in 0..3 {

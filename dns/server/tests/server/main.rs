@@ -1,4 +1,4 @@
-//! The server over real sockets, by packets that no client library would send.
+//! Tests the server over real sockets, with hand-built packets and with real clients.
 
 mod balancers;
 mod clients;

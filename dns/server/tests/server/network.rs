@@ -1,4 +1,4 @@
-//! Answers by who asks. The container pool lies in the loopback network here, so that a test can ask from its addresses.
+//! Tests of client-specific answers. The container pool is in the loopback network, so tests can send from it.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -86,7 +86,7 @@ async fn member_gets_the_virtual_address_by_tcp() {
 }
 
 #[tokio::test]
-async fn asker_outside_the_network_gets_the_addresses_of_hosts() {
+async fn client_outside_the_network_gets_the_addresses_of_hosts() {
     let (_server, at) = server_in_network().await;
     assert_eq!(answers(&ask(at, Ipv4Addr::LOCALHOST, WEB, A).await), ["10.0.0.1", "10.0.0.2"]);
 }
@@ -105,20 +105,20 @@ async fn process_gets_the_virtual_address_at_the_listener_for_processes() {
 }
 
 #[tokio::test]
-async fn container_that_this_node_has_not_heard_of_gets_servfail() {
+async fn unknown_container_gets_servfail() {
     let (_server, at) = server_in_network().await;
     assert_eq!(ask(at, Ipv4Addr::new(127, 16, 2, 2), WEB, A).await.code(), SERVFAIL);
 }
 
 #[tokio::test]
-async fn question_of_an_internal_container_does_not_leave_the_cluster() {
+async fn query_of_an_internal_container_is_not_forwarded() {
     let (_server, at) = server_in_network().await;
     assert_eq!(ask(at, INTERNAL, "example.org", A).await.code(), SERVFAIL);
     assert_eq!(ask(at, CLIENT, "example.org", A).await.code(), REFUSED, "this server has no upstream");
 }
 
 #[tokio::test]
-async fn reverse_lookup_in_the_pool_names_the_replica_or_nobody() {
+async fn reverse_lookup_in_the_pool_gives_the_replica_or_nxdomain() {
     let (_server, at) = server_in_network().await;
     assert_eq!(answers(&ask(at, CLIENT, "2.1.16.127.in-addr.arpa", PTR).await), ["1.web.shop.dunlin.internal."]);
     assert_eq!(ask(at, CLIENT, "9.1.16.127.in-addr.arpa", PTR).await.shape(), (3, [0, 1, 0]));

@@ -1,20 +1,21 @@
-//! The same zone in Knot and in NSD: every answer compared, in every section and flag, over UDP and TCP.
+//! Differential tests: Knot and NSD serve the same zone, and every section and flag is compared over UDP and TCP.
 //!
-//! Permitted differences, each for a reason:
+//! The permitted differences are:
 //!
-//! * ANY: we answer with one type (RFC 8482 section 4.1), others with all or with another. So they are asked for the type that we
-//!   chose; for ANY only where we have nothing. Ours has no additional records.
-//! * `localhost` and each reverse name are zones of their own with us, and so they are with the other: these are not exported, but put
-//!   together here from what we answer. What lies below reverse names is not asked for: there we refuse.
-//! * Names with `rr`, and ports and slots below `nearest`, labels and nodes, are not exported: they are not asked for.
-//! * Ports of a service or a slot without instances: nobody knows which it has, so we say NODATA, and nothing of them is exported.
-//! * Additional records: which ones are helpful is each server's own choice. Ours must be in the other's zone, and hold either the
-//!   addresses of all targets or, where those do not fit, nothing.
-//! * NS records in the authority section of answers: none, as Knot adds none, and NSD is told not to (`minimal-responses`).
-//! * What an answer that is cut (TC) still holds.
-//! * EDNS: each offers its own payload size.
-//! * Any class: we are no authority (RFC 1035 section 6.2), nor is NSD, which leaves the SOA of a "no" out too; Knot is one.
-//! * Classes that nobody has here are REFUSED by all; to some NSD does not repeat the question.
+//! - ANY: dunlin answers with one type (RFC 8482 section 4.1) and no additional records, the others with all types or a
+//!   different one. They are queried for the type that dunlin chose, and for ANY only if it chose none.
+//! - `localhost` and each reverse name are separate zones. They are not exported, so the test builds them from dunlin's
+//!   answers. Names below reverse names are not queried, because dunlin refuses them.
+//! - Names with `rr`, and ports and slots below `nearest`, labels and nodes, are not exported and not queried.
+//! - Ports of a service or slot without instances are unknown. dunlin answers NODATA and exports none.
+//! - Additional records are each server's choice. dunlin's must be in the zone, and must hold the addresses of all
+//!   targets, or nothing if those do not fit.
+//! - The authority section has no NS records. Knot adds none, and NSD is configured not to (`minimal-responses`).
+//! - Truncated answers (TC) may hold different records.
+//! - Each server advertises its own EDNS payload size.
+//! - Class ANY: Knot is authoritative, but dunlin and NSD are not (RFC 1035 section 6.2). NSD also omits the SOA of a
+//!   negative answer.
+//! - All servers refuse other classes. For some of them NSD does not repeat the question.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -24,10 +25,11 @@ use std::time::Duration;
 use dunlin_dns::DnsServer;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    Naming, NodeName, Protocol, PublishedPort, Reach, RevisionId, ServiceKey, ServiceKind, ServiceName, Slot, StackName,
+    DnsPolicy, NodeName, Protocol, PublishedPort, Reach, RevisionId, ServiceKey, ServiceKind, ServiceName, Slot,
+    StackName,
 };
 use dunlin_gossip::rng::{Rng, Seed};
-use dunlin_names::{About, Answer, Data, Fqdn, Instance, NameChange, Wanted, reverse};
+use dunlin_names::{Answer, Data, Fqdn, Instance, NameChange, QueryType, ServiceInfo, reverse};
 use dunlin_test_host::wait::until_async;
 use hickory_proto::rr::{RData, Record};
 use tokio::net::UdpSocket;
@@ -35,28 +37,28 @@ use tokio::net::UdpSocket;
 use crate::clients::{Daemon, Folder, free_port, has};
 use crate::wire::*;
 
-/// Types that are asked for, with and without records here.
+/// The query types to test, including some that the zone has no records of.
 const TYPES: [u16; 13] = [A, AAAA, SRV, SOA, ANY, 2, 12, 16, 5, 15, 64, 65, 999];
-/// Names that are in none of the zones: above them, beside them, and elsewhere.
+/// Names outside all zones: ancestors, siblings and unrelated names.
 const OUTSIDE: [&str; 6] = ["", "internal", "dunlin.example", "arpa", "0.0.10.in-addr.arpa", "99.0.0.10.in-addr.arpa"];
-/// Of a class: the Internet's, Chaosnet's, Hesiod's, any.
+/// The query classes, weighted towards IN.
 const CLASSES: [u16; 16] = [1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, CHAOS, HESIOD, ANY_CLASS];
 const CHAOS: u16 = 3;
 const HESIOD: u16 = 4;
 const ANY_CLASS: u16 = 255;
-/// Names of which every port is exported; in the last stack none is of UDP.
+/// Names whose ports are all exported. The last stack has no UDP port.
 const WHOLE: [&str; 6] = ["web.shop", "site.shop", "2.web.shop", "resolver.blog", "blog", "mail"];
 
 fn node(n: u8) -> NodeId {
     NodeId([n; 16])
 }
 
-/// Of version 4 on the first three nodes, of version 6 on the others.
+/// IPv4 for the first three nodes, and IPv6 for the others.
 fn address_of(n: u8) -> IpAddr {
     if n < 4 { IpAddr::from([10, 0, 0, n]) } else { IpAddr::V6(Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 0, n.into())) }
 }
 
-/// The third node has both.
+/// The second address. Only node 3 has both families.
 fn second_of(n: u8) -> Option<IpAddr> {
     (n == 3).then(|| IpAddr::V6(Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 0, 0x33)))
 }
@@ -73,7 +75,7 @@ fn on(n: u8, slot: Slot, ports: &[(&str, Protocol, u16)]) -> Instance {
     Instance {
         slot,
         node: node(n),
-        doubtful: false,
+        is_suspect: false,
         revision: RevisionId(1 + u64::from(n % 2)),
         address: address_of(n),
         second: second_of(n),
@@ -85,9 +87,9 @@ fn texts(all: &[(&str, &str)]) -> BTreeMap<String, String> {
     all.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
 }
 
-/// Five nodes of both families in three zones, and services of each kind: with ports of both protocols, with HTTPS, with labels, one
-/// in the middle of a move, one too big for a datagram, one without instances and one without ports, one with own addresses, one
-/// with the longest name that there can be. Some have fewer instances than they shall have.
+/// Five nodes of both families in three zones, and services of every kind. The services cover TCP and UDP ports, HTTPS,
+/// labels, a replica that is moving, more addresses than a datagram holds, no instances, no ports, own addresses, the
+/// longest possible name, and fewer instances than desired.
 fn world() -> Vec<NameChange> {
     use Protocol::{Tcp, Udp};
     let number = |n: u8| Slot::Number(n.into());
@@ -100,13 +102,13 @@ fn world() -> Vec<NameChange> {
     };
     let service = |stack: &str, service: &str, kind, instances| NameChange::Service {
         service: ServiceKey { stack: StackName::new(stack).unwrap(), service: ServiceName::new(service).unwrap() },
-        about: About {
+        about: ServiceInfo {
             kind,
             labels: BTreeMap::from([
                 (RevisionId(1), texts(&[("version", "1"), ("say", "a \"b\" \\ ü"), ("dns-alpn", "h2,h3")])),
                 (RevisionId(2), texts(&[("version", "2"), ("canary", ""), ("dns-priority", "3")])),
             ]),
-            naming: Naming { ttl: 5 },
+            naming: DnsPolicy { ttl: 5 },
             replicas: if kind == ServiceKind::Service { 4 } else { 0 },
         },
         instances,
@@ -117,7 +119,7 @@ fn world() -> Vec<NameChange> {
         instance.address = [IpAddr::from([172, 17, 0, 2]), "fd00:17::2".parse().unwrap()][at];
     });
     let moved = [(1, 1), (2, 2), (2, 3), (3, 4)].map(|(slot, n)| on(n, number(slot), &web)).to_vec();
-    // By its name, and by its number where it has none.
+    // One HTTPS port is named, and the other is an unnamed port 443.
     let https = |n: u8| if n.is_multiple_of(2) { ("https", Tcp, 8_443) } else { ("443", Tcp, 443) };
     let site = [1, 2, 4, 5].map(|n| on(n, number(n), &[https(n), ("http", Tcp, 80)])).to_vec();
     let global = (1..=4).map(|n| on(n, Slot::Node(node(n)), &[("dns", Udp, 53), ("dns-tcp", Tcp, 53)])).collect();
@@ -138,23 +140,23 @@ fn world() -> Vec<NameChange> {
     (1..=5).map(host).chain(services).collect()
 }
 
-/// Our server of that world, seen from the first node.
+/// Starts dunlin's server with that zone, as node 1.
 async fn served() -> (DnsServer, SocketAddr) {
     let mut config = config();
     config.here = Some(node(1));
     let server = DnsServer::start(config).unwrap();
     server.apply(&world());
-    server.delegate((1..=5).flat_map(|n| [Some(address_of(n)), second_of(n)]).flatten().collect());
+    server.set_name_servers((1..=5).flat_map(|n| [Some(address_of(n)), second_of(n)]).flatten().collect());
     let at = server.addresses()[0];
     (server, at)
 }
 
-/// The zones that the other server is given: the whole one, `localhost`, and one for each address that leads back to something.
+/// The zone files for the other server: the main zone, `localhost`, and one per address with a PTR record.
 fn zones(server: &DnsServer) -> Vec<(String, String)> {
     let zone = server.zone();
     let whole: String = zone.export().iter().map(|record| format!("{record}\n")).collect();
-    let told = |name: &Fqdn| {
-        let types = [Wanted::Soa, Wanted::Ns, Wanted::Ptr, Wanted::A, Wanted::Aaaa];
+    let zone_file = |name: &Fqdn| {
+        let types = [QueryType::Soa, QueryType::Ns, QueryType::Ptr, QueryType::A, QueryType::Aaaa];
         let records = types.map(|wanted| match zone.answer(name, wanted, &mut Seed(1).rng()) {
             Answer::Found { answers, .. } => answers.iter().map(|record| format!("{record}\n")).collect::<String>(),
             Answer::NoData(_) => String::new(),
@@ -162,10 +164,10 @@ fn zones(server: &DnsServer) -> Vec<(String, String)> {
         });
         records.concat()
     };
-    let localhost = ["localhost", "*.localhost"].map(|name| told(&Fqdn::parse(name))).concat();
+    let localhost = ["localhost", "*.localhost"].map(|name| zone_file(&Fqdn::parse(name))).concat();
     let own = ["172.17.0.2", "fd00:17::2"].map(|ip| ip.parse().unwrap());
     let addresses = (1..=5).flat_map(|n| [Some(address_of(n)), second_of(n)]).flatten().chain(own);
-    let back = addresses.map(reverse).map(|name| (name.to_string().trim_end_matches('.').to_owned(), told(&name)));
+    let back = addresses.map(reverse).map(|name| (name.to_string().trim_end_matches('.').to_owned(), zone_file(&name)));
     [("dunlin.internal".to_owned(), whole), ("localhost".to_owned(), localhost)].into_iter().chain(back).collect()
 }
 
@@ -180,12 +182,12 @@ fn pick<'a, T>(rng: &mut Rng, from: &'a [T]) -> &'a T {
     rng.pick(from).expect("not empty")
 }
 
-/// A server of another project with our zone, once it answers; its process ends when it is dropped.
+/// Starts a third-party server and waits until it serves the zone. Dropping the daemon kills it.
 async fn peer(program: &str, args: &[&str], port: u16) -> (Daemon, SocketAddr) {
     let daemon = Daemon::start(program, args);
     let at = SocketAddr::from(([127, 0, 0, 1], port));
     let probe = async || {
-        // A socket for each question: what is answered late must not be taken for the next answer.
+        // Use a new socket per query, so that a late answer is not mistaken for the next one.
         let socket = client().await;
         let asked = socket.send_to(&Query::of("dunlin.internal", SOA).bytes(), at).await;
         let mut buffer = [0; 1_500];
@@ -198,8 +200,8 @@ async fn peer(program: &str, args: &[&str], port: u16) -> (Daemon, SocketAddr) {
 }
 
 #[tokio::test]
-async fn answers_are_those_of_knot_with_the_same_zone() {
-    if !has("answers_are_those_of_knot_with_the_same_zone", "knotd") {
+async fn answers_match_knot_with_the_same_zone() {
+    if !has("answers_match_knot_with_the_same_zone", "knotd") {
         return;
     }
     let folder = Folder::new("knot");
@@ -221,8 +223,8 @@ async fn answers_are_those_of_knot_with_the_same_zone() {
 }
 
 #[tokio::test]
-async fn answers_are_those_of_nsd_with_the_same_zone() {
-    if !has("answers_are_those_of_nsd_with_the_same_zone", "nsd") {
+async fn answers_match_nsd_with_the_same_zone() {
+    if !has("answers_match_nsd_with_the_same_zone", "nsd") {
         return;
     }
     let folder = Folder::new("nsd");
@@ -242,7 +244,7 @@ async fn answers_are_those_of_nsd_with_the_same_zone() {
     compare(&server, at, peer).await;
 }
 
-/// The addresses that a record's target has in the additional section, if it has a target.
+/// The record's lowercase target name, if it has one.
 fn target(record: &Record) -> Option<String> {
     let name = match &record.data {
         RData::SRV(srv) => &srv.target,
@@ -272,7 +274,7 @@ async fn compare(server: &DnsServer, at: SocketAddr, peer: SocketAddr) {
     let mut seen = BTreeMap::<(u16, u16), u32>::new();
     for round in 0..7_000 {
         let query = question(&mut rng, &names, &apart);
-        // An answer to ANY is compared whole: by UDP others may cut what we need not.
+        // ANY uses TCP, because over UDP the other server may truncate an answer that dunlin does not.
         let is_tcp = query.kind == ANY || rng.below(4) == 0;
         let ask = async |socket: &UdpSocket, server, query: &Query| match is_tcp {
             true => tcp(server, query).await,
@@ -290,25 +292,25 @@ async fn compare(server: &DnsServer, at: SocketAddr, peer: SocketAddr) {
         assert!(chosen.is_some() || is_repeated, "{asked}\n{}\n{}", a.message, b.message);
         if a.flags() & TC == 0 {
             assert_eq!(sorted(&a.message.answers), sorted(&b.message.answers), "{asked}");
-            let (told, expected) = (sorted(&a.message.authorities), sorted(&b.message.authorities));
-            assert!(told == expected || is_any_class && expected.is_empty(), "{asked}: {told:?} for {expected:?}");
+            let (actual, expected) = (sorted(&a.message.authorities), sorted(&b.message.authorities));
+            assert!(actual == expected || is_any_class && expected.is_empty(), "{asked}: {actual:?} for {expected:?}");
         }
-        let helpful = a.message.additionals.iter().map(|record| {
+        let glue = a.message.additionals.iter().map(|record| {
             let address = record.data.ip_addr().unwrap_or_else(|| panic!("{asked}: {record}"));
             (record.name.to_string().to_lowercase(), address)
         });
-        let helpful: BTreeSet<(String, IpAddr)> = helpful.collect();
+        let glue: BTreeSet<(String, IpAddr)> = glue.collect();
         let targets: BTreeSet<String> = a.message.answers.iter().filter_map(target).collect();
         let wanted: BTreeSet<_> = known.iter().filter(|(name, _)| targets.contains(name)).cloned().collect();
         let may_lack = !is_tcp || query.kind == ANY;
-        assert!(helpful == wanted || helpful.is_empty() && may_lack, "{asked}: {helpful:?} for {wanted:?}");
+        assert!(glue == wanted || glue.is_empty() && may_lack, "{asked}: {glue:?} for {wanted:?}");
         let edns = |reply: &Reply| {
             reply.message.edns.as_ref().map(|edns| (edns.version(), edns.flags().dnssec_ok, edns.flags().z))
         };
         assert_eq!(edns(&a), edns(&b), "{asked}");
         *seen.entry((query.kind, if a.shape().1[0] > 0 { 0 } else { 1 + a.code() })).or_default() += 1;
     }
-    // Each type was found somewhere, missed somewhere, asked of names that there are not, and refused.
+    // Every type must have produced records, NODATA, NXDOMAIN and REFUSED at least once.
     for kind in TYPES.into_iter().filter(|kind| ![5, 15, 999].contains(kind)) {
         assert!([0, 1, 4, 6].iter().all(|how| seen.contains_key(&(kind, *how))), "type {kind}: {seen:?}");
     }

@@ -1,16 +1,16 @@
-//! systemd-resolved, without a systemd that starts it: in a mount namespace of its own, since its package and it itself would take
-//! over how this host resolves names. `DUNLIN_RESOLVED` names a folder into which the packages `systemd-resolved` and
-//! `libsystemd-shared` were unpacked; else the program of this host is taken, if it is there.
+//! Tests with systemd-resolved, started without systemd. It runs in its own mount namespace, because installing or
+//! running it would take over this host's name resolution. `DUNLIN_RESOLVED` names a folder with the unpacked packages
+//! `systemd-resolved` and `libsystemd-shared`. Without it, the host's program is used if there is one.
 
 use std::path::PathBuf;
 
-use dunlin_names::{About, NameChange};
-use dunlin_test_host::left_out;
+use dunlin_names::{NameChange, ServiceInfo};
+use dunlin_test_host::skip_test;
 
 use crate::clients::{Daemon, Folder, PORT, block, has, run, until};
 use crate::wire::*;
 
-/// The program, and where its library lies if that is not of this host.
+/// The program's path, and its library folder if it is not the host's own program.
 fn program() -> Option<(PathBuf, String)> {
     let folder = std::env::var_os("DUNLIN_RESOLVED").map(PathBuf::from);
     let root = folder.clone().unwrap_or_else(|| PathBuf::from("/"));
@@ -25,16 +25,16 @@ fn program() -> Option<(PathBuf, String)> {
 }
 
 #[tokio::test]
-async fn systemd_resolved_passes_the_zone_on_and_follows() {
-    let test = "systemd_resolved_passes_the_zone_on_and_follows";
+async fn systemd_resolved_forwards_the_zone_and_follows_changes() {
+    let test = "systemd_resolved_forwards_the_zone_and_follows_changes";
     if !has(test, "dig") || !has(test, "unshare") {
         return;
     }
     let Some((program, libraries)) = program() else {
-        return left_out(test, "no systemd-resolved here, and DUNLIN_RESOLVED names none");
+        return skip_test(test, "no systemd-resolved here, and DUNLIN_RESOLVED names none");
     };
     if !run("id", &["-u"]).await.starts_with("0\n") {
-        return left_out(test, "a mount namespace needs root");
+        return skip_test(test, "a mount namespace needs root");
     }
     let (server, at) = server().await;
     let folder = Folder::new("resolved");
@@ -44,7 +44,7 @@ async fn systemd_resolved_passes_the_zone_on_and_follows() {
     let stub = format!("[Resolve]\nDNSStubListener=no\nDNSStubListenerExtra={own}\nLLMNR=no\nMulticastDNS=no\n");
     let stub = folder.write("stub.conf", &stub);
     let (script, passwd) = (folder.write("start", ""), folder.write("passwd", ""));
-    // It wants a user of its own, and a folder to write to.
+    // It needs its own user and a writable folder.
     let text = format!(
         "set -e\nmount -t tmpfs tmpfs /run\nmkdir -p /run/systemd/resolve /run/systemd/resolved.conf.d\n\
          cp {shown} {stub} /run/systemd/resolved.conf.d/\n\
@@ -61,7 +61,7 @@ async fn systemd_resolved_passes_the_zone_on_and_follows() {
     };
     until("systemd-resolved", ask, |seen| seen == "10.0.0.1\n10.0.0.2\n").await;
     server.apply(&[NameChange::Service {
-        about: About::default(),
+        about: ServiceInfo::default(),
         service: service(),
         instances: instances(3).split_off(1),
     }]);

@@ -1,4 +1,4 @@
-//! RFC 7766: pipelining, what comes in pieces, silence, crowds.
+//! Tests of DNS over TCP (RFC 7766): pipelining, fragmented queries, idle timeouts and connection limits.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -6,16 +6,20 @@ use std::time::Duration;
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::Slot;
-use dunlin_names::{About, Instance, NameChange};
+use dunlin_names::{Instance, NameChange, ServiceInfo};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 
 use crate::wire::*;
 
 #[tokio::test]
-async fn many_questions_in_one_segment_are_all_answered_whole() {
+async fn pipelined_queries_are_all_answered_without_truncation() {
     let (server, at) = server().await;
-    server.apply(&[NameChange::Service { about: About::default(), service: service(), instances: instances(200) }]);
+    server.apply(&[NameChange::Service {
+        about: ServiceInfo::default(),
+        service: service(),
+        instances: instances(200),
+    }]);
     let mut stream = TcpStream::connect(at).await.unwrap();
     let mut pipelined = Vec::new();
     for id in 0..50_u8 {
@@ -35,7 +39,7 @@ async fn many_questions_in_one_segment_are_all_answered_whole() {
 }
 
 #[tokio::test]
-async fn all_instances_of_a_thousand_nodes_are_told_and_what_is_only_helpful_is_left_out() {
+async fn srv_answer_for_a_thousand_nodes_fits_without_additional_records() {
     let (server, at) = server().await;
     let (mut changes, mut everywhere) = (Vec::new(), Vec::new());
     for n in 0..1_000_u16 {
@@ -45,7 +49,7 @@ async fn all_instances_of_a_thousand_nodes_are_told_and_what_is_only_helpful_is_
         let instance = instances(1).remove(0);
         everywhere.push(Instance { slot: Slot::Node(node), node, address: address.into(), ..instance });
     }
-    changes.push(NameChange::Service { about: About::default(), service: service(), instances: everywhere });
+    changes.push(NameChange::Service { about: ServiceInfo::default(), service: service(), instances: everywhere });
     server.apply(&changes);
     for question in [Query::of(WEB, SRV), Query::of(WEB, SRV).edns(Edns::default())] {
         let reply = tcp(at, &question).await;
@@ -57,10 +61,14 @@ async fn all_instances_of_a_thousand_nodes_are_told_and_what_is_only_helpful_is_
 }
 
 #[tokio::test]
-async fn answers_are_byte_by_byte_what_hickory_writes() {
+async fn answer_bytes_match_hickory_encoding() {
     let (server, at) = server().await;
-    // It shortens the first 120 names of a message, and so all of these.
-    server.apply(&[NameChange::Service { about: About::default(), service: service(), instances: instances(50) }]);
+    // Hickory compresses the first 120 names of a message, which covers all of these.
+    server.apply(&[NameChange::Service {
+        about: ServiceInfo::default(),
+        service: service(),
+        instances: instances(50),
+    }]);
     for (name, kind) in [(WEB, A), (WEB, SRV), ("WEB.shop.Dunlin.internal", SRV), (WEB, 16), (WEB, ANY), (WEB, AAAA)] {
         let reply = tcp(at, &Query::of(name, kind)).await;
         assert_eq!(reply.bytes, reply.message.to_vec().unwrap(), "{name} type {kind}: {}", reply.message);
@@ -68,14 +76,18 @@ async fn answers_are_byte_by_byte_what_hickory_writes() {
 }
 
 #[tokio::test]
-async fn clients_that_never_read_hold_few_bytes_of_answers() {
+async fn backlog_of_a_client_that_never_reads_is_bounded() {
     let (server, at) = server().await;
     let [instance] = &instances(1)[..] else { panic!("one instance") };
     let many = (0..1_200_u32).map(|n| {
         let address = IpAddr::V4((0x0a00_0000 + n).into());
         Instance { slot: Slot::Number(n), address, ..instance.clone() }
     });
-    server.apply(&[NameChange::Service { about: About::default(), service: service(), instances: many.collect() }]);
+    server.apply(&[NameChange::Service {
+        about: ServiceInfo::default(),
+        service: service(),
+        instances: many.collect(),
+    }]);
     let question = Query::of(WEB, SRV);
     let length = tcp(at, &question).await.bytes.len();
     assert!(length > 40_000, "{length}");
@@ -88,7 +100,7 @@ async fn clients_that_never_read_hold_few_bytes_of_answers() {
         stream.write_all(&framed.repeat(200)).await.unwrap();
         clients.push(stream);
     }
-    // Turns are taken in the order in which they are asked for: whoever can go on is answered beside us.
+    // Permits are granted in FIFO order, so the other clients are blocked once only our queries get answers.
     let (mut own, mut alone) = (1, 0);
     while alone < 5 {
         let before = server.answers().all();
@@ -101,7 +113,7 @@ async fn clients_that_never_read_hold_few_bytes_of_answers() {
 }
 
 #[tokio::test]
-async fn a_question_may_come_byte_by_byte_and_the_client_may_be_done_asking() {
+async fn query_sent_byte_by_byte_is_answered_after_half_close() {
     let (_server, at) = server().await;
     let mut stream = TcpStream::connect(at).await.unwrap();
     stream.set_nodelay(true).unwrap();
@@ -111,11 +123,11 @@ async fn a_question_may_come_byte_by_byte_and_the_client_may_be_done_asking() {
     }
     stream.shutdown().await.unwrap();
     assert_eq!(read_tcp(&mut stream).await.expect("an answer").shape(), (0, [2, 0, 0]));
-    assert!(read_tcp(&mut stream).await.is_none(), "then it is over");
+    assert!(read_tcp(&mut stream).await.is_none(), "the server closes the connection");
 }
 
 #[tokio::test]
-async fn who_may_not_ask_leaves_room_for_who_may() {
+async fn disallowed_clients_do_not_exhaust_the_connection_limit() {
     let mut config = config();
     config.allow = vec!["127.0.0.2".parse().unwrap()];
     let (server, at) = started(config).await;
@@ -135,24 +147,24 @@ async fn who_may_not_ask_leaves_room_for_who_may() {
 }
 
 #[tokio::test]
-async fn silence_junk_and_crowds_are_cut_off() {
+async fn idle_malformed_and_excess_connections_are_closed() {
     let mut config = config();
     config.tcp_idle = Duration::from_millis(200);
     let (server, at) = started(config).await;
     let mut silent = TcpStream::connect(at).await.unwrap();
     let ended = tokio::time::timeout(Duration::from_secs(10), silent.read_u8()).await.expect("in time");
-    assert!(ended.is_err(), "silence ends");
+    assert!(ended.is_err(), "an idle connection is closed");
     let mut junk = TcpStream::connect(at).await.unwrap();
     junk.write_all(&[0xff; 40]).await.unwrap();
     assert!(tokio::time::timeout(Duration::from_secs(10), junk.read_u8()).await.expect("in time").is_err());
     let mut crowd = Vec::new();
     while server.answers().turned_away == 0 {
-        assert!(crowd.len() < 2_000, "nobody is turned away");
+        assert!(crowd.len() < 2_000, "no connection was rejected");
         crowd.push(TcpStream::connect(at).await.unwrap());
         tokio::task::yield_now().await;
     }
     drop(crowd);
-    // Those who were turned away have left room for others.
+    // New connections succeed once the crowd has closed its own.
     let deadline = tokio::time::Instant::now() + Duration::from_secs(10);
     loop {
         let mut stream = TcpStream::connect(at).await.unwrap();
@@ -160,6 +172,6 @@ async fn silence_junk_and_crowds_are_cut_off() {
         if read_tcp(&mut stream).await.is_some_and(|reply| reply.code() == 0) {
             return;
         }
-        assert!(tokio::time::Instant::now() < deadline, "never room again");
+        assert!(tokio::time::Instant::now() < deadline, "the connection limit was never released");
     }
 }

@@ -1,4 +1,4 @@
-//! Questions as bytes, whatever they say, and answers as hickory reads them.
+//! Test helpers that build raw queries, valid or not, and parse answers with hickory.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -10,7 +10,7 @@ use dunlin_gossip::model::{
     NodeName, Protocol, PublishedPort, Reach, RevisionId, ServiceKey, ServiceName, Slot, StackName,
 };
 use dunlin_gossip::rng::Seed;
-use dunlin_names::{About, Instance, NameChange};
+use dunlin_names::{Instance, NameChange, ServiceInfo};
 use hickory_proto::op::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
@@ -47,7 +47,7 @@ pub(crate) fn instances(n: u8) -> Vec<Instance> {
         .map(|i| Instance {
             slot: Slot::Number(i.into()),
             node: NodeId([i; 16]),
-            doubtful: false,
+            is_suspect: false,
             revision: RevisionId(1),
             address: IpAddr::from([10, 0, 0, i]),
             second: None,
@@ -80,7 +80,7 @@ pub(crate) async fn started(config: DnsConfig) -> (DnsServer, SocketAddr) {
     let address = server.addresses()[0];
     server.apply(&[
         host(NodeId([1; 16]), "n1", [10, 0, 0, 1]),
-        NameChange::Service { about: About::default(), service: service(), instances: instances(2) },
+        NameChange::Service { about: ServiceInfo::default(), service: service(), instances: instances(2) },
     ]);
     (server, address)
 }
@@ -100,7 +100,7 @@ impl Default for Edns {
     }
 }
 
-/// A question.
+/// A query that can be encoded with any field values.
 #[derive(Clone)]
 pub(crate) struct Query {
     pub(crate) name: String,
@@ -157,7 +157,7 @@ impl Reply {
         Self { bytes, message }
     }
 
-    /// Flags, without the opcode and the code.
+    /// The header flags, without the opcode and the response code.
     pub(crate) fn flags(&self) -> u16 {
         u16::from_be_bytes([self.bytes[2], self.bytes[3]]) & !0x780f
     }
@@ -166,14 +166,14 @@ impl Reply {
         u16::from(self.message.metadata.response_code)
     }
 
-    /// Code, and how many answers, authorities and additional records (without the OPT) there are.
+    /// The response code, and the counts of answer, authority and additional records (without the OPT).
     pub(crate) fn shape(&self) -> (u16, [usize; 3]) {
         let m = &self.message;
         (self.code(), [m.answers.len(), m.authorities.len(), m.additionals.len()])
     }
 }
 
-/// A client's socket, to which nothing was sent that it did not read.
+/// A new client socket without pending datagrams.
 pub(crate) async fn client() -> UdpSocket {
     UdpSocket::bind("127.0.0.1:0").await.unwrap()
 }

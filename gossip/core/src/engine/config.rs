@@ -1,4 +1,4 @@
-//! The engine's constants of time, each with its reason.
+//! The engine's configuration and timing.
 
 use alloc::vec::Vec;
 
@@ -6,59 +6,60 @@ use crate::id::{ClusterId, NodeId};
 use crate::time::Duration;
 use crate::wire::WireVersion;
 
-/// What a gossip engine is told at its start.
+/// The configuration of a gossip engine.
 #[derive(Clone, Debug)]
 pub struct GossipConfig {
-    /// Who we are.
+    /// This node's id.
     pub me: NodeId,
-    /// Which cluster this is.
+    /// The cluster's id.
     pub cluster: ClusterId,
-    /// The newest version of the wire that this node speaks.
+    /// The newest wire version that this node supports.
     pub wire: WireVersion,
-    /// How fast.
+    /// Periods and timeouts.
     pub timing: Timing,
     /// Rostered members to contact first.
     pub seeds: Vec<NodeId>,
 }
 
-/// How long things take. The defaults are for hosts within 100 ms of each other.
+/// Periods and timeouts. The defaults suit hosts within 100 ms of each other.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Timing {
-    /// One probe of a random member per period. Detection needs about one period for the probe to start, one to fail.
+    /// A node probes one member per period. Detection takes about one period to start a probe and one for it to fail.
     pub probe_period: Duration,
-    /// How long the direct probe has before others are asked; must exceed the worst usual round trip, and be shorter than
-    /// the period.
+    /// The timeout of a direct probe, after which indirect probes start. It must exceed the worst usual round trip and
+    /// be shorter than the period.
     pub probe_rtt: Duration,
-    /// How many members are asked to probe. Measured: five cost less traffic under loss than three, since fewer suspicions
-    /// are needless.
+    /// The number of relays for an indirect probe. Under packet loss, five cause less traffic than three (measured),
+    /// because they prevent false suspicions.
     pub indirect_probes: usize,
-    /// From suspicion to down once enough members found the same; with no confirmation six times as long.
+    /// The time from suspect to down with enough confirmations. Without any confirmation it is six times as long.
     pub suspicion: Duration,
-    /// From a refusal to down: an agent that restarts within it keeps its work.
+    /// The time from a refused packet to down. An agent that restarts within it keeps its replicas.
     pub restart_window: Duration,
-    /// Between two sends of queued membership updates.
+    /// The interval between two sends of queued membership updates.
     pub gossip_period: Duration,
-    /// Between two attempts at a member that we do not hear; with this any partition heals.
+    /// The interval between two attempts to reach a lost member. These attempts heal any partition.
     pub retry_period: Duration,
-    /// Between two exchanges of views with a random member; repairs updates that every transmission missed.
+    /// The interval between two view exchanges with a random member, which repair missed updates.
     pub exchange_period: Duration,
-    /// How long a rostered member has to be heard after our boot or its admission before it counts as down, and how long a
-    /// booted node waits for a peer that was up before it.
+    /// How long after our boot or its admission a member may stay unheard before it counts as down. Also how long a
+    /// booted node waits for a peer that was up earlier.
     pub first_contact: Duration,
-    /// Least time between two syncs that we start.
+    /// The minimum interval between two syncs that this node starts.
     pub sync_period: Duration,
-    /// Differences younger than this are left alone: their records are likely on their way already.
+    /// State differences younger than this start no sync, because their records are probably in flight.
     pub settle: Duration,
-    /// First pause before a peer is dialled again; doubles.
+    /// The initial delay before redialling a peer. It doubles after each failure.
     pub dial_backoff: Duration,
-    /// Longest pause before a peer is dialled again, and how long a dial may remain unanswered.
+    /// The longest delay before redialling a peer, and the timeout of a dial.
     pub dial_backoff_max: Duration,
-    /// Between two looks at the hours. Collection moves by hours, so that this is soon enough; each node looks at a moment of
-    /// its own, so that a large flock's publications do not come all at once. It exchanges one of its links then, too.
+    /// The interval at which hourly digests are published and garbage is collected. Collection works on whole hours, so
+    /// this is frequent enough. Nodes are staggered so that a large cluster does not publish all at once. Each node
+    /// also rotates one link at this interval.
     pub hours_period: Duration,
-    /// A node that more than half of the roster has missed for so long of their own running time is forgotten.
+    /// A node is forgotten once more than half of the roster has seen it down for this much running time.
     pub forget: Duration,
-    /// Bytes per second of records that may ride on SWIM packets.
+    /// Bytes per second of records that may be piggybacked on SWIM packets.
     pub rider_rate: u64,
 }
 

@@ -1,8 +1,8 @@
-//! What is said over links: greetings, pushes, acknowledgements and full copies; for walks see `walks`.
+//! Frames on links: hellos, pushes, acknowledgements and full copies. Anti-entropy walks are in `walks`.
 
 use alloc::vec::Vec;
 
-use super::{Catching, Gossip, Origin, owed_copy};
+use super::{CatchUp, Gossip, Origin, copy_marker};
 use crate::canary::{Bug, planted};
 use crate::contract::{Frame, FrameClass, GossipEvent, GossipOutputs, LinkId, NoticeLevel, PersistOp, REMOVED};
 use crate::hash::hash64;
@@ -14,35 +14,37 @@ use crate::wire::codec::DecodeError;
 use crate::wire::message::{Head, Hello, MEMBERS_PART, frame, open, record_at, with_records};
 use crate::wire::{Record, RecordError, RecordId, WireVersion};
 
-use super::writes::Waiting;
+use super::writes::AfterPersist;
 
-/// Records that one call merges.
+/// The most records that one call merges.
 const SLICE: usize = 256;
 /// Bytes of records in one part of a full copy.
 const COPY_PART: usize = 64 * 1024;
 
-/// A frame that is being read.
+/// A received frame that is being processed.
 #[derive(Debug)]
 pub(super) struct Incoming {
     link: LinkId,
     frame: Frame,
-    /// Read from the bytes; none if the frame's sender shares what it wrote there.
+    /// The decoded head; `None` if the frame carries its decoded content.
     head: Option<Head>,
-    /// Where the next record begins.
+    /// The byte offset of the next record.
     at: usize,
-    /// How many records were taken.
+    /// The number of records read so far.
     taken: usize,
 }
 
 impl Incoming {
-    /// Refuses what is broken, and what is of a version that this node does not speak.
+    /// Decodes the head. Rejects malformed frames and frames of a version above `most`.
     fn open(link: LinkId, frame: Frame, most: WireVersion) -> Result<Self, DecodeError> {
-        let (head, at) = match frame.said() {
+        let (head, at) = match frame.decoded() {
             None => open(frame.bytes(), most).map(|(head, at)| (Some(head), at))?,
-            Some(said) if said.head.version() > most || frame.bytes().len() > MAX_FRAME => return Err(DecodeError),
+            Some(decoded) if decoded.head.version() > most || frame.bytes().len() > MAX_FRAME => {
+                return Err(DecodeError);
+            }
             Some(_) => (None, 0),
         };
-        debug_assert!(says_what_it_holds(&frame, most), "what a frame's sender shares is what its bytes say");
+        debug_assert!(decoded_matches_bytes(&frame, most), "a frame's decoded content must match its bytes");
         Ok(Self { link, frame, head, at, taken: 0 })
     }
 
@@ -51,15 +53,15 @@ impl Incoming {
     }
 
     fn head(&self) -> Option<&Head> {
-        self.frame.said().map(|said| &said.head).or(self.head.as_ref())
+        self.frame.decoded().map(|decoded| &decoded.head).or(self.head.as_ref())
     }
 
-    /// The next record: read already by its sender, or as bytes.
+    /// Returns the next record, either already decoded or as bytes.
     fn next(&mut self) -> Option<Next<'_>> {
         let at = self.taken;
         self.taken += 1;
-        if let Some(said) = self.frame.said() {
-            return said.records.get(at).map(Next::Read);
+        if let Some(decoded) = self.frame.decoded() {
+            return decoded.records.get(at).map(Next::Read);
         }
         let (bytes, next) = record_at(self.frame.bytes(), self.at)?;
         self.at = next;
@@ -90,31 +92,31 @@ impl Next<'_> {
 }
 
 impl Gossip {
-    pub(super) fn frame_in(&mut self, link: LinkId, frame: Frame) {
+    pub(super) fn on_frame(&mut self, link: LinkId, frame: Frame) {
         let Some(peer) = self.links.get(link).map(|link| link.peer) else { return };
-        self.membership.contact(self.now, peer);
-        self.heard = self.now;
+        self.membership.on_link_contact(self.now, peer);
+        self.last_heard = self.now;
         match Incoming::open(link, frame, self.config.wire) {
             Ok(incoming) => {
                 self.inbox_bytes += incoming.len();
                 self.inbox.push_back(incoming);
             }
             Err(_) => {
-                self.strange.unreadable += 1;
-                self.strange.frames += 1;
+                self.wire_stats.unreadable += 1;
+                self.wire_stats.frames += 1;
             }
         }
     }
 
-    /// A slice of the inbox; more of it if it has grown beyond a link's queue, since nothing else would bound it.
-    pub(super) fn work_inbox(&mut self, wall: Wall, out: &mut GossipOutputs) {
+    /// Processes up to `SLICE` records. Continues while the inbox exceeds `MAX_LINK_QUEUE`, which is its only bound.
+    pub(super) fn process_inbox(&mut self, wall: Wall, out: &mut GossipOutputs) {
         let mut left = SLICE;
         while left > 0 || self.inbox_bytes > MAX_LINK_QUEUE {
             let Some(mut incoming) = self.inbox.pop_front() else { return };
             if self.read_records(wall, &mut incoming, &mut left, out) {
                 self.inbox_bytes = self.inbox_bytes.saturating_sub(incoming.len());
                 if let Some(head) = incoming.head() {
-                    self.frame_end(wall, incoming.link, head, out);
+                    self.handle_head(wall, incoming.link, head, out);
                 }
                 left = left.saturating_sub(1);
             } else {
@@ -123,7 +125,7 @@ impl Gossip {
         }
     }
 
-    /// Reads records; true if the frame is at its end.
+    /// Merges the frame's records. Returns true if the frame is finished.
     fn read_records(&mut self, wall: Wall, incoming: &mut Incoming, left: &mut usize, out: &mut GossipOutputs) -> bool {
         let origin = match incoming.head() {
             Some(Head::CopyPart(_) | Head::LeftBehind(_)) => Origin::Copy,
@@ -134,48 +136,48 @@ impl Gossip {
         if !admitted {
             return true;
         }
-        let judged = matches!(incoming.head(), Some(Head::Push(None)));
+        let is_tree_push = matches!(incoming.head(), Some(Head::Push(None)));
         loop {
             if *left == 0 && !forced {
                 return false;
             }
             let Some(next) = incoming.next() else { return true };
             let hash = next.hash();
-            // A push reaches us over several links; all but the first are recognised without being read.
+            // A push arrives over several links. Duplicates are recognised by hash, without decoding.
             if let Some(first) = self.fresh.known(hash).map(|arrival| arrival.over) {
                 out.cost += 1;
                 if origin == Origin::Copy {
                     self.copied.hashes.insert(hash);
                 }
-                if judged {
-                    self.came_again(incoming.link, first);
+                if is_tree_push {
+                    self.on_duplicate(incoming.link, first);
                 }
                 continue;
             }
             match next.read() {
                 Ok(record) => {
                     *left = left.saturating_sub(1);
-                    self.take(wall, record, origin, out);
+                    self.merge_record(wall, record, origin, out);
                 }
-                Err(_) => self.strange.unreadable += 1,
+                Err(_) => self.wire_stats.unreadable += 1,
             }
         }
     }
 
-    /// What a frame means, after its records are merged.
-    fn frame_end(&mut self, wall: Wall, link: LinkId, head: &Head, out: &mut GossipOutputs) {
+    /// Acts on a frame's head after its records are merged.
+    fn handle_head(&mut self, wall: Wall, link: LinkId, head: &Head, out: &mut GossipOutputs) {
         let Some((peer, greeted)) = self.links.get(link).map(|link| (link.peer, link.generation.is_some())) else {
             return;
         };
-        // Who has not greeted, or was not admitted when it did, gets no answer to anything else.
+        // Until its hello is accepted, a peer may only send a hello, a left-behind proof or a goodbye.
         if !greeted && !matches!(head, Head::Hello(_) | Head::LeftBehind(_) | Head::Goodbye) {
             return;
         }
         match head {
-            Head::Hello(hello) => self.hello(wall, link, peer, hello, out),
+            Head::Hello(hello) => self.on_hello(wall, link, peer, hello, out),
             Head::LeftBehind(proof) => {
                 if Record::read(proof).is_ok_and(|proof| self.state.is_left_behind_by(&proof)) {
-                    self.left_behind(out);
+                    self.on_left_behind(out);
                 }
             }
             Head::Push(want) => {
@@ -183,27 +185,27 @@ impl Gossip {
                     self.acknowledge(link, *hlc, out);
                 }
             }
-            Head::Stored(hlc) => self.stored(peer, *hlc, out),
+            Head::Stored(hlc) => self.on_stored(peer, *hlc, out),
             Head::Walk(messages) => self.walk_step(link, peer, messages, out),
-            Head::WalkEnd => self.walk_ended(link, peer, out),
-            Head::CopyRequest => self.give_copy(link, out),
-            Head::CopyPart(last) => self.copy_part(link, peer, *last, out),
-            Head::Members(lines) => {
-                out.cost += lines.len() as u64;
-                self.membership.learn(self.now, peer, lines);
-                self.member_events(out);
+            Head::WalkEnd => self.on_walk_end(link, peer, out),
+            Head::CopyRequest => self.serve_copy(link, out),
+            Head::CopyPart(last) => self.on_copy_part(link, peer, *last, out),
+            Head::Members(entries) => {
+                out.cost += entries.len() as u64;
+                self.membership.merge_entries(self.now, peer, entries);
+                self.emit_member_events(out);
             }
-            Head::Goodbye => self.membership.goodbye(self.now, peer),
+            Head::Goodbye => self.membership.on_goodbye(self.now, peer),
             Head::Digest(hashes) => {
                 out.cost += hashes.len() as u64 / 8;
-                self.told(link, hashes);
+                self.on_digest(link, hashes);
                 if let Some(link) = self.links.get_mut(link).filter(|_| hashes.is_empty()) {
-                    link.walked.brought += 1;
+                    link.progress.record_frames += 1;
                 }
             }
-            Head::Prune => self.pruned(link),
-            Head::Graft(hashes) => self.grafted(link, hashes),
-            Head::Rehearsal(_) => self.strange.rehearsed += 1,
+            Head::Prune => self.on_prune(link),
+            Head::Graft(hashes) => self.on_graft(link, hashes),
+            Head::Rehearsal(_) => self.wire_stats.rehearsed += 1,
         }
     }
 
@@ -219,41 +221,42 @@ impl Gossip {
             return;
         }
         let alive = u32::try_from(self.membership.alive()).unwrap_or(u32::MAX);
-        // Eager links to everybody would make this node the middle of the tree, which then falls apart when its writers
-        // wait no longer and the links go. And a thousand books of members tell no more than four.
-        let is_for_writers = !inbound && self.is_for_writers(peer);
-        self.greet(link, peer, if is_for_writers { u32::MAX } else { alive });
-        if is_for_writers {
+        // Links dialled only for acknowledgements start lazy. If they were eager, this node would become the hub of the
+        // tree, and the tree would fall apart when they close. They request no member list either: a thousand lists add
+        // nothing to four.
+        let is_ack_link = !inbound && self.is_ack_link(peer);
+        self.send_hello(link, peer, if is_ack_link { u32::MAX } else { alive });
+        if is_ack_link {
             self.prune(link);
         }
     }
 
-    pub(super) fn greet(&mut self, link: LinkId, peer: NodeId, members: u32) {
+    pub(super) fn send_hello(&mut self, link: LinkId, peer: NodeId, members: u32) {
         let known = self.state.generation_of(peer).max(self.membership.generation_of(peer));
         let admission = self.state.value(&RecordId::roster(self.config.me)).map(|record| record.bytes().clone());
         let hello = Hello {
             generation: self.generation,
             known,
             root: self.state.sync_root(),
-            synced: self.catching == Catching::Done,
-            empty: self.is_yet_to_copy(),
+            synced: self.catch_up == CatchUp::Done,
+            empty: self.is_copy_pending(),
             members,
             admission,
         };
-        self.say(link, FrameClass::Control, frame(Head::Hello(hello)));
+        self.send_frame(link, FrameClass::Control, frame(Head::Hello(hello)));
     }
 
     pub(super) fn link_down(&mut self, link: Option<LinkId>, peer: NodeId) {
         if self.walk.is_some_and(|walk| Some(walk.link) == link) {
             self.walk = None;
         }
-        if let Catching::Copy { from: Some((from, _)) } = self.catching
+        if let CatchUp::Copy { from: Some((from, _)) } = self.catch_up
             && Some(from) == link
         {
-            self.copy_broke_off();
+            self.abort_copy();
         }
         if self.links.down(self.now, link, peer) && self.membership.is_member(peer) {
-            // If its agent is gone, its host says so now rather than at the next probe.
+            // If the peer's agent has exited, this packet is refused at once instead of at the next probe.
             self.membership.announce(peer);
         }
         self.trim_tree();
@@ -261,20 +264,20 @@ impl Gossip {
         self.upkeep_at = self.now;
     }
 
-    pub(super) fn say(&mut self, link: LinkId, class: FrameClass, frame: Frame) {
+    pub(super) fn send_frame(&mut self, link: LinkId, class: FrameClass, frame: Frame) {
         self.links.queue(link, class, frame);
     }
 
-    fn hello(&mut self, wall: Wall, link: LinkId, peer: NodeId, hello: &Hello, out: &mut GossipOutputs) {
-        if !self.roster.admits(peer) && !self.introduced(wall, link, peer, hello, out) {
+    fn on_hello(&mut self, wall: Wall, link: LinkId, peer: NodeId, hello: &Hello, out: &mut GossipOutputs) {
+        if !self.roster.admits(peer) && !self.on_unrostered_hello(wall, link, peer, hello, out) {
             return;
         }
         if let Some(newest) = hello.known.filter(|newest| *newest > self.generation && !planted(Bug::OldDiskUnnoticed))
         {
-            self.disk_is_old(newest, out);
+            self.on_stale_disk(newest, out);
             return;
         }
-        let stays = self.links.greet(self.now, link, hello.generation, out);
+        let stays = self.links.on_hello(self.now, link, hello.generation, out);
         self.trim_tree();
         if !stays {
             return;
@@ -283,40 +286,40 @@ impl Gossip {
             link.synced = hello.synced;
             link.empty = hello.empty;
             if !link.inbound {
-                // It may be one more than is wanted, and takes the place of another.
-                (self.ring_changed, self.exchanging) = (true, false);
+                // This link may be a surplus one that replaces another.
+                (self.ring_changed, self.rotating) = (true, false);
             }
         }
         self.upkeep_at = self.now;
-        self.tell_overtaken(out);
+        self.notify_stale_nodes(out);
         let knows_less = usize::try_from(hello.members).is_ok_and(|known| known < self.membership.alive());
-        // None is lazy at its first greeting but those that are there for writers alone.
+        // At the first hello, only links dialled for acknowledgements are lazy.
         if hello.members == 0 || (knows_less && !self.tree.is_lazy(link)) {
-            for part in self.membership.lines().chunks(MEMBERS_PART) {
-                self.say(link, FrameClass::Control, frame(Head::Members(part.to_vec())));
+            for part in self.membership.entries().chunks(MEMBERS_PART) {
+                self.send_frame(link, FrameClass::Control, frame(Head::Members(part.to_vec())));
             }
         }
         let batches: Vec<(Hlc, Vec<Record>)> =
-            self.recent.iter().map(|(_, hlc, records)| (*hlc, records.clone())).collect();
+            self.recent_batches.iter().map(|(_, hlc, records)| (*hlc, records.clone())).collect();
         for (hlc, records) in batches {
             self.push_awaited(&[link], records, hlc);
         }
-        self.catch_up(link, peer, hello, out);
+        self.start_catch_up(link, peer, hello, out);
     }
 
-    /// The first thing to do with a new link: copy, walk, or find that there is nothing to do.
-    fn catch_up(&mut self, link: LinkId, peer: NodeId, hello: &Hello, out: &mut GossipOutputs) {
-        match self.catching {
-            Catching::Copy { from: None } if !hello.empty => return self.request_copy(link),
-            Catching::Copy { .. } => return,
-            Catching::Done if self.owes_copy && !hello.empty => return self.request_copy(link),
-            Catching::Sync if hello.synced && hello.root == self.state.sync_root() => {
-                self.caught_up(Some(peer), out);
+    /// Starts a full copy or a walk on a new link, if either is needed.
+    fn start_catch_up(&mut self, link: LinkId, peer: NodeId, hello: &Hello, out: &mut GossipOutputs) {
+        match self.catch_up {
+            CatchUp::Copy { from: None } if !hello.empty => return self.request_copy(link),
+            CatchUp::Copy { .. } => return,
+            CatchUp::Done if self.needs_copy && !hello.empty => return self.request_copy(link),
+            CatchUp::Sync if hello.synced && hello.root == self.state.sync_root() => {
+                self.finish_catch_up(Some(peer), out);
                 return;
             }
-            // All parts are to come from one peer.
-            Catching::Sync if self.walk.is_some_and(|walk| walk.goes_on()) => return,
-            Catching::Sync | Catching::Done => {}
+            // All parts of the catch-up walk must come from one peer.
+            CatchUp::Sync if self.walk.is_some_and(|walk| walk.is_continuation()) => return,
+            CatchUp::Sync | CatchUp::Done => {}
         }
         let mine_to_start = self.config.me < peer;
         if !hello.empty && mine_to_start && hello.root != self.state.sync_root() {
@@ -325,26 +328,26 @@ impl Gossip {
     }
 
     pub(super) fn request_copy(&mut self, link: LinkId) {
-        self.catching = Catching::Copy { from: Some((link, self.now)) };
-        self.say(link, FrameClass::Control, frame(Head::CopyRequest));
+        self.catch_up = CatchUp::Copy { from: Some((link, self.now)) };
+        self.send_frame(link, FrameClass::Control, frame(Head::CopyRequest));
     }
 
-    /// There is as much time to find another peer as there was at first: half a copy is not to count as all there is.
-    pub(super) fn copy_broke_off(&mut self) {
-        self.catching = Catching::Copy { from: None };
-        self.catching_since = self.now;
-        self.copied.break_off();
+    /// Abandons the current copy and restarts the timeout for finding a peer, so a partial copy never counts as whole.
+    pub(super) fn abort_copy(&mut self) {
+        self.catch_up = CatchUp::Copy { from: None };
+        self.catch_up_since = self.now;
+        self.copied.abort();
     }
 
-    fn copy_part(&mut self, link: LinkId, peer: NodeId, last: bool, out: &mut GossipOutputs) {
-        let Catching::Copy { from: Some((from, _)) } = self.catching else { return };
+    fn on_copy_part(&mut self, link: LinkId, peer: NodeId, last: bool, out: &mut GossipOutputs) {
+        let CatchUp::Copy { from: Some((from, _)) } = self.catch_up else { return };
         if from != link {
             return;
         }
         if last {
-            self.caught_up(Some(peer), out);
-        } else if self.copied.is_enough() {
-            self.catching = Catching::Copy { from: Some((link, self.now)) };
+            self.finish_catch_up(Some(peer), out);
+        } else if self.copied.count_part() {
+            self.catch_up = CatchUp::Copy { from: Some((link, self.now)) };
         }
     }
 
@@ -367,61 +370,61 @@ impl Gossip {
                 if last {
                     link.copy = None;
                 }
-                self.say(id, FrameClass::Sync, with_records(Head::CopyPart(last), part));
+                self.send_frame(id, FrameClass::Sync, with_records(Head::CopyPart(last), part));
             }
         }
     }
 
-    fn stored(&mut self, by: NodeId, hlc: Hlc, out: &mut GossipOutputs) {
+    fn on_stored(&mut self, by: NodeId, hlc: Hlc, out: &mut GossipOutputs) {
         if let Some(pushed) = self.pushed.remove(&hlc) {
-            // One eighth of the newest, as TCP smooths its round trips; a stalled disk shall not count for minutes.
+            // Weight the new sample by 1/8, as TCP does. The cap stops a stalled disk from skewing it for minutes.
             let took = self.now.since(pushed).min(Duration::from_secs(1));
             self.hop = (self.hop * 7 + took) / 8;
         }
         out.event(GossipEvent::Stored { hlc, by });
     }
 
-    /// A peer knows a newer boot of us: what this disk holds was overtaken. (A clone of this node that is alive elsewhere
-    /// looks the same from here; whoever can dial its address must ask that first.)
-    fn disk_is_old(&mut self, newest: Generation, out: &mut GossipOutputs) {
-        if self.dropped || self.failed {
+    /// Wipes the state because a peer knows a newer generation of this node. A running duplicate node looks the same
+    /// from here, so a shell that can dial the duplicate's address must check that first.
+    fn on_stale_disk(&mut self, newest: Generation, out: &mut GossipOutputs) {
+        if self.disk_wiped || self.disk_failed {
             return;
         }
-        let text = alloc::format!("this node's disk is of boot {}, but it has booted as {newest}", self.generation);
+        let text = alloc::format!("stale disk: it is at generation {}, but a peer knows {newest}", self.generation);
         Self::notice(NoticeLevel::Warn, text, out);
-        self.start_anew(newest, out);
+        self.wipe_and_restart(newest, out);
     }
 
-    /// Drops what was replicated and has the shell begin anew above a boot.
-    pub(super) fn start_anew(&mut self, newest: Generation, out: &mut GossipOutputs) {
+    /// Deletes the replicated state from disk, then makes the shell restart with a generation above `newest`.
+    pub(super) fn wipe_and_restart(&mut self, newest: Generation, out: &mut GossipOutputs) {
         self.flush_persist(out);
         let all = self.state.snapshot();
         let mine = |record: &Record| {
             let author = record.author();
             author.is_some_and(|author| author.node == self.config.me && author.generation == self.generation)
         };
-        // Who belongs never changes back, and without it nobody could be asked for the rest.
-        let dropped = all.records().filter(|record| !mine(record) && !record.is_of_roster());
+        // Keep the roster: its changes are never undone, and the node needs it to find a peer to copy from.
+        let dropped = all.records().filter(|record| !mine(record) && !record.is_roster_fact());
         let dropped = dropped.map(|record| PersistOp::Delete { slot: record.slot() });
-        let owed = owed_copy(self.config.me);
-        let ops = dropped.chain([PersistOp::Put { slot: owed.slot(), bytes: owed.bytes().clone() }]).collect();
+        let marker = copy_marker(self.config.me);
+        let ops = dropped.chain([PersistOp::Put { slot: marker.slot(), bytes: marker.bytes().clone() }]).collect();
         let seq = self.persist(ops, out);
-        self.waiting.push_back((seq, Waiting::Dropped(newest)));
-        self.dropped = true;
+        self.waiting.push_back((seq, AfterPersist::Dropped(newest)));
+        self.disk_wiped = true;
         self.inbox.clear();
     }
 }
 
-/// True if what a frame's sender shares with us is what we would read.
-fn says_what_it_holds(frame: &Frame, most: WireVersion) -> bool {
-    let Some(said) = frame.said() else { return true };
+/// True if the frame's decoded content, where present, equals the result of decoding its bytes.
+fn decoded_matches_bytes(frame: &Frame, most: WireVersion) -> bool {
+    let Some(decoded) = frame.decoded() else { return true };
     let Ok((head, mut at)) = open(frame.bytes(), most) else { return false };
     let read = core::iter::from_fn(|| {
         let (bytes, next) = record_at(frame.bytes(), at)?;
         at = next;
         Some(Record::read(bytes))
     });
-    head == said.head && read.eq(said.records.iter().map(|record| Ok(record.clone())))
+    head == decoded.head && read.eq(decoded.records.iter().map(|record| Ok(record.clone())))
 }
 
 #[cfg(test)]
@@ -429,7 +432,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_shared_is_refused_where_its_bytes_would_be() {
+    fn invalid_frame_is_rejected_with_or_without_decoded_content() {
         let next = frame(Head::Rehearsal(7));
         let large = frame(Head::Digest(alloc::vec![u64::MAX; MAX_FRAME / 8]));
         for (frame, most, head) in [

@@ -1,11 +1,11 @@
-//! What stands around membership's part of a packet: our root, our wall clock, flags, riders.
+//! The envelope around a SWIM message: root hash, wall clock, flags and riders (piggybacked records).
 //!
-//! `{version, flags, root (8), wall (6), [riders' length (2), riders], [incarnation (2)], SWIM part or word}`
+//! `{version, flags, root (8), wall (6), [riders' length (2), riders], [incarnation (2)], SWIM part or direct message}`
 //!
-//! A word is for the layer above: whoever asks voters something wants an answer soon or none, so it goes by packet, whether or
-//! not there is a link, and nobody repeats it here.
+//! A direct message belongs to the node core, which uses it for requests to voters. Those need a quick reply or none,
+//! so the message goes by packet even if a link exists, and gossip does not retransmit it.
 //!
-//! The next version has one more byte behind the wall clock. A packet bears the version that both ends speak.
+//! The next wire version adds one byte after the wall clock. A packet uses the newest version that both ends support.
 
 use alloc::vec::Vec;
 
@@ -18,25 +18,25 @@ use crate::limits::{MAX_PACKET, MAX_WORD};
 use crate::time::{Instant, Wall};
 use crate::wire::{Record, WireVersion};
 
-/// The sender leaves on purpose.
+/// The sender is leaving the cluster.
 const LEAVING: u8 = 1;
-/// The sender suspects the receiver, under the incarnation that follows.
+/// The sender suspects the receiver. The suspected incarnation follows.
 const SUSPECT: u8 = 2;
 /// Riders follow.
 const RIDERS: u8 = 4;
-/// Instead of a SWIM part the packet has a word for the layer above.
-const WORD: u8 = 8;
+/// The packet carries a direct message instead of a SWIM part.
+const DIRECT: u8 = 8;
 const FIXED: usize = 16;
-/// What the next version puts behind that.
-const REHEARSED: usize = 1;
+/// Bytes that the next wire version adds after the fixed header.
+const NEXT_EXTRA: usize = 1;
 
-/// How much every packet of a version begins with.
+/// The length of the fixed header in a wire version.
 fn fixed(version: WireVersion) -> usize {
-    if version >= WireVersion::NEXT { FIXED + REHEARSED } else { FIXED }
+    if version >= WireVersion::NEXT { FIXED + NEXT_EXTRA } else { FIXED }
 }
 
-/// A packet's parts.
-struct Opened<'a> {
+/// A parsed packet.
+struct ParsedPacket<'a> {
     flags: u8,
     root: u64,
     wall: Wall,
@@ -45,18 +45,18 @@ struct Opened<'a> {
     swim: &'a [u8],
 }
 
-fn open(bytes: &[u8], most: WireVersion) -> Option<Opened<'_>> {
+fn open(bytes: &[u8], most: WireVersion) -> Option<ParsedPacket<'_>> {
     let (head, mut rest) = bytes.split_first_chunk::<FIXED>()?;
     let [version, flags, numbers @ ..] = head;
     let version = WireVersion(u16::from(*version));
-    if version < WireVersion::FIRST || version > most || flags & !(LEAVING | SUSPECT | RIDERS | WORD) != 0 {
+    if version < WireVersion::FIRST || version > most || flags & !(LEAVING | SUSPECT | RIDERS | DIRECT) != 0 {
         return None;
     }
     let root = u64::from_be_bytes(*numbers.first_chunk()?);
     let [a, b, c, d, e, f] = *numbers.last_chunk::<6>()?;
     let wall = Wall(u64::from_be_bytes([0, 0, a, b, c, d, e, f]));
     if version >= WireVersion::NEXT {
-        (_, rest) = rest.split_at_checked(REHEARSED)?;
+        (_, rest) = rest.split_at_checked(NEXT_EXTRA)?;
     }
     let mut riders: &[u8] = &[];
     if flags & RIDERS != 0 {
@@ -69,32 +69,32 @@ fn open(bytes: &[u8], most: WireVersion) -> Option<Opened<'_>> {
         suspect = Some(u16::from_be_bytes(*incarnation));
         rest = after;
     }
-    Some(Opened { flags: *flags, root, wall, riders, suspect, swim: rest })
+    Some(ParsedPacket { flags: *flags, root, wall, riders, suspect, swim: rest })
 }
 
 impl Gossip {
-    pub(super) fn packet_in(&mut self, wall: Wall, from: NodeId, bytes: &[u8], out: &mut GossipOutputs) {
+    pub(super) fn on_packet(&mut self, wall: Wall, from: NodeId, bytes: &[u8], out: &mut GossipOutputs) {
         if from == self.config.me || !self.membership.is_member(from) {
             return;
         }
         let Some(opened) = open(bytes, self.config.wire) else {
-            self.strange.unreadable += 1;
+            self.wire_stats.unreadable += 1;
             return;
         };
         let signed = |wall: Wall| i64::try_from(wall.0).unwrap_or(i64::MAX);
         self.membership.set_offset(from, signed(opened.wall) - signed(wall));
         self.compare_root(opened.root);
-        self.heard = self.now;
+        self.last_heard = self.now;
         if opened.flags & LEAVING != 0 {
-            self.membership.goodbye(self.now, from);
+            self.membership.on_goodbye(self.now, from);
             return;
         }
-        if opened.flags & WORD != 0 {
-            out.event(GossipEvent::Word { from, bytes: opened.swim.to_vec() });
+        if opened.flags & DIRECT != 0 {
+            out.event(GossipEvent::Direct { from, bytes: opened.swim.to_vec() });
             return;
         }
-        self.membership.packet(self.now, from, opened.swim, opened.suspect);
-        self.compare_with_all(from, opened.root, out);
+        self.membership.on_packet(self.now, from, opened.swim, opened.suspect);
+        self.note_matching_root(from, opened.root, out);
         let mut riders = opened.riders;
         while let Some((length, rest)) = riders.split_first_chunk::<2>() {
             let Some((record, rest)) = rest.split_at_checked(usize::from(u16::from_be_bytes(*length))) else { break };
@@ -103,75 +103,75 @@ impl Gossip {
                 continue;
             }
             match Record::read(record) {
-                Ok(record) => self.take(wall, record, Origin::Rider, out),
-                Err(_) => self.strange.unreadable += 1,
+                Ok(record) => self.merge_record(wall, record, Origin::Rider, out),
+                Err(_) => self.wire_stats.unreadable += 1,
             }
         }
     }
 
-    /// Notes whether a peer holds something else than we do.
+    /// Tracks whether peers' root hashes differ from ours.
     fn compare_root(&mut self, root: u64) {
         if planted(Bug::SyncSkipped) {
             return;
         }
         if root == self.state.sync_root() {
-            // Who agrees with us says nothing of the others: two halves of a flock can each agree among themselves.
+            // One matching peer proves nothing about the others: two halves of a cluster can each agree internally.
             if self.differed_at + self.config.timing.settle <= self.now {
-                self.differs = None;
+                self.differs_since = None;
             }
             return;
         }
         self.differed_at = self.now;
-        if self.differs.is_none() {
-            self.differs = Some(self.now);
+        if self.differs_since.is_none() {
+            self.differs_since = Some(self.now);
             self.upkeep_at = self.upkeep_at.min(self.next_sync(self.now));
         }
     }
 
-    /// When a difference first seen then may be looked into.
+    /// The earliest time at which a difference first noticed at `seen` may start a sync.
     pub(super) fn next_sync(&self, seen: Instant) -> Instant {
         let timing = &self.config.timing;
         let rested = self.last_sync.map_or(self.now, |last| last + timing.sync_period);
         rested.max(seen + timing.settle)
     }
 
-    /// Sends a word to a member's layer above, at most [`MAX_WORD`] bytes: longer ones, and those to strangers, go nowhere. It may be
-    /// lost, doubled or overtaken.
-    pub fn send_word(&mut self, wall: Wall, to: NodeId, word: &[u8], out: &mut GossipOutputs) {
-        let is_sent = word.len() <= MAX_WORD && self.membership.is_member(to) && !self.dropped && !self.leaving;
+    /// Sends a direct message to a member's node core. Messages over [`MAX_WORD`] bytes and messages to non-members are
+    /// dropped. A message may be lost, duplicated or reordered.
+    pub fn send_direct(&mut self, wall: Wall, to: NodeId, message: &[u8], out: &mut GossipOutputs) {
+        let is_sent = message.len() <= MAX_WORD && self.membership.is_member(to) && !self.disk_wiped && !self.leaving;
         if !is_sent {
             return;
         }
-        let mut packet = self.packet_head(wall, self.speaks_with(to), WORD, word.len());
-        packet.extend_from_slice(word);
+        let mut packet = self.packet_head(wall, self.version_for(to), DIRECT, message.len());
+        packet.extend_from_slice(message);
         out.cost += 3;
         out.push(GossipOutput::Packet { to, bytes: packet });
     }
 
-    /// What every packet begins with, and room for more.
+    /// Builds the fixed header, with capacity for `more` further bytes.
     fn packet_head(&self, wall: Wall, version: WireVersion, flags: u8, more: usize) -> Vec<u8> {
         let mut packet = Vec::with_capacity(fixed(version) + more);
         packet.extend_from_slice(&[u8::try_from(version.0).unwrap_or(u8::MAX), flags]);
         packet.extend_from_slice(&self.state.sync_root().to_be_bytes());
         packet.extend_from_slice(&wall.0.to_be_bytes()[2..]);
         if version >= WireVersion::NEXT {
-            packet.extend_from_slice(&[0; REHEARSED]);
+            packet.extend_from_slice(&[0; NEXT_EXTRA]);
         }
         packet
     }
 
-    /// Sends membership's packets.
-    pub(super) fn post(&mut self, wall: Wall, out: &mut GossipOutputs) {
+    /// Wraps and sends the packets that membership has queued.
+    pub(super) fn send_packets(&mut self, wall: Wall, out: &mut GossipOutputs) {
         let mut sends = core::mem::take(&mut self.membership.outbox.sends);
-        // Reused: most packets carry none.
+        // One buffer serves all packets. Most carry no riders.
         let mut riders = Vec::new();
         for send in &sends {
             let Some(swim) = self.membership.outbox.bytes.get(send.range.clone()) else { continue };
-            let version = self.speaks_with(send.to);
+            let version = self.version_for(send.to);
             riders.clear();
             if !self.riders.is_empty() && !self.links.has(send.to) {
                 let room = MAX_PACKET.saturating_sub(fixed(version) + 4 + swim.len());
-                self.riders.board(self.now, room, &mut riders);
+                self.riders.fill(self.now, room, &mut riders);
             }
             let leaving = if self.leaving { LEAVING } else { 0 };
             let suspect = if send.suspect.is_some() { SUSPECT } else { 0 };
@@ -200,7 +200,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_cut_of_a_packet_panics() {
+    fn packet_parses_and_truncation_does_not_panic() {
         let mut bytes = Vec::from([1, SUSPECT | RIDERS]);
         bytes.extend_from_slice(&7_u64.to_be_bytes());
         bytes.extend_from_slice(&[0, 0, 0, 0, 1, 0]);

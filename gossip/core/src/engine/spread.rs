@@ -1,6 +1,6 @@
-//! How what was merged goes on: at once down the tree's eager links, as hashes down the others.
+//! Forwards merged records: eager links of the broadcast tree get the records at once, lazy links get their hashes.
 //!
-//! Up to [`FULL_MESH`] members every link is eager, whatever the tree says: a second copy costs less there than a hop.
+//! Up to [`FULL_MESH`] members, every link is treated as eager, because a duplicate costs less than an extra hop.
 
 use alloc::vec::Vec;
 
@@ -8,27 +8,27 @@ use super::{FULL_MESH, Gossip, Origin};
 use crate::contract::{FrameClass, LinkId};
 use crate::hlc::Hlc;
 use crate::limits::MAX_FRAME;
-use crate::spread::tree::Word;
+use crate::spread::tree::TreeMessage;
 use crate::time::{Duration, Instant};
 use crate::wire::Record;
 use crate::wire::message::{Head, chunks, frame, with_records};
 
-/// Pause between two pushes down the links of a cluster too large for a full mesh. The first change goes at once; what
-/// arrives within the pause goes together, so that a storm of records costs a frame per link and pause, not one a record.
+/// The pause between two pushes in a cluster too large for a full mesh. The first change is sent at once. Changes
+/// during the pause are batched, so a burst costs one frame per link and pause instead of one per record.
 const SPREAD_PAUSE: Duration = Duration::from_millis(10);
-/// Records that wait for a push at most.
+/// The most records that wait for a push.
 const MAX_SPREAD: usize = 2_048;
-/// Room that is kept between pushes, in records.
+/// The buffer capacity, in records, that is kept between pushes.
 const KEPT_SPREAD: usize = 64;
-/// Records that one graft is given; the rest a sync finds.
+/// The most records sent in reply to one graft. A sync repairs the rest.
 const MAX_GRAFT: usize = 1_024;
-/// How long a record may take longer than its hash, in hops, and the bounds of that.
+/// How long to wait for a record after its hash arrives, in hops, and the bounds of that wait.
 const WAIT_HOPS: u32 = 3;
 const WAIT_MIN: Duration = Duration::from_millis(200);
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
 impl Gossip {
-    /// Has a record pushed on: at once what a writer waits for or a small flock needs, else together with what else comes.
+    /// Schedules a push: immediate for an awaited write, a small cluster or a full buffer, otherwise batched.
     pub(super) fn spread_soon(&mut self, record: Record, origin: Origin) {
         let hurry = matches!(origin, Origin::Own(Some(_)))
             || self.membership.size() <= FULL_MESH
@@ -38,15 +38,15 @@ impl Gossip {
         self.spread.push((record, origin));
     }
 
-    /// How long a change takes to reach every node, as estimated: the measured time of a push until it is acknowledged,
-    /// times the hops that it needs.
+    /// Estimates how long a change takes to reach every node: the measured time from a push to its acknowledgement,
+    /// multiplied by the number of hops.
     #[must_use]
     pub fn spread_time(&self) -> Duration {
         let alive = self.membership.alive();
         if alive <= FULL_MESH {
             return self.hop;
         }
-        // The tree is taken to be 4/3 log2 hops deep; each goes one way and waits for no disk, half of what is measured at most.
+        // Assume a depth of 4/3 log2(n) hops. A hop is one-way and skips the disk: at most half the measured time.
         (self.hop + SPREAD_PAUSE) * (alive.ilog2() * 2 / 3 + 1)
     }
 
@@ -54,14 +54,14 @@ impl Gossip {
         self.membership.size() > FULL_MESH
     }
 
-    /// Sends what was merged since the last push down every eager link but the one it came from, and tells the others. What
-    /// its writer wants acknowledged goes down all links, in frames of its own, batch by batch.
+    /// Sends the records merged since the last push on every eager link except their source, and their hashes on lazy
+    /// links. Batches that need acknowledgements go on all links, each in its own frames.
     pub(super) fn push_spread(&mut self) {
         self.spread_due = Instant::MAX;
         self.spread_last = self.now;
-        // Links whose peer has yet to greet as well: our own greeting went first, with a root that lacks these records,
-        // and a walk takes what arrives while a link stands for sent. Without them a newcomer's header was late by the
-        // wait for the next sync.
+        // Include links whose peer has not sent its hello yet. Our hello carried a root hash without these records, and
+        // a walk assumes that records which arrive while a link is up were pushed on it. Otherwise a new node's header
+        // would be delayed until the next sync.
         let mut links = self.links.ids();
         let mut mixed = core::mem::take(&mut self.spread);
         let is_awaited = |(_, origin): &mut (Record, Origin)| matches!(origin, Origin::Own(Some(_)));
@@ -71,30 +71,30 @@ impl Gossip {
             let records = batch.iter().map(|(record, _)| record.clone()).collect();
             self.push_awaited(&links, records, *want);
         }
-        links.retain(|link| !self.serve_apart(*link, &mixed));
+        links.retain(|link| !self.send_separately(*link, &mixed));
         if !links.is_empty() {
             self.push_to(&links, mixed.iter().map(|(record, _)| record.clone()).collect());
         }
         mixed.clear();
-        // The buffer is kept for the next ones, unless a storm made it large.
+        // Reuse the buffer, unless a burst made it large.
         if mixed.capacity() <= KEPT_SPREAD {
             self.spread = mixed;
         }
     }
 
-    /// Tells a lazy link what it is not sent, and sends one that gave us some of this the rest. False for the others, which
-    /// share a frame.
-    fn serve_apart(&mut self, link: LinkId, spread: &[(Record, Origin)]) -> bool {
+    /// Handles links that cannot use the shared frame. A lazy link gets hashes, and a link that delivered some of the
+    /// records gets only the others. Returns false for all other links.
+    fn send_separately(&mut self, link: LinkId, spread: &[(Record, Origin)]) -> bool {
         let from_others = spread.iter().filter(|(_, origin)| *origin != Origin::Link(link)).map(|(record, _)| record);
         if self.has_tree() && self.tree.is_lazy(link) {
-            self.tree.tell(self.now, link, from_others.map(Record::hash));
+            self.tree.queue_digest(self.now, link, from_others.map(Record::hash));
             return true;
         }
-        let gave = spread.iter().any(|(_, origin)| *origin == Origin::Link(link));
-        if gave {
+        let is_source = spread.iter().any(|(_, origin)| *origin == Origin::Link(link));
+        if is_source {
             self.push_to(&[link], from_others.cloned().collect());
         }
-        gave
+        is_source
     }
 
     fn push_to(&mut self, links: &[LinkId], records: Vec<Record>) {
@@ -103,14 +103,14 @@ impl Gossip {
         }
     }
 
-    /// Pushes a batch whose writer wants it acknowledged; links that have no room for all of it get it later.
+    /// Pushes a batch that needs an acknowledgement. Links without room for the whole batch get it later.
     pub(super) fn push_awaited(&mut self, links: &[LinkId], records: Vec<Record>, want: Hlc) {
         let runs: Vec<Vec<Record>> = chunks(records, MAX_FRAME).collect();
-        let has_room = |link: &LinkId| !self.links.put_off(*link, &runs, want);
+        let has_room = |link: &LinkId| !self.links.defer_batch(*link, &runs, want);
         let links: Vec<LinkId> = links.iter().copied().filter(has_room).collect();
         let count = runs.len();
         for (index, run) in runs.into_iter().enumerate() {
-            // Links keep the order, so that the last frame's acknowledgement stands for all.
+            // Links are ordered, so acknowledging the last frame covers the whole batch.
             self.push_run(&links, run, (index + 1 == count).then_some(want));
         }
     }
@@ -121,80 +121,80 @@ impl Gossip {
         }
         let frame = with_records(Head::Push(want), run);
         for link in links {
-            self.say(*link, FrameClass::Push, frame.clone());
+            self.send_frame(*link, FrameClass::Push, frame.clone());
         }
     }
 
-    /// A record came of which we hold something newer: nobody need send it again for its hash's sake.
-    pub(super) fn came_to_nothing(&mut self, record: &Record) {
+    /// Remembers the hash of a superseded record, so that a digest with this hash triggers no graft.
+    pub(super) fn on_superseded(&mut self, record: &Record) {
         if self.has_tree() {
-            self.fresh.note_old(self.now, record.hash());
-            self.tree.first(record.hash(), None);
+            self.fresh.note_superseded(self.now, record.hash());
+            self.tree.count_new(record.hash(), None);
         }
     }
 
-    /// A record came over a link that had come before, perhaps over another one: should the link be lazy?
-    pub(super) fn came_again(&mut self, over: LinkId, first: Option<LinkId>) {
+    /// Counts a duplicate record on a link, and prunes the link if it is redundant.
+    pub(super) fn on_duplicate(&mut self, over: LinkId, first: Option<LinkId>) {
         let Some(first) = first.filter(|first| *first != over) else { return };
-        if self.has_tree() && self.tree.again(self.now, over, first) {
-            self.say(over, FrameClass::Control, frame(Head::Prune));
+        if self.has_tree() && self.tree.count_duplicate(self.now, over, first) {
+            self.send_frame(over, FrameClass::Control, frame(Head::Prune));
         }
     }
 
-    /// A link shall carry hashes, though nothing came twice over it yet.
+    /// Makes a link lazy without waiting for duplicates.
     pub(super) fn prune(&mut self, link: LinkId) {
-        if self.tree.pruned(self.now, link) {
-            self.say(link, FrameClass::Control, frame(Head::Prune));
+        if self.tree.make_lazy(self.now, link) {
+            self.send_frame(link, FrameClass::Control, frame(Head::Prune));
         }
     }
 
-    /// The other end of a link says that its records come twice.
-    pub(super) fn pruned(&mut self, link: LinkId) {
-        if !self.tree.pruned(self.now, link) {
-            self.say(link, FrameClass::Control, frame(Head::Graft(Vec::new())));
+    /// Handles a peer's `Prune`. Replies with a `Graft` if this is our last eager link.
+    pub(super) fn on_prune(&mut self, link: LinkId) {
+        if !self.tree.make_lazy(self.now, link) {
+            self.send_frame(link, FrameClass::Control, frame(Head::Graft(Vec::new())));
         }
     }
 
-    /// The other end of a link lacks records, and wants more over this link.
-    pub(super) fn grafted(&mut self, link: LinkId, hashes: &[u64]) {
-        self.tree.grafted(self.now, link);
+    /// Handles a peer's `Graft`: makes the link eager and sends the requested records.
+    pub(super) fn on_graft(&mut self, link: LinkId, hashes: &[u64]) {
+        self.tree.make_eager(self.now, link);
         let held = hashes.iter().take(MAX_GRAFT).filter_map(|hash| self.fresh.record(*hash)).cloned();
         let records = held.collect();
         self.push_to(&[link], records);
     }
 
-    /// The other end of a link holds records with these hashes.
-    pub(super) fn told(&mut self, link: LinkId, hashes: &[u64]) {
+    /// Handles a peer's `Digest`, which lists the hashes of records that the peer has.
+    pub(super) fn on_digest(&mut self, link: LinkId, hashes: &[u64]) {
         let wait = self.graft_wait();
-        let here = |hash: &u64| (*hash, self.fresh.heard(*hash));
-        self.tree.told(self.now, wait, link, hashes.iter().map(here));
+        let here = |hash: &u64| (*hash, self.fresh.has_seen(*hash));
+        self.tree.on_digest(self.now, wait, link, hashes.iter().map(here));
     }
 
     fn graft_wait(&self) -> Duration {
         ((self.hop + SPREAD_PAUSE) * WAIT_HOPS).clamp(WAIT_MIN, WAIT_MAX)
     }
 
-    /// Digests and grafts that are due.
-    pub(super) fn tend_tree(&mut self) {
+    /// Sends the digests and grafts that are due.
+    pub(super) fn tick_tree(&mut self) {
         if self.tree.next_deadline() > self.now {
             return;
         }
         let wait = self.graft_wait();
         let links = &mut self.links;
-        self.tree.tick(self.now, wait, |link, word| match word {
-            Word::Digest(hashes) => links.queue(link, FrameClass::Push, frame(Head::Digest(hashes))),
-            Word::Graft(hashes) => links.queue(link, FrameClass::Control, frame(Head::Graft(hashes))),
+        self.tree.tick(self.now, wait, |link, message| match message {
+            TreeMessage::Digest(hashes) => links.queue(link, FrameClass::Push, frame(Head::Digest(hashes))),
+            TreeMessage::Graft(hashes) => links.queue(link, FrameClass::Control, frame(Head::Graft(hashes))),
         });
     }
 
-    /// Links went: the tree goes on without them.
+    /// Removes closed links from the tree, and grafts a link if no eager one is left.
     pub(super) fn trim_tree(&mut self) {
-        if !self.links.has_shrunk() && self.tree.has_eager() {
+        if !self.links.take_shrunk() && self.tree.has_eager() {
             return;
         }
         let links = &self.links;
-        if let Some(link) = self.tree.keep(|link| links.get(link).is_some()) {
-            self.say(link, FrameClass::Control, frame(Head::Graft(Vec::new())));
+        if let Some(link) = self.tree.retain_links(|link| links.get(link).is_some()) {
+            self.send_frame(link, FrameClass::Control, frame(Head::Graft(Vec::new())));
         }
     }
 }

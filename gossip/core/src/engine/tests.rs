@@ -1,11 +1,11 @@
-//! Several engines in one small world: an event queue, latency, loss, cuts, disks. Minutes pass in milliseconds.
+//! A small simulator for several engines: event queue, latency, packet loss, partitions and disks, in virtual time.
 
-mod behind;
+mod absence;
 mod boots;
 mod clocks;
+mod full_copy;
 mod hostile;
 mod members;
-mod owed;
 mod records;
 mod removal;
 mod tree;
@@ -23,13 +23,13 @@ use crate::contract::{MemberReason, PeerChange};
 use crate::hash::{hash64, mix};
 use crate::hlc::Hlc;
 use crate::id::{Actor, ClusterId};
-use crate::model::{Asker, NodeName, RosterEntry};
+use crate::model::{NodeName, Requester, RosterEntry};
 use crate::rng::Ratio;
 use crate::wire::{Kind, RecordId, WireVersion, codec};
 
 const EPOCH: u64 = 1_800_000_000_000;
 
-enum Ev {
+enum Event {
     Input(u8, u64, GossipInput),
     Wake(u8, u64),
     Dialled { from: u8, to: u8 },
@@ -37,7 +37,7 @@ enum Ev {
 
 struct Host {
     gossip: Option<Gossip>,
-    /// Counts boots; what is addressed to an earlier one is lost.
+    /// Counts boots. Inputs addressed to an earlier boot are dropped.
     boot: u64,
     disk: BTreeMap<Vec<u8>, Arc<[u8]>>,
     generation: Option<Generation>,
@@ -48,15 +48,15 @@ struct Host {
 struct World {
     now: Instant,
     sequence: u64,
-    queue: BTreeMap<(Instant, u64), Ev>,
+    queue: BTreeMap<(Instant, u64), Event>,
     hosts: BTreeMap<u8, Host>,
     /// Both ends of every link: (node, link) to (node, link).
     links: BTreeMap<(u8, LinkId), (u8, LinkId)>,
     next_link: u64,
     cut: BTreeSet<(u8, u8)>,
-    /// Cuts are firewalls that answer.
+    /// Partitions reject packets like a firewall instead of dropping them.
     cuts_refuse: bool,
-    /// Milliseconds by which the wall clocks of some are ahead.
+    /// The milliseconds by which each listed host's wall clock is ahead.
     ahead: BTreeMap<u8, u64>,
     loss: Ratio,
     rng: Rng,
@@ -92,7 +92,7 @@ fn service(name: &str) -> RecordId {
 }
 
 impl World {
-    /// Hosts 1 to n, rostered everywhere, none booted.
+    /// Creates hosts 1 to `n`, each with the full roster and not yet booted.
     fn new(n: u8, seed: u64) -> Self {
         let roster: BTreeMap<Vec<u8>, Arc<[u8]>> =
             (1..=n).map(fact).map(|record| (record.slot(), record.bytes().clone())).collect();
@@ -123,16 +123,16 @@ impl World {
         }
     }
 
-    /// All booted and synced.
+    /// Creates `n` hosts that are booted and synced.
     fn running(n: u8, seed: u64) -> Self {
         let mut world = Self::new(n, seed);
         (1..=n).for_each(|n| world.boot(n));
         world.run(Duration::from_secs(12));
-        world.settled();
+        world.assert_settled();
         world
     }
 
-    fn settled(&self) {
+    fn assert_settled(&self) {
         for (n, host) in &self.hosts {
             let Some(gossip) = &host.gossip else { continue };
             assert!(gossip.is_synced(), "{n} has synced");
@@ -172,10 +172,10 @@ impl World {
         let boot = Boot { base: None, records, first, generation, alive: Vec::new() };
         let gossip = Gossip::new(config, boot, Seed(self.trace).nth(u64::from(n)), now, wall, &mut out);
         host.gossip = Some(gossip);
-        self.carry_out(n, out);
+        self.execute(n, out);
     }
 
-    /// The agent dies; its host lives and refuses.
+    /// Kills the agent. Its host stays up and refuses packets.
     fn kill(&mut self, n: u8) {
         let host = self.hosts.get_mut(&n).expect("a host");
         host.gossip = None;
@@ -184,7 +184,7 @@ impl World {
         for (near, far) in ends {
             self.links.remove(&near);
             self.links.remove(&far);
-            // The others notice by and by.
+            // The peers notice after a delay.
             self.input(
                 Duration::from_millis(800),
                 far.0,
@@ -193,14 +193,14 @@ impl World {
         }
     }
 
-    fn at(&mut self, after: Duration, event: Ev) {
+    fn at(&mut self, after: Duration, event: Event) {
         self.sequence += 1;
         self.queue.insert((self.now + after, self.sequence), event);
     }
 
     fn input(&mut self, after: Duration, to: u8, input: GossipInput) {
         let boot = self.hosts[&to].boot;
-        self.at(after, Ev::Input(to, boot, input));
+        self.at(after, Event::Input(to, boot, input));
     }
 
     fn is_cut(&self, a: u8, b: u8) -> bool {
@@ -233,19 +233,19 @@ impl World {
             let Some((_, event)) = self.queue.pop_first() else { break };
             self.now = at;
             match event {
-                Ev::Input(n, boot, input) => self.give(n, boot, input),
-                Ev::Wake(n, boot) => {
+                Event::Input(n, boot, input) => self.deliver(n, boot, input),
+                Event::Wake(n, boot) => {
                     let host = self.hosts.get_mut(&n).expect("a host");
                     host.woken = Instant::MAX;
-                    self.give(n, boot, GossipInput::Deadline);
+                    self.deliver(n, boot, GossipInput::Deadline);
                 }
-                Ev::Dialled { from, to } => self.dialled(from, to),
+                Event::Dialled { from, to } => self.finish_dial(from, to),
             }
         }
         self.now = end;
     }
 
-    fn give(&mut self, n: u8, boot: u64, input: GossipInput) {
+    fn deliver(&mut self, n: u8, boot: u64, input: GossipInput) {
         let (now, wall) = (self.now, self.wall_of(n));
         let host = self.hosts.get_mut(&n).expect("a host");
         if host.boot != boot {
@@ -254,21 +254,21 @@ impl World {
         let Some(gossip) = host.gossip.as_mut() else { return };
         let mut out = GossipOutputs::default();
         gossip.handle(now, wall, input, &mut out);
-        self.carry_out(n, out);
+        self.execute(n, out);
     }
 
     fn act(&mut self, n: u8, action: impl FnOnce(&mut Gossip, Instant, Wall, &mut GossipOutputs)) {
         let (now, wall) = (self.now, self.wall_of(n));
         let mut out = GossipOutputs::default();
         action(self.hosts.get_mut(&n).and_then(|host| host.gossip.as_mut()).expect("it runs"), now, wall, &mut out);
-        self.carry_out(n, out);
+        self.execute(n, out);
     }
 
     fn latency(&mut self) -> Duration {
         Duration::from_micros(500 + self.rng.below(4_500))
     }
 
-    fn carry_out(&mut self, n: u8, out: GossipOutputs) {
+    fn execute(&mut self, n: u8, out: GossipOutputs) {
         for output in out.list {
             self.trace = mix(self.trace, hash64(alloc::format!("{n} {:?} {output:?}", self.now).as_bytes()));
             match output {
@@ -278,14 +278,14 @@ impl World {
                         let bytes = frame.bytes();
                         let size = bytes.len() as u64;
                         assert!(bytes.len() <= crate::limits::MAX_FRAME);
-                        // One latency for all: links keep order.
+                        // A constant latency keeps frames in order.
                         let after = Duration::from_millis(3);
                         self.input(after, far, GossipInput::Frame { link: far_link, frame: bytes.to_vec().into() });
                         self.input(after * 2, n, GossipInput::Credit { link, bytes: size });
                     }
                 }
                 GossipOutput::Dial { peer } => {
-                    self.at(Duration::from_millis(6), Ev::Dialled { from: n, to: peer.0[0] });
+                    self.at(Duration::from_millis(6), Event::Dialled { from: n, to: peer.0[0] });
                 }
                 GossipOutput::Hangup { link, reason } => {
                     if let Some(far) = self.links.remove(&(n, link)) {
@@ -321,7 +321,7 @@ impl World {
         {
             let after = next.since(self.now);
             self.hosts.get_mut(&n).expect("a host").woken = self.now + after;
-            self.at(after, Ev::Wake(n, boot));
+            self.at(after, Event::Wake(n, boot));
         }
     }
 
@@ -340,7 +340,7 @@ impl World {
         }
     }
 
-    fn dialled(&mut self, from: u8, to: u8) {
+    fn finish_dial(&mut self, from: u8, to: u8) {
         if self.hosts[&to].gossip.is_none() || self.is_cut(from, to) || self.no_links {
             let failed = GossipInput::LinkDown { link: None, peer: node(to), reason: String::from("no answer") };
             return self.input(Duration::from_millis(3), from, failed);
@@ -362,7 +362,7 @@ impl World {
         let value = value.to_vec();
         self.act(n, |gossip, now, wall, out| {
             stamp = gossip
-                .write(now, wall, &Asker::default(), vec![(service(name), Some(value))], out)
+                .write(now, wall, &Requester::default(), vec![(service(name), Some(value))], out)
                 .ok()
                 .map(|(hlc, _)| hlc);
         });
@@ -377,8 +377,8 @@ impl World {
         self.hosts.values().filter_map(|host| host.gossip.as_ref()).map(|gossip| gossip.state().sync_root()).collect()
     }
 
-    /// When `n` was told that `about` is so, counted from `since`.
-    fn told(&self, n: u8, about: u8, wanted: MemberState, since: Instant) -> Option<(Duration, MemberReason)> {
+    /// How long after `since` node `n` saw `about` change to the `wanted` state, and why.
+    fn member_event(&self, n: u8, about: u8, wanted: MemberState, since: Instant) -> Option<(Duration, MemberReason)> {
         self.hosts[&n].events.iter().find_map(|(at, event)| match event {
             GossipEvent::Member { node: who, state, reason }
                 if *who == node(about) && *state == wanted && *at >= since =>

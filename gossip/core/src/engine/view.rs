@@ -1,6 +1,6 @@
-//! What the engine tells those who build on it: state, roster, members, links. Reading only: nothing here changes anything.
+//! Read-only access to the engine's state, roster, members and links.
 
-use super::{Catching, Gossip};
+use super::{CatchUp, Gossip};
 use crate::contract::{LinkId, MemberState};
 use crate::id::{Generation, NodeId};
 use crate::limits::MAX_CLOCK_AHEAD;
@@ -15,34 +15,34 @@ impl Gossip {
         &self.state
     }
 
-    /// Who may be talked to.
+    /// The admitted nodes.
     #[must_use]
     pub fn roster(&self) -> &Roster {
         &self.roster
     }
 
-    /// A rostered node's state as we see it; we are alive. None for anybody else.
+    /// A member's state as seen by this node, which itself is always alive. `None` if the node is not in the roster.
     #[must_use]
     pub fn member_state(&self, node: NodeId) -> Option<MemberState> {
         self.membership.state(node)
     }
 
-    /// The newest boot of another node of which membership knows, whatever became of it.
+    /// The newest generation of another node known to membership, whatever that node's state.
     #[must_use]
     pub fn member_generation(&self, node: NodeId) -> Option<Generation> {
         self.membership.generation_of(node)
     }
 
-    /// Rostered nodes that were not removed, ourselves included.
+    /// The number of rostered nodes that were not removed, including this one.
     #[must_use]
     pub fn roster_size(&self) -> usize {
         self.membership.size()
     }
 
-    /// When the last authentic word of anybody came; at first, when this boot began.
+    /// When the last authenticated packet or frame arrived; initially the boot time.
     #[must_use]
     pub const fn last_heard(&self) -> Instant {
-        self.heard
+        self.last_heard
     }
 
     /// How often this node probes a member.
@@ -51,8 +51,8 @@ impl Gossip {
         self.config.timing.probe_period
     }
 
-    /// Every rostered node that was not removed, ourselves included, in order. A node of which this boot has heard nothing
-    /// yet is suspect.
+    /// Every rostered node that was not removed, including this one, ordered by id. A node that this boot has not heard
+    /// of yet is suspect.
     pub fn members(&self) -> impl Iterator<Item = (NodeId, MemberState)> {
         let me = self.config.me;
         let lower = self.membership.others().take_while(move |(node, _)| *node < me);
@@ -60,23 +60,23 @@ impl Gossip {
         lower.chain(core::iter::once((me, MemberState::Alive))).chain(higher)
     }
 
-    /// True once a packet or frame of the node came in this boot.
+    /// True once a packet or frame from the node has arrived in this boot.
     #[must_use]
     pub fn is_heard(&self, node: NodeId) -> bool {
         node == self.config.me || self.membership.is_heard(node)
     }
 
-    /// True once the full copy or first sync of this boot is done, or there is nothing to be had: all others booted with us and
-    /// hold the same, or there was nobody for long enough.
+    /// True once this boot's full copy or first sync is done. Also true if there is nothing to fetch: all members
+    /// booted together and have the same state, or the wait for a peer timed out.
     #[must_use]
     pub fn is_synced(&self) -> bool {
-        self.catching == Catching::Done
+        self.catch_up == CatchUp::Done
     }
 
-    /// True while this node has yet to copy what the flock holds: what is not here may be there all the same.
+    /// True while this node still needs a full copy. A record that is missing here may then exist in the cluster.
     #[must_use]
-    pub const fn owes_copy(&self) -> bool {
-        self.owes_copy
+    pub const fn needs_copy(&self) -> bool {
+        self.needs_copy
     }
 
     /// This boot's generation.
@@ -91,14 +91,14 @@ impl Gossip {
         self.membership.offset_of(node)
     }
 
-    /// What the median of all wall clocks shows while ours shows this; the same while nobody was heard.
+    /// The median of all wall clocks at the moment when ours shows `wall`. Equals `wall` until a peer was heard.
     #[must_use]
     pub fn median_wall(&self, wall: Wall) -> Wall {
         Wall(wall.0.saturating_add_signed(self.membership.median_offset().unwrap_or(0)))
     }
 
-    /// True if our wall clock shows about the same as most members' clocks, ours among them. Who was not heard in this
-    /// boot confirms nothing.
+    /// True if a majority of members, including this node, have about the same wall clock as ours. Members not heard in
+    /// this boot do not count towards that majority.
     #[must_use]
     pub fn is_clock_confirmed(&self) -> bool {
         let is_near = |offset: i64| Duration::from_millis(offset.unsigned_abs()) <= MAX_CLOCK_AHEAD;
@@ -106,24 +106,24 @@ impl Gossip {
         2 * self.members().filter(|(node, _)| confirms(*node)).count() > self.roster_size()
     }
 
-    /// The links that stand and whose peers greeted.
+    /// The established links whose peers have sent a hello.
     pub fn links(&self) -> impl Iterator<Item = (LinkId, NodeId)> {
         self.links.greeted().map(|(id, link)| (id, link.peer))
     }
 
-    /// How often others held this boot for dead that it had not lost itself.
+    /// How often this boot was declared down by members that it had not lost itself.
     #[must_use]
     pub fn flaps(&self) -> u64 {
         self.membership.flaps
     }
 
-    /// How often this boot had to renew its identity because others held it for dead.
+    /// How often this boot had to renew its identity because it was declared down.
     #[must_use]
     pub fn renewals(&self) -> u64 {
         self.membership.renewals
     }
 
-    /// How many syncs this boot has begun.
+    /// How many syncs this boot has started.
     #[must_use]
     pub const fn syncs(&self) -> u64 {
         self.syncs
@@ -132,6 +132,6 @@ impl Gossip {
     /// Packets, frames and records that could not be read.
     #[must_use]
     pub fn unreadable(&self) -> u64 {
-        self.strange.unreadable
+        self.wire_stats.unreadable
     }
 }

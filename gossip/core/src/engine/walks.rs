@@ -1,86 +1,86 @@
-//! Walks over links: what one leaves out that was cut, and when they have brought all that this node missed.
+//! Anti-entropy walks over links: continues truncated walks and decides when this node has caught up.
 //!
-//! A walk has room for so much, and what it leaves out is always the same. So who began one that was cut goes on with
-//! the parts of it. A node that returns goes through all of them with one peer before it has caught up. Else a sync
-//! takes in as many as one walk has room for, and leaves the rest to the next: what differs for long, such as
-//! tombstones that others have dropped already, hides nothing that way, and costs no more than one walk each time.
+//! A walk has a size limit, and repeating a truncated walk would skip the same records again. So the node that started
+//! it continues with its parts. A returning node walks all parts with one peer before it counts as caught up. Any other
+//! sync covers as many parts as fit in one walk and leaves the rest to the next sync. Lasting differences, such as
+//! tombstones that others have already collected, thus hide nothing and cost at most one walk per sync.
 //!
-//! Never: a count on the peer to go on. An older one does not.
+//! A node does not rely on its peer to continue a walk, because older versions do not.
 
 use alloc::vec::Vec;
 
-use super::{Catching, Gossip};
+use super::{CatchUp, Gossip};
 use crate::contract::{Frame, FrameClass, GossipOutputs, LinkId};
 use crate::id::NodeId;
 use crate::limits::MAX_FRAME;
-use crate::spread::links::Walked;
+use crate::spread::links::WalkProgress;
 use crate::state::walk::{self, MAX_SUBTREES, Part, Walk};
 use crate::time::{Duration, Instant};
-use crate::wire::message::{Head, chunks, found, frame};
+use crate::wire::message::{Head, chunks, frame, repair_frame};
 use crate::wire::{Record, codec};
 
 /// Bytes of records that one step of a walk pushes.
 const WALK_BUDGET: usize = 1024 * 1024;
-/// Bytes of one step's messages; what exceeds it is found by the next walk.
+/// The most bytes of messages in one step. The next walk covers the excess.
 const WALK_MESSAGES: usize = MAX_FRAME * 3 / 4;
 
-/// A walk under way that this node began.
+/// A running walk that this node started.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ActiveWalk {
     pub(super) link: LinkId,
     pub(super) since: Instant,
     part: Part,
-    /// Of how many subtrees the parts before it spoke that belong to the same sync.
-    said: usize,
+    /// The number of subtrees that earlier parts of the same sync have covered.
+    subtrees: usize,
 }
 
 impl ActiveWalk {
-    /// True if it goes on where another one was cut.
-    pub(super) fn goes_on(&self) -> bool {
+    /// True if this walk continues a truncated one.
+    pub(super) fn is_continuation(&self) -> bool {
         self.part != Part::ALL
     }
 }
 
 impl Gossip {
-    /// Starts a walk over everything.
+    /// Starts a walk over the whole state.
     pub(super) fn start_walk(&mut self, link: LinkId) {
         self.unwalked.clear();
         self.start_sync(link);
     }
 
-    /// Starts a walk over what the last ones left out, else over everything. Who has yet to catch up needs all from one
-    /// peer.
+    /// Starts a walk over the parts that earlier walks skipped, or else over the whole state. A node that has not
+    /// caught up always starts over, because it needs all parts from one peer.
     pub(super) fn start_sync(&mut self, link: LinkId) {
-        if self.catching != Catching::Done {
+        if self.catch_up != CatchUp::Done {
             self.unwalked.clear();
         }
         self.last_sync = Some(self.now);
         self.syncs += 1;
-        self.walk_on(link, 0);
+        self.walk_next_part(link, 0);
     }
 
-    fn walk_on(&mut self, link: LinkId, said: usize) {
+    fn walk_next_part(&mut self, link: LinkId, subtrees: usize) {
         let part = self.unwalked.pop().unwrap_or(Part::ALL);
-        self.walk = Some(ActiveWalk { link, since: self.now, part, said });
-        if self.is_taught() {
-            self.catching_since = self.now;
+        self.walk = Some(ActiveWalk { link, since: self.now, part, subtrees });
+        if self.is_walking_synced_peer() {
+            self.catch_up_since = self.now;
         }
-        let first = Head::Walk(Vec::from([walk::start_over(&self.state, part)]));
-        self.say(link, FrameClass::Sync, frame(first));
+        let first = Head::Walk(Vec::from([walk::start_part(&self.state, part)]));
+        self.send_frame(link, FrameClass::Sync, frame(first));
     }
 
-    /// True while a walk of ours goes on with a peer that was up before us.
-    pub(super) fn is_taught(&self) -> bool {
+    /// True while this node runs a walk with a peer that had already synced.
+    pub(super) fn is_walking_synced_peer(&self) -> bool {
         self.walk.and_then(|walk| self.links.get(walk.link)).is_some_and(|link| link.synced)
     }
 
-    /// Gives up our walk if it takes so long, or its link is gone.
-    pub(super) fn give_up_walk(&mut self, after: Duration) {
+    /// Abandons this node's walk if it has run for `after` or its link has closed.
+    pub(super) fn expire_walk(&mut self, after: Duration) {
         let Some(walk) = self.walk else { return };
         let link = self.links.get_mut(walk.link);
         if link.is_none() || walk.since + after <= self.now {
             self.walk = None;
-            link.into_iter().for_each(|link| link.walked = Walked::default());
+            link.into_iter().for_each(|link| link.progress = WalkProgress::default());
         }
     }
 
@@ -100,67 +100,67 @@ impl Gossip {
         }
         out.cost += push.len() as u64;
         for run in chunks(push, MAX_FRAME) {
-            self.say(link, FrameClass::Sync, found(run));
+            self.send_frame(link, FrameClass::Sync, repair_frame(run));
         }
-        let (heard, said) = (walk::extent(messages), walk::extent(&answer));
+        let (received, sent) = (walk::count_subtrees(messages), walk::count_subtrees(&answer));
         if let Some(link) = self.links.get_mut(link) {
-            link.walked.said += heard + said;
-            link.walked.cut |= heard.max(said) >= MAX_SUBTREES || budget == 0;
-            link.walked.theirs += usize::from(walk::is_start(messages));
+            link.progress.subtrees += received + sent;
+            link.progress.truncated |= received.max(sent) >= MAX_SUBTREES || budget == 0;
+            link.progress.peer_walks += usize::from(walk::is_start(messages));
         }
         if let Some(answer) = walk_frame(answer) {
-            self.say(link, FrameClass::Sync, answer);
+            self.send_frame(link, FrameClass::Sync, answer);
         } else {
-            self.say(link, FrameClass::Sync, frame(Head::WalkEnd));
-            self.walk_ended(link, peer, out);
+            self.send_frame(link, FrameClass::Sync, frame(Head::WalkEnd));
+            self.on_walk_end(link, peer, out);
         }
     }
 
-    pub(super) fn walk_ended(&mut self, link: LinkId, peer: NodeId, out: &mut GossipOutputs) {
-        let Some(over) = self.links.get_mut(link) else { return };
-        // An end does not say whose walk is over: ours is once the peer's are as well.
-        if over.walked.theirs > 0 && self.walk.is_some_and(|walk| walk.link == link) {
-            over.walked.theirs -= 1;
+    pub(super) fn on_walk_end(&mut self, link: LinkId, peer: NodeId, out: &mut GossipOutputs) {
+        let Some(entry) = self.links.get_mut(link) else { return };
+        // `WalkEnd` does not identify the walk, so ours counts as finished only after all of the peer's.
+        if entry.progress.peer_walks > 0 && self.walk.is_some_and(|walk| walk.link == link) {
+            entry.progress.peer_walks -= 1;
             return;
         }
-        let (walked, was_up_before) = (core::mem::take(&mut over.walked), over.synced);
-        // So many frames of records take a peer's whole budget.
-        let was_cut = walked.cut || walked.brought > WALK_BUDGET / MAX_FRAME;
-        let is_catching = self.catching == Catching::Sync;
+        let (progress, was_up_before) = (core::mem::take(&mut entry.progress), entry.synced);
+        // This many record frames exhaust the peer's byte budget.
+        let was_truncated = progress.truncated || progress.record_frames > WALK_BUDGET / MAX_FRAME;
+        let is_catching_up = self.catch_up == CatchUp::Sync;
         let own = self.walk.take_if(|walk| walk.link == link);
         if let Some(own) = own {
-            if was_cut {
-                self.unwalked.extend(own.part.divided());
+            if was_truncated {
+                self.unwalked.extend(own.part.split());
             }
-            let said = own.said + walked.said;
-            let has_room = !was_cut && said < MAX_SUBTREES;
-            if !self.unwalked.is_empty() && (is_catching || has_room) {
-                return self.walk_on(link, said);
+            let subtrees = own.subtrees + progress.subtrees;
+            let has_room = !was_truncated && subtrees < MAX_SUBTREES;
+            if !self.unwalked.is_empty() && (is_catching_up || has_room) {
+                return self.walk_next_part(link, subtrees);
             }
         }
-        if !is_catching || !was_up_before {
+        if !is_catching_up || !was_up_before {
             return;
         }
-        if own.is_some() || !was_cut {
-            self.caught_up(Some(peer), out);
+        if own.is_some() || !was_truncated {
+            self.finish_catch_up(Some(peer), out);
         } else if self.walk.is_none() {
-            // What a peer's walk left out only one of ours finds.
+            // Only a walk of our own can cover what the peer's truncated walk skipped.
             self.start_walk(link);
         }
     }
 }
 
-/// The messages of one step as far as they have room; none if nothing is left of them.
+/// Builds a frame from as many of a step's messages as fit. Returns `None` if there are none or none fit.
 fn walk_frame(messages: Vec<Walk>) -> Option<Frame> {
     if messages.is_empty() {
         return None;
     }
     let whole = frame(Head::Walk(messages));
-    // Nearly always all have room: then none of them need be measured.
+    // Usually all messages fit, and none has to be measured.
     if whole.bytes().len() <= WALK_MESSAGES {
         return Some(whole);
     }
-    let Some(Head::Walk(messages)) = whole.said().map(|said| &said.head) else { return None };
+    let Some(Head::Walk(messages)) = whole.decoded().map(|decoded| &decoded.head) else { return None };
     let mut size = 0;
     let has_room = |message: &&Walk| {
         size += codec::encode(*message).len();
@@ -177,17 +177,17 @@ mod tests {
     use crate::wire::message::open;
 
     #[test]
-    fn a_step_says_as_much_as_has_room() {
-        let said = |lengths: &[usize]| {
+    fn walk_frame_keeps_the_leading_messages_that_fit() {
+        let count = |lengths: &[usize]| {
             let want = |length: &usize| Walk::Want(alloc::vec![[7; 8]; *length]);
             let frame = walk_frame(lengths.iter().map(want).collect())?;
             let Ok((Head::Walk(messages), _)) = open(frame.bytes(), WireVersion::FIRST) else { return None };
             Some(messages.len())
         };
-        assert_eq!(said(&[]), None);
-        assert_eq!(said(&[1, 2, 3]), Some(3));
-        assert_eq!(said(&[10_000, 10_000, 10_000]), Some(2));
-        assert_eq!(said(&[10_000, 20_000, 1]), Some(1), "nothing goes behind what had no room");
-        assert_eq!(said(&[30_000]), None);
+        assert_eq!(count(&[]), None);
+        assert_eq!(count(&[1, 2, 3]), Some(3));
+        assert_eq!(count(&[10_000, 10_000, 10_000]), Some(2));
+        assert_eq!(count(&[10_000, 20_000, 1]), Some(1), "messages after an oversized one are dropped");
+        assert_eq!(count(&[30_000]), None);
     }
 }

@@ -1,29 +1,28 @@
-//! How well this node itself does: Lifeguard's local health multiplier.
+//! Lifeguard's local health multiplier: an estimate of how well this node itself works.
 //!
-//! Probes that fail for want of anybody's answer, suspicions of ourselves and timers that come late make it worse, each
-//! probe that succeeds makes it better. The worse, the longer our probes wait, and the fewer of them there are. Never: what
-//! we think of others.
+//! The score worsens when relays do not reply to a probe, when this node is suspected, and when a timer fires late.
+//! Each successful probe improves it. A worse score makes probes wait longer and run less often.
 
 use crate::time::Duration;
 
-/// The worst.
+/// The worst possible score.
 const WORST: u8 = 8;
 
-/// 0 is well.
+/// The health score. 0 is healthy.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(super) struct Health(u8);
 
 impl Health {
-    pub(super) fn better(&mut self) {
+    pub(super) fn improve(&mut self) {
         self.0 = self.0.saturating_sub(1);
     }
 
-    pub(super) fn worse(&mut self, by: usize) {
+    pub(super) fn degrade(&mut self, by: usize) {
         self.0 = self.0.saturating_add(u8::try_from(by).unwrap_or(WORST)).min(WORST);
     }
 
-    /// A time for somebody who is not well.
-    pub(super) fn stretch(self, time: Duration) -> Duration {
+    /// Scales a timeout by the score plus one.
+    pub(super) fn scale(self, time: Duration) -> Duration {
         time.saturating_mul(u32::from(self.0) + 1)
     }
 }
@@ -33,12 +32,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_stays_within_its_bounds() {
+    fn health_score_stays_within_bounds() {
         let mut health = Health::default();
-        health.better();
-        assert_eq!(health.stretch(Duration::from_millis(250)), Duration::from_millis(250));
-        health.worse(3);
-        health.worse(usize::MAX);
-        assert_eq!(health.stretch(Duration::from_millis(250)), Duration::from_millis(2_250));
+        health.improve();
+        assert_eq!(health.scale(Duration::from_millis(250)), Duration::from_millis(250));
+        health.degrade(3);
+        health.degrade(usize::MAX);
+        assert_eq!(health.scale(Duration::from_millis(250)), Duration::from_millis(2_250));
     }
 }

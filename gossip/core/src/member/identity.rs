@@ -1,26 +1,26 @@
-//! Who speaks: which node, which boot of it, and how often that boot had to renew itself.
+//! A SWIM identity: the node, its generation, and the number of identity renewals in that boot.
 //!
-//! Sixteen bytes, no addresses: a new address is no new identity. Never: a meaning beyond "the greater boot is the newer".
+//! An identity has sixteen bytes and no address, so a node keeps it when its address changes.
 
 use core::num::NonZeroU64;
 
 use crate::id::Generation;
 
-/// A boot of a node: 48 bits of generation, 16 of renewals. A renewal lives in memory only and voids nothing. Ordered: the
-/// greater one is the newer.
+/// A node's boot: 48 bits of generation and 16 bits of renewal count. The greater value is the newer. A renewal exists
+/// only in memory and voids no records.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub(crate) struct Boot(NonZeroU64);
 
 impl Boot {
     pub(crate) const fn new(generation: Generation, renewals: u16) -> Self {
-        // A generation counts milliseconds since 1970: none is 0.
+        // A generation is milliseconds since 1970, so it is never 0.
         match NonZeroU64::new(generation.0 << 16 | renewals as u64) {
             Some(number) => Self(number),
             None => Self(NonZeroU64::MIN),
         }
     }
 
-    /// As it stands in a packet; zero stands for no boot in particular.
+    /// Decodes the packet form, in which zero means that the boot is unknown.
     pub(super) fn from_wire(number: u64) -> Option<Self> {
         NonZeroU64::new(number).map(Self)
     }
@@ -37,13 +37,13 @@ impl Boot {
         (self.0.get() & 0xffff) as u16
     }
 
-    /// The same boot under a new identity; none once it has had them all.
+    /// The next identity of the same generation; `None` once all renewals are used.
     pub(super) fn renewed(self) -> Option<Self> {
         self.renewals().checked_add(1).map(|renewals| Self::new(self.generation(), renewals))
     }
 }
 
-/// A boot of a certain node.
+/// One boot of one node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub(crate) struct SwimId {
     /// The first eight bytes of the node id.
@@ -53,7 +53,7 @@ pub(crate) struct SwimId {
 
 #[cfg(test)]
 impl SwimId {
-    /// A boot that never had to renew itself.
+    /// An identity without renewals.
     pub(crate) fn new(node: crate::id::NodeId, generation: Generation) -> Self {
         Self { short: node.short(), boot: Boot::new(generation, 0) }
     }
@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_renewal_is_newer_and_a_generation_is_newer_than_any_renewal() {
+    fn boots_are_ordered_by_generation_then_renewals() {
         let old = Boot::new(Generation(7), u16::MAX);
         assert_eq!(old.renewed(), None);
         assert!(Boot::new(Generation(7), 1) > Boot::new(Generation(7), 0));

@@ -1,76 +1,77 @@
-//! Membership's part of a packet as bytes.
+//! The encoding of the SWIM part of a packet.
 //!
-//! `{boot (8), incarnation (2), the receiver's boot (8), kind (1), what the kind needs, [count (2), lines]}`, and a line is
-//! `{short id (8), boot (8), incarnation (2), state (1), [accuser (8)]}`; only a suspicion names an accuser. The short ids of
-//! both ends are left out: the seal proves them. Never: a decision about what a packet says.
+//! A packet is
+//! `{boot (8), incarnation (2), the receiver's boot (8), kind (1), the kind's fields, [count (2), updates]}`. An update
+//! is `{short id (8), boot (8), incarnation (2), state (1), [accuser (8)]}`, where only a suspicion has an accuser. The
+//! short ids of sender and receiver are omitted, because the packet's seal proves them.
 
 use alloc::vec::Vec;
 
 use super::identity::{Boot, SwimId};
 
-/// Bytes of the longest line.
-pub(super) const LINE: usize = 27;
+/// The size of the longest update in bytes.
+pub(super) const MAX_UPDATE: usize = 27;
 
-/// What is wanted of the receiver, or told to it.
+/// The kind of a SWIM packet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Message {
-    /// Do you live?
+    /// A direct probe.
     Ping(u8),
-    /// I do.
+    /// The reply to a `Ping`.
     Ack(u8),
-    /// Ask him whether he lives.
+    /// Requests that the receiver, as a relay, probes `target`.
     PingReq { target: SwimId, number: u8 },
-    /// Do you live? Somebody else wants to know.
+    /// A relay's probe on behalf of `origin`.
     IndirectPing { origin: SwimId, number: u8 },
-    /// Tell him that I do.
+    /// The target's reply to the relay, to be forwarded to `origin`.
     IndirectAck { origin: SwimId, number: u8 },
-    /// He told me that he lives.
+    /// The relay reports that `target` replied.
     ForwardedAck { target: SwimId, number: u8 },
-    /// He did not answer me in time, but here I am (Lifeguard).
+    /// The relay reports that `target` did not reply in time, which shows that the relay is reachable (Lifeguard).
     Nack { target: SwimId, number: u8 },
-    /// Here I am; whom do you know?
+    /// Announces the sender and requests a sample of the receiver's members.
     Announce,
-    /// These.
+    /// The reply to an `Announce`, with a sample of members.
     Feed,
-    /// Nothing but what it carries.
+    /// Carries only updates.
     Gossip,
-    /// I hold you down.
+    /// Notifies the receiver that the sender considers it down.
     Undead,
 }
 
 impl Message {
-    /// True if what is to be spread rides on it.
+    /// True if queued rumours are piggybacked on this kind of packet.
     pub(super) const fn carries_rumours(self) -> bool {
         !matches!(self, Self::Announce | Self::Feed | Self::Undead)
     }
 }
 
-/// What is said of a member.
+/// The state that an update reports for a member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Claim {
+pub(super) enum Status {
     Alive,
-    /// Suspect, as this member (by its short id) found.
+    /// Suspect, as found by the member with this short id.
     Suspect {
         by: u64,
     },
     Down,
 }
 
-/// What is said of whom.
+/// A membership update: one member's identity, incarnation and status.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Line {
+pub(super) struct Update {
     pub(super) id: SwimId,
     pub(super) incarnation: u16,
-    pub(super) claim: Claim,
+    pub(super) status: Status,
 }
 
-/// What stands before the lines.
+/// The part of a packet before the updates.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Header {
-    /// The sender's.
+    /// The sender's boot.
     pub(super) boot: Boot,
     pub(super) incarnation: u16,
-    /// The receiver's, if the sender knows it.
+    /// The receiver's boot, if the sender knows it.
     pub(super) to: Option<Boot>,
     pub(super) message: Message,
 }
@@ -106,15 +107,15 @@ fn put_id(id: SwimId, out: &mut Vec<u8>) {
     out.extend_from_slice(&id.boot.to_wire().to_be_bytes());
 }
 
-impl Line {
-    /// In one piece, since each by itself would look for room again. Where nobody accuses, his place is cut off.
+impl Update {
+    /// Appends the update in one write to avoid repeated capacity checks, then trims the accuser if there is none.
     fn put(&self, out: &mut Vec<u8>) {
-        let (state, accuser) = match self.claim {
-            Claim::Alive => (0, None),
-            Claim::Suspect { by } => (1, Some(by)),
-            Claim::Down => (2, None),
+        let (state, accuser) = match self.status {
+            Status::Alive => (0, None),
+            Status::Suspect { by } => (1, Some(by)),
+            Status::Down => (2, None),
         };
-        let mut bytes = [0; LINE];
+        let mut bytes = [0; MAX_UPDATE];
         bytes[..8].copy_from_slice(&self.id.short.to_be_bytes());
         bytes[8..16].copy_from_slice(&self.id.boot.to_wire().to_be_bytes());
         bytes[16..18].copy_from_slice(&self.incarnation.to_be_bytes());
@@ -127,13 +128,13 @@ impl Line {
     }
 }
 
-/// Lines, and before them how many there are; nothing if there are none.
-pub(super) fn put_lines(lines: impl Iterator<Item = Line>, out: &mut Vec<u8>) {
+/// Appends a count followed by the updates. Appends nothing if there are no updates.
+pub(super) fn put_updates(updates: impl Iterator<Item = Update>, out: &mut Vec<u8>) {
     let start = out.len();
     out.extend_from_slice(&[0, 0]);
     let mut count = 0_u16;
-    for line in lines {
-        line.put(out);
+    for update in updates {
+        update.put(out);
         count += 1;
     }
     if count == 0 {
@@ -143,7 +144,7 @@ pub(super) fn put_lines(lines: impl Iterator<Item = Line>, out: &mut Vec<u8>) {
     }
 }
 
-/// What is left to read.
+/// The unread rest of a packet.
 struct Reader<'a>(&'a [u8]);
 
 impl Reader<'_> {
@@ -169,15 +170,15 @@ impl Reader<'_> {
         Some(SwimId { short: self.short()?, boot: Boot::from_wire(self.short()?)? })
     }
 
-    fn line(&mut self) -> Option<Line> {
+    fn update(&mut self) -> Option<Update> {
         let (id, incarnation) = (self.id()?, self.number()?);
-        let claim = match self.byte()? {
-            0 => Claim::Alive,
-            1 => Claim::Suspect { by: self.short()? },
-            2 => Claim::Down,
+        let status = match self.byte()? {
+            0 => Status::Alive,
+            1 => Status::Suspect { by: self.short()? },
+            2 => Status::Down,
             _ => return None,
         };
-        Some(Line { id, incarnation, claim })
+        Some(Update { id, incarnation, status })
     }
 
     fn message(&mut self) -> Option<Message> {
@@ -198,9 +199,9 @@ impl Reader<'_> {
     }
 }
 
-/// Reads a packet's part whole, or not at all; the lines go where the caller keeps them.
-pub(super) fn read(bytes: &[u8], lines: &mut Vec<Line>) -> Option<Header> {
-    lines.clear();
+/// Decodes a SWIM part, with its updates in `updates`. Returns `None` if any of it is malformed.
+pub(super) fn read(bytes: &[u8], updates: &mut Vec<Update>) -> Option<Header> {
+    updates.clear();
     let mut reader = Reader(bytes);
     let header = Header {
         boot: Boot::from_wire(reader.short()?)?,
@@ -210,7 +211,7 @@ pub(super) fn read(bytes: &[u8], lines: &mut Vec<Line>) -> Option<Header> {
     };
     if !reader.0.is_empty() {
         for _ in 0..reader.number()? {
-            lines.push(reader.line()?);
+            updates.push(reader.update()?);
         }
     }
     reader.0.is_empty().then_some(header)
@@ -226,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_of_a_packet_are_fixed() {
+    fn packet_encoding_is_stable() {
         let (boot, to, other) = (id(1).boot, Some(id(2).boot), SwimId { short: 9, boot: Boot::new(Generation(8), 2) });
         let bytes = |to, message| {
             let mut bytes = Vec::new();
@@ -251,19 +252,19 @@ mod tests {
             assert_eq!(bytes(to, message), [fixed, rest].concat(), "{message:?}");
         }
         assert_eq!(bytes(None, Message::Announce), "00000000000700010003000000000000000006");
-        let line = |claim| {
+        let update = |status| {
             let mut bytes = Vec::new();
-            Line { id: other, incarnation: 6, claim }.put(&mut bytes);
+            Update { id: other, incarnation: 6, status }.put(&mut bytes);
             crate::id::hex(&bytes)
         };
-        let [alive, suspect, down] = [Claim::Alive, Claim::Suspect { by: 77 }, Claim::Down].map(line);
+        let [alive, suspect, down] = [Status::Alive, Status::Suspect { by: 77 }, Status::Down].map(update);
         assert_eq!(alive, "00000000000000090000000000080002000600");
         assert_eq!(suspect, "00000000000000090000000000080002000601000000000000004d");
         assert_eq!(down, "00000000000000090000000000080002000602");
     }
 
     #[test]
-    fn packets_read_back_and_no_cut_of_one_is_read() {
+    fn packets_round_trip_and_truncated_ones_are_rejected() {
         let (target, origin) = (id(9), id(8));
         let messages = [
             Message::Ping(3),
@@ -278,23 +279,23 @@ mod tests {
             Message::Gossip,
             Message::Undead,
         ];
-        let said = [Claim::Alive, Claim::Suspect { by: 77 }, Claim::Down].map(|claim| Line {
+        let written = [Status::Alive, Status::Suspect { by: 77 }, Status::Down].map(|status| Update {
             id: id(5),
             incarnation: 6,
-            claim,
+            status,
         });
         for message in messages {
             let header = Header { boot: id(1).boot, incarnation: 3, to: Some(id(2).boot), message };
-            let (mut bytes, mut lines) = (Vec::new(), Vec::new());
+            let (mut bytes, mut updates) = (Vec::new(), Vec::new());
             header.put(&mut bytes);
-            assert_eq!(read(&bytes, &mut lines), Some(header));
+            assert_eq!(read(&bytes, &mut updates), Some(header));
             let bare = bytes.len();
-            put_lines(core::iter::empty(), &mut bytes);
-            assert_eq!(bytes.len(), bare, "no lines, no number of them");
-            put_lines(said.into_iter(), &mut bytes);
+            put_updates(core::iter::empty(), &mut bytes);
+            assert_eq!(bytes.len(), bare, "no count is written without updates");
+            put_updates(written.into_iter(), &mut bytes);
             assert_eq!(bytes.get(bare..bare + 2), Some(&[0, 3][..]));
-            assert_eq!((read(&bytes, &mut lines), &lines[..]), (Some(header), &said[..]));
-            assert!((0..bytes.len()).filter(|cut| *cut != bare).all(|cut| read(&bytes[..cut], &mut lines).is_none()));
+            assert_eq!((read(&bytes, &mut updates), &updates[..]), (Some(header), &written[..]));
+            assert!((0..bytes.len()).filter(|cut| *cut != bare).all(|cut| read(&bytes[..cut], &mut updates).is_none()));
         }
     }
 }

@@ -1,44 +1,45 @@
-//! Who is alive: SWIM (Das et al., 2002) with Lifeguard (Dadgar et al., 2018), as a pure state machine.
+//! Failure detection: SWIM (Das et al., 2002) with Lifeguard (Dadgar et al., 2018), as a pure state machine.
 //!
-//! - `identity` and `message`: who speaks, and the bytes of a packet. `book`: what we hold of whom, and which claim is newer.
-//! - `judge`: what a claim changes. `suspicion`: how long a suspect has. `rumours`: what is to be told on.
-//! - `swim`: packets. `clock`: probes and timers. `probe`, `health`: whether it is we who are not well.
-//! - `lines`: whole books.
+//! - `identity`, `message`: member identities and the packet format.
+//! - `table`: the state of each member, and the precedence of updates.
+//! - `updates`: applies updates. `suspicion`: the suspicion timeout. `rumours`: the queue of updates to gossip.
+//! - `swim`: receives and sends packets. `tick`, `timers`: probes and other timed work.
+//! - `probe`, `health`: decide whether a failed probe is this node's own fault.
+//! - `full_list`: exchanges complete member lists.
 //!
-//! What a member is told of is bounded by the roster: claims about strangers are dropped. A claim costs one look into the
-//! table, a probe or a random pick a few; nothing goes through all members but what happens once in a boot or when we hear
-//! nobody at all.
+//! Updates about nodes outside the roster are dropped. An update costs one table lookup, and a probe or a random pick
+//! costs a few. Full scans happen only once per boot or when this node hears no member at all.
 //!
-//! Never: a clock, an address, a decision about records.
+//! This module does not read a clock, know addresses or make decisions about records.
 
-mod book;
-mod clock;
+mod full_list;
 mod health;
 mod identity;
-mod judge;
-mod lines;
 mod message;
 mod probe;
 mod rumours;
 mod suspicion;
 mod swim;
+mod table;
 #[cfg(test)]
 mod tests;
+mod tick;
 mod timers;
+mod updates;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::ops::Range;
 
-pub(crate) use book::Book;
-use book::{Peer, Strides};
+pub(crate) use full_list::MemberEntry;
 use health::Health;
 use identity::{Boot, SwimId};
-pub(crate) use lines::MemberLine;
-use message::Line;
-use probe::{Debts, Probe, Recent};
+use message::Update;
+use probe::{PendingNacks, Probe, RecentSenders};
 use rumours::Rumours;
 use suspicion::Suspicion;
+pub(crate) use table::MemberTable;
+use table::{Peer, ProbeOrder};
 use timers::{Due, Slot, Timers};
 
 use crate::canary::{Bug, planted};
@@ -48,41 +49,41 @@ use crate::id::{Generation, NodeId};
 use crate::rng::{Rng, Seed};
 use crate::time::{Duration, Instant};
 
-/// Draws of one member out of all before those that are wanted are counted.
-const BLIND_PICKS: usize = 16;
+/// The number of random draws before `pick_random` falls back to scanning all members.
+const RANDOM_DRAWS: usize = 16;
 
-/// The incarnation under which a member that left is down; no living one reaches it.
+/// The incarnation that marks a down member as having left. No live member reaches it.
 const LEFT: u16 = u16::MAX;
 
-/// A packet to send, without trailer.
+/// A packet to send, without the engine's envelope.
 #[derive(Debug)]
-pub(crate) struct Send {
+pub(crate) struct OutgoingPacket {
     pub(crate) to: NodeId,
-    /// The incarnation under which we suspect the receiver, so that it can refute.
+    /// The incarnation in which we suspect the receiver, so that it can refute.
     pub(crate) suspect: Option<u16>,
     pub(crate) range: Range<usize>,
 }
 
-/// A host said that nobody listens there, or a firewall on the way did.
+/// A member's host, or a firewall on the path, reported that no process listens on the member's port.
 #[derive(Clone, Copy, Debug)]
 struct Refusal {
-    /// Its restart window counts from there.
+    /// The start of the restart window.
     since: Instant,
-    /// Its agent has spoken since, to us or through others: the next refusal begins another window.
+    /// The member's agent has been heard since, directly or indirectly. The next refusal starts a new window.
     contradicted: bool,
-    /// Others have reached it since: what refuses stands between us, and says nothing until the member answers us.
+    /// Other members have reached it since, so a firewall is refusing. Refusals are ignored until the member replies.
     vouched: bool,
 }
 
-/// What membership wants done and told; drained by the engine.
+/// Packets and events that membership has produced. The engine drains them.
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     pub(crate) bytes: Vec<u8>,
-    pub(crate) sends: Vec<Send>,
+    pub(crate) sends: Vec<OutgoingPacket>,
     pub(crate) events: Vec<(NodeId, MemberState, MemberReason)>,
 }
 
-/// Membership of one node in one boot.
+/// One node's membership state for one boot.
 pub(crate) struct Membership {
     me: NodeId,
     boot: Boot,
@@ -90,49 +91,49 @@ pub(crate) struct Membership {
     timing: Timing,
     rng: Rng,
     timers: Timers,
-    book: Book,
-    /// Alive members other than us.
+    table: MemberTable,
+    /// The number of live members, excluding this node.
     alive: usize,
-    /// The others.
+    /// The short ids of the members that are not alive.
     lost: BTreeSet<u64>,
     suspicions: BTreeMap<u64, Suspicion>,
-    /// Whose hosts refused.
+    /// Members whose hosts refused a packet, by short id.
     refusals: BTreeMap<u64, Refusal>,
     rumours: Rumours,
-    strides: Strides,
+    probe_order: ProbeOrder,
     probe_number: u8,
-    /// The probe that is under way.
+    /// The current probe.
     probe: Option<Probe>,
-    /// The one before, if it failed and witnesses are missing: they may be late.
+    /// The previous probe, if it failed without enough nacks. They may still arrive.
     unproven: Option<Probe>,
     health: Health,
-    debts: Debts,
-    recent: Recent,
-    /// When anybody spoke last.
+    nacks: PendingNacks,
+    recent: RecentSenders,
+    /// When any member was last heard.
     heard_any: Instant,
-    /// When we stood still last.
+    /// When this node last resumed after a stall.
     resumed: Instant,
-    /// We said goodbye, or have no identity left.
+    /// This node has left, or has run out of identities.
     left: bool,
-    /// The latter, and the engine has yet to say so.
-    pub(crate) spent: bool,
-    /// Reused.
-    lines: Vec<Line>,
-    /// Reused.
+    /// This node has run out of identities, and the engine has not reported that yet.
+    pub(crate) is_exhausted: bool,
+    /// A reusable buffer for a packet's updates.
+    updates: Vec<Update>,
+    /// A reusable buffer for the rumours drawn for a packet.
     names: Vec<(u64, u8)>,
     pub(crate) outbox: Outbox,
-    /// Times that we had to renew our identity in this boot.
+    /// How often this boot had to renew its identity.
     pub(crate) renewals: u64,
-    /// Of these those of which we heard from somebody whom we had neither lost nor suspected: it was us, and not the network.
+    /// Renewals caused by a member that we had neither lost nor suspected: the fault was this node's, not a partition.
     pub(crate) flaps: u64,
-    /// Members that were lost or suspect here and are back. They may have lost us as well, until they speak to us as to
-    /// one that lives.
+    /// Members that were lost or suspect here and have returned. They may have lost us too, so they stay in this set
+    /// until they address us as alive.
     reunited: BTreeSet<u64>,
 }
 
 impl core::fmt::Debug for Membership {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        f.debug_struct("Membership").field("me", &self.me).field("peers", &self.book.len()).finish_non_exhaustive()
+        f.debug_struct("Membership").field("me", &self.me).field("peers", &self.table.len()).finish_non_exhaustive()
     }
 }
 
@@ -151,24 +152,24 @@ impl Membership {
             timing,
             rng,
             timers,
-            book: Book::new(me),
+            table: MemberTable::new(me),
             alive: 0,
             lost: BTreeSet::new(),
             suspicions: BTreeMap::new(),
             refusals: BTreeMap::new(),
             rumours: Rumours::default(),
-            strides: Strides::default(),
+            probe_order: ProbeOrder::default(),
             probe_number: 0,
             probe: None,
             unproven: None,
             health: Health::default(),
-            debts: Debts::default(),
-            recent: Recent::default(),
+            nacks: PendingNacks::default(),
+            recent: RecentSenders::default(),
             heard_any: now,
             resumed: now,
             left: false,
-            spent: false,
-            lines: Vec::new(),
+            is_exhausted: false,
+            updates: Vec::new(),
             names: Vec::new(),
             outbox: Outbox::default(),
             renewals: 0,
@@ -177,8 +178,13 @@ impl Membership {
         }
     }
 
-    /// The nodes that belong at the beginning, and those of them that an earlier process of this boot held alive.
-    pub(crate) fn begin(&mut self, now: Instant, nodes: impl Iterator<Item = NodeId>, alive: &[(NodeId, Generation)]) {
+    /// Adds the initial roster. Nodes in `alive` start alive, as an earlier process of this boot saw them.
+    pub(crate) fn add_initial(
+        &mut self,
+        now: Instant,
+        nodes: impl Iterator<Item = NodeId>,
+        alive: &[(NodeId, Generation)],
+    ) {
         let mut alive = alive.to_vec();
         alive.sort_unstable();
         for node in nodes {
@@ -191,64 +197,64 @@ impl Membership {
         }
     }
 
-    /// Begins with the book that others have as well, in which everybody lives; whoever gave it knows, and is told nothing. False
-    /// if we do not stand in it.
-    pub(crate) fn begin_with(&mut self, now: Instant, book: &Book) -> bool {
-        let Some(book) = book.held_by(self.me) else { return false };
-        self.alive = book.len();
-        self.book = book;
-        self.probe_later(now);
+    /// Starts from a shared table in which all members are alive. Emits no events, because the caller knows the
+    /// members. Returns false if this node is not in the table.
+    pub(crate) fn adopt_table(&mut self, now: Instant, table: &MemberTable) -> bool {
+        let Some(table) = table.for_owner(self.me) else { return false };
+        self.alive = table.len();
+        self.table = table;
+        self.schedule_probe(now);
         true
     }
 
-    /// A node that belongs, and that an earlier process of this boot held alive.
+    /// Adds a member that an earlier process of this boot considered alive.
     fn add_alive(&mut self, now: Instant, node: NodeId, boot: Boot) {
-        if node == self.me || self.book.contains(node.short()) {
+        if node == self.me || self.table.contains(node.short()) {
             return;
         }
-        self.book.insert(Peer { boot: Some(boot), state: MemberState::Alive, ..Peer::new(node) });
+        self.table.insert(Peer { boot: Some(boot), state: MemberState::Alive, ..Peer::new(node) });
         self.alive += 1;
         self.outbox.events.push((node, MemberState::Alive, MemberReason::Joined));
-        self.probe_later(now);
+        self.schedule_probe(now);
     }
 
-    fn probe_later(&mut self, now: Instant) {
+    fn schedule_probe(&mut self, now: Instant) {
         if !self.timers.is_set(Slot::Probe) {
             self.timers.set(Slot::Probe, now + self.timing.probe_period);
         }
     }
 
-    /// A node belongs from now on. True if that is new.
+    /// Adds a newly admitted node. Returns true if it was not a member yet.
     pub(crate) fn admit(&mut self, now: Instant, node: NodeId) -> bool {
         let is_new = self.add(now, node);
         if is_new {
-            self.expect(now, node.short());
+            self.await_first_contact(now, node.short());
         }
         is_new
     }
 
-    /// A member has so long to be heard of.
-    fn expect(&mut self, now: Instant, short: u64) {
-        let patience = if planted(Bug::NeverHeardForgotten) { Duration::MAX } else { self.timing.first_contact };
-        self.timers.add(now + patience, Due::NeverHeard(short));
+    /// Starts the timer after which an unheard member counts as down.
+    fn await_first_contact(&mut self, now: Instant, short: u64) {
+        let timeout = if planted(Bug::NeverHeardForgotten) { Duration::MAX } else { self.timing.first_contact };
+        self.timers.add(now + timeout, Due::NeverHeard(short));
     }
 
     fn add(&mut self, now: Instant, node: NodeId) -> bool {
         let short = node.short();
-        if node == self.me || self.book.contains(short) {
+        if node == self.me || self.table.contains(short) {
             return false;
         }
-        self.book.insert(Peer::new(node));
+        self.table.insert(Peer::new(node));
         self.lost.insert(short);
-        self.retry_later(now);
-        self.probe_later(now);
+        self.schedule_retry(now);
+        self.schedule_probe(now);
         true
     }
 
-    /// A node does not belong any more, for this reason.
+    /// Removes a member and reports `reason` in the event.
     pub(crate) fn remove(&mut self, node: NodeId, reason: MemberReason) {
         let short = node.short();
-        let Some(peer) = self.book.remove(short) else { return };
+        let Some(peer) = self.table.remove(short) else { return };
         if peer.state == MemberState::Alive {
             self.alive -= 1;
         }
@@ -261,95 +267,95 @@ impl Membership {
     }
 
     pub(crate) fn is_member(&self, node: NodeId) -> bool {
-        node == self.me || self.book.get(node.short()).is_some_and(|peer| peer.node == node)
+        node == self.me || self.table.get(node.short()).is_some_and(|peer| peer.node == node)
     }
 
     pub(crate) fn state(&self, node: NodeId) -> Option<MemberState> {
         if node == self.me {
             return Some(MemberState::Alive);
         }
-        self.book.get(node.short()).filter(|peer| peer.node == node).map(|peer| peer.state)
+        self.table.get(node.short()).filter(|peer| peer.node == node).map(|peer| peer.state)
     }
 
-    /// Every rostered node but us, in order (the short id is the node id's beginning, so that its order is the same).
+    /// Every rostered node except this one, ordered by id. A short id is a prefix of the id, so both orders agree.
     pub(crate) fn others(&self) -> impl Iterator<Item = (NodeId, MemberState)> {
-        self.book.iter().map(|peer| (peer.node, peer.state))
+        self.table.iter().map(|peer| (peer.node, peer.state))
     }
 
-    /// The next node on the ring of ids that is in such a state.
+    /// The next node on the ring of ids whose state satisfies `is_wanted`.
     pub(crate) fn successor(&self, is_wanted: impl Fn(MemberState) -> bool) -> Option<NodeId> {
-        self.book.behind().find(|peer| is_wanted(peer.state)).map(|peer| peer.node)
+        self.table.successors().find(|peer| is_wanted(peer.state)).map(|peer| peer.node)
     }
 
-    /// Any of those that are wanted, each as likely as the others.
-    pub(crate) fn any_other(&mut self, is_wanted: impl Fn(NodeId, MemberState) -> bool) -> Option<NodeId> {
-        let Self { book, rng, .. } = self;
-        let is_open = |peer: &Peer| is_wanted(peer.node, peer.state);
-        for _ in 0..BLIND_PICKS {
-            let drawn = book.around(rng).next()?;
-            if is_open(&drawn) {
+    /// Picks a member uniformly at random from those that satisfy `is_wanted`.
+    pub(crate) fn pick_random(&mut self, is_wanted: impl Fn(NodeId, MemberState) -> bool) -> Option<NodeId> {
+        let Self { table, rng, .. } = self;
+        let is_eligible = |peer: &Peer| is_wanted(peer.node, peer.state);
+        for _ in 0..RANDOM_DRAWS {
+            let drawn = table.random_ring(rng).next()?;
+            if is_eligible(&drawn) {
                 return Some(drawn.node);
             }
         }
-        // Few are wanted: then they are counted.
-        let open: Vec<NodeId> = book.iter().filter(is_open).map(|peer| peer.node).collect();
+        // Few members match, so collect them all.
+        let open: Vec<NodeId> = table.iter().filter(is_eligible).map(|peer| peer.node).collect();
         rng.pick(&open).copied()
     }
 
-    /// Those that are not alive, as far as they belong.
+    /// The members that are not alive.
     pub(crate) fn lost(&self) -> impl Iterator<Item = (NodeId, MemberState)> {
-        self.lost.iter().filter_map(|short| self.book.get(*short)).map(|peer| (peer.node, peer.state))
+        self.lost.iter().filter_map(|short| self.table.get(*short)).map(|peer| (peer.node, peer.state))
     }
 
-    /// True while there are members of which nothing was heard in this boot, and which may come up yet.
-    pub(crate) fn awaits_first_word(&self) -> bool {
-        self.lost.iter().filter_map(|short| self.book.get(*short)).any(|peer| peer.is_awaited())
+    /// True while some member has not been heard of in this boot and is not yet considered down.
+    pub(crate) fn awaits_first_contact(&self) -> bool {
+        self.lost.iter().filter_map(|short| self.table.get(*short)).any(|peer| peer.is_awaited())
     }
 
     pub(crate) fn is_heard(&self, node: NodeId) -> bool {
-        self.book.has_spoken(node.short())
+        self.table.has_contact(node.short())
     }
 
-    /// Rostered nodes, ourselves included.
+    /// The number of rostered nodes, including this one.
     pub(crate) fn size(&self) -> usize {
-        self.book.len() + 1
+        self.table.len() + 1
     }
 
-    /// Alive members, ourselves included.
+    /// The number of live members, including this node.
     pub(crate) fn alive(&self) -> usize {
         self.alive + 1
     }
 
-    /// The newest boot of a node of which membership knows.
+    /// The newest known generation of a node.
     pub(crate) fn generation_of(&self, node: NodeId) -> Option<Generation> {
-        self.book.get(node.short())?.boot.map(Boot::generation)
+        self.table.get(node.short())?.boot.map(Boot::generation)
     }
 
     pub(crate) fn offset_of(&self, node: NodeId) -> Option<i64> {
-        self.book.offset(node.short())
+        self.table.offset(node.short())
     }
 
-    /// How far the median of all clocks alive, ours among them, is ahead of ours; none while nobody was heard. Of an
-    /// even number the earlier one in the middle: it is the same clock whoever asks, and of two nodes the one that is
-    /// behind goes on writing, whose stamps do not lie in the future.
+    /// The median of the live members' clocks (including ours) minus our clock; `None` until a member was heard. For an
+    /// even count this picks the earlier middle clock. All nodes then agree on the median, and of two nodes the slower
+    /// one keeps writing, because its timestamps are not in the future.
     pub(crate) fn median_offset(&self) -> Option<i64> {
-        let mut offsets: Vec<i64> = self.book.offsets().chain([0]).collect();
+        let mut offsets: Vec<i64> = self.table.offsets().chain([0]).collect();
         offsets.sort_unstable();
         let middle = (offsets.len() - 1) / 2;
         offsets.get(middle).filter(|_| offsets.len() > 1).copied()
     }
 
-    /// Authentic contact by a link.
-    pub(crate) fn contact(&mut self, now: Instant, node: NodeId) {
-        if self.book.spoke(node.short()) {
-            self.hear(now, node.short());
+    /// Records authenticated contact over a link.
+    pub(crate) fn on_link_contact(&mut self, now: Instant, node: NodeId) {
+        if self.table.mark_contact(node.short()) {
+            self.mark_heard(now, node.short());
         }
     }
 
-    /// A member lives, by its own word. When it spoke counts where somebody doubts it, or may ask it for help.
-    fn hear(&mut self, now: Instant, short: u64) {
+    /// Records direct contact with a member. The time matters for suspicions and for choosing relays.
+    fn mark_heard(&mut self, now: Instant, short: u64) {
         self.heard_any = now;
-        self.recent.heard(now, short);
+        self.recent.note_contact(now, short);
         if let Some(suspicion) = self.suspicions.get_mut(&short) {
             suspicion.heard = Some(now);
         }
@@ -358,12 +364,12 @@ impl Membership {
         }
     }
 
-    /// Our own clock was set: how far it is from those of the others is to be heard anew.
+    /// Discards all clock offsets, because our own clock was set.
     pub(crate) fn forget_offsets(&mut self) {
-        self.book.forget_offsets();
+        self.table.forget_offsets();
     }
 
     pub(crate) fn set_offset(&mut self, node: NodeId, offset: i64) {
-        self.book.told_offset(node.short(), offset);
+        self.table.set_offset(node.short(), offset);
     }
 }

@@ -1,8 +1,8 @@
-//! The probe that is under way, and whom to ask for help with it.
+//! The current probe, the choice of relays, and the nacks that this node owes as a relay.
 //!
-//! A probe of ours that fails accuses somebody. That needs witnesses: at least half of the members that we asked to probe in
-//! our stead, and that spoke to us of late, must have answered us. If they did not, it is rather we who are not heard or do not
-//! hear. What they answer late still counts. Never: a suspicion; only what speaks for one.
+//! A failed probe leads to a suspicion only with witnesses: at least half as many nacks as there were recently heard
+//! relays. Otherwise the fault is more likely in this node's own network. Late nacks still count. This module only
+//! collects the evidence and does not start suspicions.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -10,14 +10,14 @@ use alloc::vec::Vec;
 use super::identity::SwimId;
 use crate::time::{Duration, Instant};
 
-/// Members that spoke last, of which we remember so many.
+/// The number of recent senders to remember.
 const RECENT: usize = 16;
 
-/// A member that was asked to probe in our stead.
+/// A member that probes the target on this node's behalf.
 #[derive(Clone, Copy, Debug)]
 struct Relay {
     short: u64,
-    /// It spoke to us shortly before.
+    /// The relay was heard recently.
     is_heard: bool,
     answered: bool,
 }
@@ -27,11 +27,11 @@ struct Relay {
 pub(super) struct Probe {
     pub(super) number: u8,
     pub(super) target: SwimId,
-    /// The incarnation under which it is probed.
+    /// The target's incarnation when the probe started.
     pub(super) incarnation: u16,
     pub(super) began: Instant,
     pub(super) acked: bool,
-    /// The direct answer did not come in time.
+    /// The direct ping timed out, and indirect probes were sent.
     pub(super) indirect: bool,
     relays: Vec<Relay>,
 }
@@ -41,34 +41,34 @@ impl Probe {
         Self { number, target, incarnation, began, acked: false, indirect: false, relays: Vec::new() }
     }
 
-    pub(super) fn ask(&mut self, short: u64, is_heard: bool) {
+    pub(super) fn add_relay(&mut self, short: u64, is_heard: bool) {
         self.relays.push(Relay { short, is_heard, answered: false });
     }
 
-    /// A relay says that the target does not answer it.
-    pub(super) fn nacked(&mut self, by: u64) {
+    /// Records a relay's nack.
+    pub(super) fn on_nack(&mut self, by: u64) {
         self.relays.iter_mut().filter(|relay| relay.short == by).for_each(|relay| relay.answered = true);
     }
 
-    /// How many answers are missing for an accusation.
-    pub(super) fn missing(&self) -> usize {
-        let asked = self.relays.iter().filter(|relay| relay.is_heard).count();
-        asked.div_ceil(2).saturating_sub(self.witnesses().count())
+    /// The number of nacks still needed to suspect the target.
+    pub(super) fn missing_nacks(&self) -> usize {
+        let heard = self.relays.iter().filter(|relay| relay.is_heard).count();
+        heard.div_ceil(2).saturating_sub(self.witnesses().count())
     }
 
-    /// Who found what we found.
+    /// The relays that also failed to reach the target.
     pub(super) fn witnesses(&self) -> impl Iterator<Item = u64> {
         self.relays.iter().filter(|relay| relay.answered).map(|relay| relay.short)
     }
 }
 
-/// The members whose packets came last, the latest first, and when each was heard last.
+/// The most recent packet senders, newest first, each with the time when it was last heard.
 #[derive(Debug, Default)]
-pub(super) struct Recent(VecDeque<(u64, Instant)>);
+pub(super) struct RecentSenders(VecDeque<(u64, Instant)>);
 
-impl Recent {
-    /// A packet of it came.
-    pub(super) fn spoke(&mut self, now: Instant, short: u64) {
+impl RecentSenders {
+    /// Moves a packet's sender to the front.
+    pub(super) fn note_packet(&mut self, now: Instant, short: u64) {
         if self.0.front().is_some_and(|(latest, _)| *latest == short) {
             return;
         }
@@ -79,58 +79,58 @@ impl Recent {
         self.0.push_front((short, now));
     }
 
-    /// It was heard, by whatever way.
-    pub(super) fn heard(&mut self, now: Instant, short: u64) {
+    /// Updates when a listed member was last heard, by packet or frame.
+    pub(super) fn note_contact(&mut self, now: Instant, short: u64) {
         if let Some((_, at)) = self.0.iter_mut().find(|(known, _)| *known == short) {
             *at = now;
         }
     }
 
-    /// Those that were heard within so long.
+    /// The members heard within the last `time`.
     pub(super) fn since(&self, now: Instant, time: Duration) -> impl Iterator<Item = u64> {
         self.0.iter().filter(move |(_, at)| now < *at + time).map(|(short, _)| *short)
     }
 }
 
-/// Members wait for our word about others at most so many at a time; who asks beyond that goes without.
-const MOST_OWED: usize = 64;
+/// The most nacks that may be pending. Further relay requests get no nack.
+const MAX_PENDING_NACKS: usize = 64;
 
-/// A word that we owe to who asked us to probe.
+/// A nack to send to `origin` at `at`, unless the target replies first.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Owed {
+pub(super) struct PendingNack {
     pub(super) at: Instant,
     pub(super) origin: SwimId,
     pub(super) target: SwimId,
     pub(super) number: u8,
 }
 
-/// The words that we owe, the earliest due first: all have the same time.
+/// The pending nacks. All have the same timeout, so the queue is ordered by due time.
 #[derive(Debug, Default)]
-pub(super) struct Debts(VecDeque<Owed>);
+pub(super) struct PendingNacks(VecDeque<PendingNack>);
 
-impl Debts {
-    pub(super) fn owe(&mut self, now: Instant, patience: Duration, origin: SwimId, target: SwimId, number: u8) {
-        if self.0.len() < MOST_OWED {
-            self.0.push_back(Owed { at: now + patience, origin, target, number });
+impl PendingNacks {
+    pub(super) fn add(&mut self, now: Instant, timeout: Duration, origin: SwimId, target: SwimId, number: u8) {
+        if self.0.len() < MAX_PENDING_NACKS {
+            self.0.push_back(PendingNack { at: now + timeout, origin, target, number });
         }
     }
 
-    /// The target has answered.
-    pub(super) fn paid(&mut self, origin: SwimId, target: u64, number: u8) {
-        self.0.retain(|owed| owed.origin != origin || owed.target.short != target || owed.number != number);
+    /// Cancels a nack because the target has replied.
+    pub(super) fn cancel(&mut self, origin: SwimId, target: u64, number: u8) {
+        self.0.retain(|nack| nack.origin != origin || nack.target.short != target || nack.number != number);
     }
 
     pub(super) fn next(&self) -> Option<Instant> {
-        self.0.front().map(|owed| owed.at)
+        self.0.front().map(|nack| nack.at)
     }
 
-    pub(super) fn due(&mut self, now: Instant) -> Option<Owed> {
-        self.0.pop_front_if(|owed| owed.at <= now)
+    pub(super) fn pop_due(&mut self, now: Instant) -> Option<PendingNack> {
+        self.0.pop_front_if(|nack| nack.at <= now)
     }
 
-    /// Time stood still for so long.
+    /// Postpones all nacks after a stall.
     pub(super) fn delay(&mut self, by: Duration) {
-        self.0.iter_mut().for_each(|owed| owed.at += by);
+        self.0.iter_mut().for_each(|nack| nack.at += by);
     }
 }
 
@@ -144,43 +144,44 @@ mod tests {
     }
 
     #[test]
-    fn half_of_those_that_spoke_of_late_must_answer() {
+    fn suspicion_needs_nacks_from_half_of_recently_heard_relays() {
         let mut probe = Probe::new(1, id(9), 0, Instant::ZERO);
-        assert_eq!(probe.missing(), 0, "nobody could be asked");
-        (1..=5).for_each(|short| probe.ask(short, short != 5));
-        assert_eq!(probe.missing(), 2);
-        probe.nacked(5);
-        probe.nacked(5);
-        assert_eq!(probe.missing(), 1);
-        probe.nacked(3);
-        assert_eq!((probe.missing(), probe.witnesses().count()), (0, 2));
+        assert_eq!(probe.missing_nacks(), 0, "no relay was available");
+        (1..=5).for_each(|short| probe.add_relay(short, short != 5));
+        assert_eq!(probe.missing_nacks(), 2);
+        probe.on_nack(5);
+        probe.on_nack(5);
+        assert_eq!(probe.missing_nacks(), 1);
+        probe.on_nack(3);
+        assert_eq!((probe.missing_nacks(), probe.witnesses().count()), (0, 2));
     }
 
     #[test]
-    fn who_spoke_last_comes_first_and_once() {
-        let (mut recent, at) = (Recent::default(), Instant::from_millis);
-        recent.spoke(at(0), 99);
-        (0..40).chain([38, 39, 30]).for_each(|short| recent.spoke(at(1), short));
+    fn recent_senders_are_unique_and_newest_first() {
+        let (mut recent, at) = (RecentSenders::default(), Instant::from_millis);
+        recent.note_packet(at(0), 99);
+        (0..40).chain([38, 39, 30]).for_each(|short| recent.note_packet(at(1), short));
         let mut wanted: Vec<u64> = (24..40).rev().filter(|short| ![30, 38, 39].contains(short)).collect();
         wanted.splice(0..0, [30, 39, 38]);
-        let since =
-            |recent: &Recent, now, time| -> Vec<u64> { recent.since(at(now), Duration::from_millis(time)).collect() };
+        let since = |recent: &RecentSenders, now, time| -> Vec<u64> {
+            recent.since(at(now), Duration::from_millis(time)).collect()
+        };
         assert_eq!(since(&recent, 1, 1), wanted);
-        recent.heard(at(5), 25);
-        assert_eq!(since(&recent, 5, 4), [25], "a frame counts as well, and moves nobody");
+        recent.note_contact(at(5), 25);
+        assert_eq!(since(&recent, 5, 4), [25], "a frame updates the time but not the order");
     }
 
     #[test]
-    fn debts_are_paid_or_come_due() {
-        let mut debts = Debts::default();
-        let (patience, now) = (Duration::from_millis(150), Instant::from_millis(1_000));
-        (1..=3).for_each(|n| debts.owe(now, patience, id(n), id(9), n));
-        debts.paid(id(2), id(9).short, 2);
-        assert_eq!(debts.next(), Some(now + patience));
-        assert!(debts.due(now).is_none());
-        let due: Vec<u8> = core::iter::from_fn(|| debts.due(now + patience)).map(|owed| owed.number).collect();
+    fn pending_nacks_are_cancelled_or_come_due() {
+        let mut nacks = PendingNacks::default();
+        let (timeout, now) = (Duration::from_millis(150), Instant::from_millis(1_000));
+        (1..=3).for_each(|n| nacks.add(now, timeout, id(n), id(9), n));
+        nacks.cancel(id(2), id(9).short, 2);
+        assert_eq!(nacks.next(), Some(now + timeout));
+        assert!(nacks.pop_due(now).is_none());
+        let due: Vec<u8> = core::iter::from_fn(|| nacks.pop_due(now + timeout)).map(|nack| nack.number).collect();
         assert_eq!(due, [1, 3]);
-        (0..100).for_each(|n| debts.owe(now, patience, id(1), id(9), n));
-        assert_eq!(debts.0.len(), MOST_OWED);
+        (0..100).for_each(|n| nacks.add(now, timeout, id(1), id(9), n));
+        assert_eq!(nacks.0.len(), MAX_PENDING_NACKS);
     }
 }

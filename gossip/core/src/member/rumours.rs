@@ -1,20 +1,20 @@
-//! Of whom there is something to tell, and how often that was told.
+//! The rumour queue: the members whose state must be gossiped, and how often each has been sent.
 //!
-//! The least told first, the newest first among equals, as memberlist's `TransmitLimitedQueue` does; each so many times.
-//! What is told is read from the book when a packet is made: a rumour here is only a name, and cannot be out of date.
-//! It is one sorted list: in a storm every packet takes dozens of names, and a tree would be walked for each of them.
-//! Never: two entries about one member.
+//! As in memberlist's `TransmitLimitedQueue`, the least sent go first, then the newest, each a limited number of times.
+//! An entry is only a short id, at most one per member. The state is read from the member table when a packet is built,
+//! so it is never stale. The queue is a sorted list rather than a tree, because in a burst every packet takes dozens of
+//! entries.
 
 use alloc::vec::Vec;
 
-/// Where a name stands: how often it was told, and its age reversed.
-type Place = (u8, u32);
+/// An entry's sort key: how often it was sent, then newest first.
+type SortKey = (u8, u32);
 
-/// The queue.
+/// The queue of members to gossip about.
 #[derive(Debug, Default)]
 pub(super) struct Rumours {
-    /// The next first.
-    order: Vec<(Place, u64)>,
+    /// The entries, with the next to send first.
+    order: Vec<(SortKey, u64)>,
     added: u32,
 }
 
@@ -27,11 +27,11 @@ impl Rumours {
         self.order.iter().position(|(_, known)| *known == short)
     }
 
-    pub(super) fn holds(&self, short: u64) -> bool {
+    pub(super) fn contains(&self, short: u64) -> bool {
         self.find(short).is_some()
     }
 
-    /// There is something new about somebody: it is told from the beginning.
+    /// Queues a member, resetting its send count if it is already queued.
     pub(super) fn add(&mut self, short: u64) {
         self.remove(short);
         self.added = self.added.wrapping_add(1);
@@ -46,22 +46,22 @@ impl Rumours {
         }
     }
 
-    /// The next names, each with how often it was told; what has then been told `times` times is done with.
+    /// Takes up to `most` entries with their send counts. An entry that has been sent `times` times is dropped.
     pub(super) fn draw(&mut self, most: usize, times: u8, names: &mut Vec<(u64, u8)>) {
         let rest = self.order.split_off(most.min(self.order.len()));
         names.clear();
-        names.extend(self.order.iter().map(|((told, _), short)| (*short, *told)));
-        self.order.retain_mut(|((told, _), _)| {
-            *told += 1;
-            *told < times
+        names.extend(self.order.iter().map(|((sent, _), short)| (*short, *sent)));
+        self.order.retain_mut(|((sent, _), _)| {
+            *sent += 1;
+            *sent < times
         });
         if !rest.is_empty() {
             self.merge(&rest);
         }
     }
 
-    /// Puts these among the others. Both are in order, and so is what comes of them.
-    fn merge(&mut self, mut rest: &[(Place, u64)]) {
+    /// Merges the sorted entries of `rest` into the sorted queue.
+    fn merge(&mut self, mut rest: &[(SortKey, u64)]) {
         let others = core::mem::take(&mut self.order);
         self.order.reserve(others.len() + rest.len());
         for rumour in others {
@@ -82,7 +82,7 @@ mod tests {
     use crate::rng::Seed;
 
     #[test]
-    fn the_least_told_goes_first_and_everything_is_told_so_often() {
+    fn least_sent_rumour_goes_first_until_its_limit() {
         let (mut rumours, mut names) = (Rumours::default(), Vec::new());
         (1..=3).for_each(|short| rumours.add(short));
         let mut draw = |rumours: &mut Rumours, most| {
@@ -99,10 +99,10 @@ mod tests {
     }
 
     #[test]
-    fn names_come_in_the_order_of_their_places_whatever_happens() {
+    fn draw_order_matches_a_sorted_model() {
         const TIMES: u8 = 5;
         let (mut rumours, mut names, mut rng) = (Rumours::default(), Vec::new(), Seed(1).rng());
-        let mut oracle: BTreeMap<u64, Place> = BTreeMap::new();
+        let mut oracle: BTreeMap<u64, SortKey> = BTreeMap::new();
         for _ in 0..3_000 {
             let short = rng.below(60);
             match rng.below(4) {
@@ -116,17 +116,17 @@ mod tests {
                 }
                 _ => {
                     rumours.draw(9, TIMES, &mut names);
-                    let mut next: Vec<(Place, u64)> = oracle.iter().map(|(short, place)| (*place, *short)).collect();
+                    let mut next: Vec<(SortKey, u64)> = oracle.iter().map(|(short, place)| (*place, *short)).collect();
                     next.sort_unstable();
                     next.truncate(9);
-                    assert!(names.iter().copied().eq(next.iter().map(|((told, _), short)| (*short, *told))));
-                    for ((told, age), short) in next {
-                        oracle.insert(short, (told + 1, age));
+                    assert!(names.iter().copied().eq(next.iter().map(|((sent, _), short)| (*short, *sent))));
+                    for ((sent, age), short) in next {
+                        oracle.insert(short, (sent + 1, age));
                     }
-                    oracle.retain(|_, (told, _)| *told < TIMES);
+                    oracle.retain(|_, (sent, _)| *sent < TIMES);
                 }
             }
-            assert_eq!((rumours.holds(short), rumours.is_empty()), (oracle.contains_key(&short), oracle.is_empty()));
+            assert_eq!((rumours.contains(short), rumours.is_empty()), (oracle.contains_key(&short), oracle.is_empty()));
         }
     }
 }

@@ -1,45 +1,45 @@
-//! What is due when: one slot for each thing that a node does again and again, one heap for what is due about single members.
+//! Membership timers: one slot for each recurring task, and a heap for timers about individual members.
 //!
-//! The heap orders by (due, sequence). An entry that has lost its meaning is recognised when it comes up. Never: a clock.
+//! The heap is ordered by due time, then by insertion. Timers are not cancelled: handlers ignore obsolete ones.
 
 use alloc::collections::BinaryHeap;
 use core::cmp::Ordering;
 
 use crate::time::{Duration, Instant};
 
-/// What a node does again and again, at most one of each at a time.
+/// A recurring task. Each has at most one pending timer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Slot {
     /// The probe's next step.
     Probe,
-    /// Send what there is to tell.
+    /// Send queued rumours.
     Gossip,
-    /// Ask those again whom we accuse.
+    /// Ping suspects again.
     Recheck,
-    /// Tell who asked us to ask somebody that he did not answer.
+    /// Send nacks for relayed probes that got no reply.
     Nack,
-    /// Try one member that we do not hear.
+    /// Try to reach one lost member.
     Retry,
-    /// Ask a random member for its view.
+    /// Request a random member's view.
     Exchange,
 }
 
 const SLOTS: [Slot; 6] = [Slot::Probe, Slot::Gossip, Slot::Recheck, Slot::Nack, Slot::Retry, Slot::Exchange];
 
-/// What is due about a member, by its short id.
+/// A timer about one member, identified by its short id.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Due {
-    /// It has had its time to contradict.
+    /// The member's time to refute a suspicion is over.
     SuspicionEnds(u64),
-    /// Ask a host that refused whether somebody listens again, and others whether they reach it.
-    AskAgain(u64),
+    /// Contact a member whose host refused a packet again, directly and through relays.
+    RecheckRefused(u64),
     /// The restart window after a refusal ends.
     WindowEnds(u64),
-    /// It was never heard in this boot and has had its time.
+    /// The time for the first contact with the member is over.
     NeverHeard(u64),
 }
 
-/// What comes up.
+/// A timer that has fired.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Timer {
     Slot(Slot),
@@ -54,7 +54,7 @@ struct Entry {
 }
 
 impl Ord for Entry {
-    /// Reversed: the heap's greatest is the earliest.
+    /// Reverses the order, so that the max-heap yields the earliest entry.
     fn cmp(&self, other: &Self) -> Ordering {
         (other.at, other.sequence).cmp(&(self.at, self.sequence))
     }
@@ -74,7 +74,7 @@ impl PartialEq for Entry {
 
 impl Eq for Entry {}
 
-/// All of them.
+/// All membership timers.
 #[derive(Debug)]
 pub(super) struct Timers {
     slots: [Instant; SLOTS.len()],
@@ -89,13 +89,13 @@ impl Default for Timers {
 }
 
 impl Timers {
-    /// Sets a slot, whatever it was before.
+    /// Sets a slot's timer, replacing any previous time.
     pub(super) const fn set(&mut self, slot: Slot, at: Instant) {
         self.slots[slot as usize] = at;
     }
 
-    /// Sets a slot, unless it comes earlier anyway.
-    pub(super) fn hasten(&mut self, slot: Slot, at: Instant) {
+    /// Sets a slot's timer, unless it is already due earlier.
+    pub(super) fn set_if_earlier(&mut self, slot: Slot, at: Instant) {
         let set = &mut self.slots[slot as usize];
         *set = at.min(*set);
     }
@@ -115,7 +115,7 @@ impl Timers {
         (next != Instant::MAX).then_some(next)
     }
 
-    /// The earliest that is due, its slot free again.
+    /// Removes and returns the earliest timer that is due.
     pub(super) fn pop(&mut self, now: Instant) -> Option<Timer> {
         let next = self.next().filter(|next| *next <= now)?;
         if let Some(slot) = SLOTS.into_iter().find(|slot| self.slots[*slot as usize] == next) {
@@ -125,7 +125,7 @@ impl Timers {
         self.heap.pop().map(|entry| Timer::Due(entry.due))
     }
 
-    /// Everything comes so much later.
+    /// Postpones all timers by `by`.
     pub(super) fn delay(&mut self, by: Duration) {
         self.slots.iter_mut().filter(|at| **at != Instant::MAX).for_each(|at| *at += by);
         let later = |entry: Entry| Entry { at: entry.at + by, ..entry };
@@ -139,7 +139,7 @@ mod tests {
     use alloc::vec::Vec;
 
     #[test]
-    fn equal_moments_keep_the_order_in_which_they_were_set() {
+    fn timers_due_together_fire_in_insertion_order() {
         let mut timers = Timers::default();
         assert_eq!(timers.next(), None);
         for n in 0..5 {

@@ -1,4 +1,4 @@
-//! What runs: one record an allocation (claim and state together), endpoints, refusals.
+//! Actual state: allocations, endpoints and refusals. One record holds both an allocation's claim and its status.
 
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -8,7 +8,7 @@ use core::net::{IpAddr, Ipv4Addr};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Held, PortHolder, PortSpec, Protocol, Relieved, ReplicaKey, Resources, RevisionId};
+use super::{ExtraReservation, PortHolder, PortSpec, Protocol, RebalanceSource, ReplicaKey, Resources, RevisionId};
 use crate::canary::{Bug, planted};
 use crate::hash::{hash64, mix};
 use crate::id::NodeId;
@@ -18,7 +18,7 @@ use crate::time::Wall;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug, Serialize, Deserialize)]
 pub struct Epoch(pub u64);
 
-/// One allocation on one node: the hash of its replica, epoch and node.
+/// Identifies one allocation on one node: the hash of its replica, epoch and node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct AllocId(pub u64);
 
@@ -53,29 +53,29 @@ impl fmt::Debug for AllocId {
     }
 }
 
-/// Where an allocation is in its life.
+/// The lifecycle phase of an allocation.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub enum Phase {
-    /// Claimed, not yet given to the driver.
+    /// Claimed, but not yet passed to the driver.
     Pending,
-    /// The driver was told to start it.
+    /// The driver is starting it.
     Starting,
-    /// It runs; it has no health check, or the check has not yet passed.
+    /// It runs, and either has no health check or has not passed it yet.
     Running,
     /// Its health check passes.
     Healthy,
     /// Its health check fails.
     Unhealthy,
-    /// It was told to stop.
+    /// The driver is stopping it.
     Stopping,
-    /// It ended well and stays ended.
+    /// It exited successfully and is not restarted.
     Exited,
-    /// It ended badly and stays ended.
+    /// It failed and is not restarted.
     Failed,
 }
 
 impl Phase {
-    /// Every phase, in the order of a life.
+    /// All phases, in lifecycle order.
     pub const ALL: [Self; 8] = [
         Self::Pending,
         Self::Starting,
@@ -87,13 +87,13 @@ impl Phase {
         Self::Failed,
     ];
 
-    /// True while the claim stands: the replica is taken care of here.
+    /// True while the claim is valid, so that this node is responsible for the replica.
     #[must_use]
     pub const fn is_live(self) -> bool {
         matches!(self, Self::Pending | Self::Starting | Self::Running | Self::Healthy | Self::Unhealthy)
     }
 
-    /// The word used everywhere people see it.
+    /// The name of the phase in all output.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -109,7 +109,7 @@ impl Phase {
     }
 }
 
-/// From where a port can be reached.
+/// The nodes from which a port is reachable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Reach {
     /// Only from the same node.
@@ -118,23 +118,23 @@ pub enum Reach {
     Flock,
 }
 
-/// A port as it really is.
+/// A port with the numbers that it actually has.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct PublishedPort {
     /// The port's name in its specification.
     pub name: String,
     /// Protocol.
     pub protocol: Protocol,
-    /// Inside the workload.
+    /// The number inside the workload.
     pub inner: u16,
-    /// On the node's service address.
+    /// The number on the node's service address.
     pub outer: u16,
-    /// From where.
+    /// The nodes from which the port is reachable.
     pub reach: Reach,
 }
 
 impl PublishedPort {
-    /// A port of a specification, at the number that its node chose.
+    /// Publishes a port of a specification at the number `outer`, which its node chose.
     #[must_use]
     pub fn new(spec: &PortSpec, outer: u16, is_local: bool) -> Self {
         Self {
@@ -150,7 +150,7 @@ impl PublishedPort {
 /// Where a running allocation can be reached.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Endpoint {
-    /// The instance's own address, where it has one.
+    /// The instance's own address, if it has one.
     pub instance: Option<IpAddr>,
     /// The node's service address.
     pub node: IpAddr,
@@ -158,38 +158,39 @@ pub struct Endpoint {
     pub ports: Vec<PublishedPort>,
 }
 
-/// The payload of an allocation's record: the claim and what became of it. Written only by its node.
+/// The payload of an allocation record: the claim and its status. Only the allocation's node writes it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Allocation {
-    /// Which replica.
+    /// The claimed replica.
     pub replica: ReplicaKey,
-    /// At which revision.
+    /// The revision that it runs.
     pub revision: RevisionId,
-    /// The claim's order, with the node id; also `DUNLIN_EPOCH`.
+    /// Orders competing claims, together with the node id. The workload gets it as `DUNLIN_EPOCH`.
     pub epoch: Epoch,
-    /// What counts against the node until the driver confirms the end.
+    /// The resources that count against the node until the driver confirms the exit.
     pub reservation: Resources,
-    /// Ports held.
+    /// The ports that it holds.
     pub ports: Vec<PublishedPort>,
-    /// Set at the first ready, never cleared.
+    /// Set when it first becomes ready, and never cleared.
     pub ready_once: bool,
-    /// Where in its life.
+    /// The lifecycle phase.
     pub phase: Phase,
-    /// Whether names may point here now.
+    /// True if DNS names may resolve to it.
     pub ready: bool,
-    /// Where to reach it, once started.
+    /// Where it is reachable, once it has started.
     pub endpoint: Option<Endpoint>,
     /// Restarts on this node so far.
     pub restarts: u32,
-    /// Claimed when.
+    /// When the node claimed it.
     pub since: Wall,
-    /// The last thing worth telling a person (exit code, probe failure), empty when all is well.
+    /// The latest problem, as text for people (exit code, failed probe). Empty if there is none.
     pub detail: String,
-    /// What counts against the node besides `reservation`.
-    pub held: Option<Box<Held>>,
+    /// The pids, disk space and devices that count against the node in addition to `reservation`.
+    pub held: Option<Box<ExtraReservation>>,
     /// The allocation that it replaces, if its node took it to rebalance.
-    pub relieves: Option<Box<Relieved>>,
-    /// What of `reservation` nobody stated, and its node has learnt from use: it makes way for what fits nowhere else.
+    pub relieves: Option<Box<RebalanceSource>>,
+    /// The part of `reservation` that the node learnt from usage, not from the specification. The node gives it up for
+    /// a replica that fits nowhere else.
     pub learnt: Resources,
     /// The address of its container in the service network.
     pub address: Option<Ipv4Addr>,
@@ -219,9 +220,9 @@ impl Allocation {
         }
     }
 
-    /// True while its reservation counts: everything that has not ended for good.
+    /// True while its reservation counts against the node, which is until it has finally exited or failed.
     #[must_use]
-    pub fn holds_room(&self) -> bool {
+    pub fn holds_resources(&self) -> bool {
         match self.phase {
             Phase::Stopping => !planted(Bug::StoppingNotCounted),
             Phase::Pending | Phase::Starting | Phase::Running | Phase::Healthy | Phase::Unhealthy => true,
@@ -229,9 +230,9 @@ impl Allocation {
         }
     }
 
-    /// True if two records of one allocation differ in nothing but what only people read.
+    /// True if two records of one allocation differ only in fields that are purely informational.
     #[must_use]
-    pub fn acts_like(&self, other: &Self) -> bool {
+    pub fn is_equivalent_to(&self, other: &Self) -> bool {
         self.replica == other.replica
             && self.revision == other.revision
             && self.epoch == other.epoch
@@ -246,22 +247,22 @@ impl Allocation {
     }
 }
 
-/// Why a node does not take a replica: named, so that people and placement read the same.
+/// Why a node refuses a replica. People and placement both read this value.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum RefusalReason {
-    /// It did not start (driver's words).
+    /// It did not start. The text is the driver's error.
     StartFailed(String),
-    /// It ended more often than its restart policy allows.
+    /// It exited more often than its restart policy allows.
     RestartsExhausted,
     /// It was not ready in time.
     NeverReady,
-    /// The reservation does not fit next to what runs here.
+    /// The reservation does not fit next to the node's other allocations.
     NoRoom,
     /// A fixed port is taken on this node.
     PortTaken(u16),
-    /// No such driver here.
+    /// The node lacks the required driver.
     NoDriver,
-    /// Something more important has its room.
+    /// This replica of higher priority preempted it.
     Preempted(ReplicaKey),
 }
 
@@ -279,18 +280,19 @@ impl fmt::Display for RefusalReason {
     }
 }
 
-/// The payload of a refusal's record, keyed by (node, replica): takes the node out of the candidates for a while.
+/// The payload of a refusal record, keyed by (node, replica). It excludes the node from the candidates for a while.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Refusal {
-    /// What it refuses.
+    /// The refused replica.
     pub replica: ReplicaKey,
-    /// At which revision.
+    /// The refused revision.
     pub revision: RevisionId,
-    /// Why.
+    /// Why the node refuses it.
     pub reason: RefusalReason,
-    /// Refusals in a row; the wait doubles with each from 10 s to 10 min.
+    /// The number of consecutive refusals. The backoff doubles with each, from 10 s to 10 min.
     pub count: u32,
-    /// Until when (the refuser's wall clock; observers count the rest on their own monotonic clock).
+    /// When the refusal expires, by its node's wall clock. Other nodes measure the remaining time on their monotonic
+    /// clocks.
     pub until: Wall,
     /// The holder of the port, if the reason is a taken port and the driver found it.
     pub holder: Option<PortHolder>,

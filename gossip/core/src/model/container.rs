@@ -1,4 +1,4 @@
-//! What a specification says of its container beyond image and command: what engines take as it stands.
+//! Container options beyond image and command. The driver passes them to the engine.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -11,65 +11,65 @@ use serde::{Deserialize, Serialize};
 use super::{BlockIo, CpuScheduling, EngineDevices, Hook, Image, Mount, Peer, Shipment, VolumesFrom, Workload};
 use crate::time::Duration;
 
-/// One thing that a specification says of its container. What it leaves unsaid is the image's and the engine's matter.
+/// One option of a container. The image and the engine decide everything that has no option.
 ///
-/// Of each there is one at most, in the order of a file's reader, so that equal files make equal revisions. New ones come last: a
-/// version that does not know one cannot read the specification.
+/// Each variant occurs at most once, in the order in which the Compose parser emits them, so equal files give equal
+/// revisions. Add new variants at the end. A build that does not know a variant cannot read the specification.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ContainerOption {
-    /// As whom it runs, `USER[:GROUP]`: names are the image's.
+    /// The user to run as, `USER[:GROUP]`. Names are resolved in the image.
     User(String),
-    /// What the container calls itself.
+    /// The container's host name.
     Hostname(String),
-    /// Capabilities that it has besides the engine's own choice, without `CAP_`.
+    /// Capabilities to add to the engine's default set, without `CAP_`.
     CapAdd(Vec<String>),
-    /// Capabilities that it does not have.
+    /// Capabilities to drop.
     CapDrop(Vec<String>),
-    /// It may do on its host what root may.
+    /// The container has root's privileges on its host.
     Privileged,
-    /// Its root file system cannot be written to.
+    /// The root file system is read-only.
     ReadOnly,
-    /// Whether its first process is the engine's own, which passes signals on and reaps orphans.
+    /// Whether the first process is the engine's init, which forwards signals and reaps orphans.
     Init(bool),
-    /// File systems in memory: where, and with which options of a mount.
+    /// In-memory file systems: mount options by path.
     Tmpfs(BTreeMap<String, String>),
-    /// Bytes of `/dev/shm`.
+    /// The size of `/dev/shm` in bytes.
     ShmSize(u64),
-    /// Limits of its processes, by name.
+    /// Resource limits of the container's processes, by name.
     Ulimits(BTreeMap<String, Ulimit>),
-    /// Settings of its own part of the kernel.
+    /// Kernel parameters in the container's namespaces.
     Sysctls(BTreeMap<String, String>),
-    /// Further groups, by name or number.
+    /// Supplementary groups, by name or number.
     GroupAdd(Vec<String>),
-    /// `no-new-privileges`, and `NAME=VALUE` of the host's security modules.
+    /// `no-new-privileges`, and `NAME=VALUE` options for the host's security modules.
     SecurityOpt(Vec<String>),
-    /// Lines of its `/etc/hosts`, `NAME:ADDRESS`.
+    /// Entries for `/etc/hosts`, as `NAME:ADDRESS`.
     ExtraHosts(Vec<String>),
-    /// Device files of the host, which every node that runs it must have.
+    /// Device files of the host. Every node that runs the container must have them.
     Devices(Vec<HostDevice>),
-    /// The processors on which it may run, as in `0-3,5`.
+    /// The CPUs on which the container may run, as in `0-3,5`.
     Cpuset(String),
-    /// How readily the kernel ends it where memory is short, from -1000 (never) to 1000.
+    /// How readily the kernel kills the container when memory runs out, from -1000 (never) to 1000.
     OomScoreAdj(i16),
-    /// Its output is a terminal's.
+    /// The container's output is a terminal.
     Tty,
-    /// Its input stays open, though nobody writes to it.
+    /// Standard input stays open, although nothing writes to it.
     StdinOpen,
-    /// It sees the processes of its host.
+    /// The container shares its host's PID namespace.
     HostPid,
-    /// It shares memory and semaphores with its host.
+    /// The container shares its host's IPC namespace (shared memory and semaphores).
     HostIpc,
-    /// What it has at paths of its own: of its host, of volumes, of memory.
+    /// Mounts of host paths, volumes and memory.
     Mounts(Vec<Mount>),
-    /// Its configs: files that come with the specification.
+    /// Configs: files whose content is part of the specification.
     Configs(Vec<ContainerFile>),
-    /// Its secrets: the same, which nobody else is to see.
+    /// Secrets: confidential files whose content is part of the specification.
     Secrets(Vec<ContainerFile>),
-    /// What is said to the engine's runtime, by name.
+    /// Annotations for the engine's runtime, by name.
     Annotations(BTreeMap<String, String>),
-    /// What becomes of its output.
+    /// The logging driver and its options.
     Logging(Logging),
-    /// It has its host's network, and no address or port of its own.
+    /// The container uses its host's network and has no address or ports of its own.
     HostNetwork,
     /// The name servers that answer for names outside the cluster's zone.
     DnsServers(Vec<IpAddr>),
@@ -91,7 +91,7 @@ pub enum ContainerOption {
     MemorySwappiness(u8),
     /// At the memory limit the kernel pauses the container instead of killing a process.
     OomKillDisable,
-    /// Settings of the kernel's processor scheduler.
+    /// Settings of the kernel's CPU scheduler.
     CpuScheduling(CpuScheduling),
     /// Weights and limits of block I/O.
     BlockIo(BlockIo),
@@ -131,7 +131,7 @@ pub enum ContainerOption {
     VolumesFrom(Vec<VolumesFrom>),
     /// Other containers mount this one's volumes, so a restart keeps the anonymous ones.
     SharesVolumes,
-    /// The files and folders that travel with it from the deploying host.
+    /// The files and folders that are shipped with the container from the deploying host.
     Shipments(Vec<Shipment>),
     /// For mounts of volumes, by target: the path inside the volume that is mounted instead of all of it.
     Subpaths(BTreeMap<String, String>),
@@ -176,7 +176,7 @@ impl Workload {
         })
     }
 
-    /// True for what listens on its host itself: a process, and a container with its host's network.
+    /// True if the workload listens directly on its host: a process, or a container on the host network.
     #[must_use]
     pub fn is_on_host_network(&self) -> bool {
         match self {
@@ -185,7 +185,7 @@ impl Workload {
         }
     }
 
-    /// The files that a container gets with its specification.
+    /// The configs and secrets of a container.
     pub fn files(&self) -> impl Iterator<Item = &ContainerFile> {
         let files = self.options().iter().filter_map(|option| match option {
             ContainerOption::Configs(files) | ContainerOption::Secrets(files) => Some(files),
@@ -195,22 +195,22 @@ impl Workload {
     }
 }
 
-/// A file that a container gets with its specification.
+/// A config or secret: a file whose content is part of the specification.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ContainerFile {
-    /// Where it is in the container.
+    /// The path in the container.
     pub target: String,
-    /// What it says.
+    /// The file's content.
     pub content: Content,
-    /// Whose it is, by number.
+    /// The numeric id of the owner.
     pub uid: u32,
-    /// Of which group, by number.
+    /// The numeric id of the group.
     pub gid: u32,
-    /// Who may do what with it, as chmod(2) has it.
+    /// The permissions, as in chmod(2).
     pub mode: u32,
 }
 
-/// What a file says. It may be a secret: nothing shows more of it than its length.
+/// The content of a file. It may be a secret, so `Debug` shows only its length.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Content(pub String);
 
@@ -220,31 +220,31 @@ impl fmt::Debug for Content {
     }
 }
 
-/// Who keeps the output of a container, and how.
+/// The logging configuration of a container.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Logging {
-    /// One of the engine's drivers; none for the one that is usual here.
+    /// One of the engine's logging drivers; `None` for the default.
     pub driver: Option<String>,
-    /// What is said to it, by name.
+    /// Options of the driver, by name.
     pub options: BTreeMap<String, String>,
 }
 
-/// A limit of processes, as setrlimit(2) has it; -1 is none.
+/// A resource limit, as in setrlimit(2). -1 means unlimited.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Ulimit {
-    /// What holds.
+    /// The limit that applies.
     pub soft: i64,
-    /// How far a process may raise that.
+    /// The ceiling up to which a process may raise the soft limit.
     pub hard: i64,
 }
 
-/// A device file of the host in a container.
+/// A device file of the host that is mapped into a container.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct HostDevice {
-    /// On the host.
+    /// The path on the host.
     pub source: String,
-    /// In the container.
+    /// The path in the container.
     pub target: String,
-    /// What the container may do with it: some of `rwm` (read, write, make).
+    /// The container's access: a subset of `rwm` (read, write, mknod).
     pub permissions: String,
 }

@@ -1,9 +1,9 @@
-//! Work that is done again and again by the calendar: when it is due, and what becomes of a run that overlaps or was missed.
+//! Cron jobs: their schedule, and the policies for overlapping and missed runs.
 //!
-//! A calendar is held as the sets that its author meant, not as the text that he wrote, so that no version of a parser stands
-//! between a record and its meaning. When a calendar is due is for `node/core` to say, which knows time zones.
+//! A calendar stores the parsed sets, not the source text, so its meaning does not depend on the parser's version.
+//! `node/core` knows time zones and computes when a calendar is due.
 //!
-//! Like everything about a job, none of this is part of the revision: to do it at another time is no other work.
+//! Like all job settings, these are not part of the revision: a new schedule does not change the work.
 
 use alloc::string::String;
 use core::fmt;
@@ -14,39 +14,39 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use super::Job;
 use crate::time::Duration;
 
-/// Work that is done again and again: when, and each time how.
+/// A job that runs on a schedule.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Cron {
     /// When a run is due.
     pub calendar: Calendar,
-    /// By whose clocks.
+    /// The time zone of the calendar.
     pub zone: ZoneName,
-    /// What becomes of a run that comes due while an earlier one is not finished.
+    /// What happens if a run is due while an earlier one has not finished.
     pub overlap: Overlap,
-    /// What becomes of a run that nobody could begin when it was due.
-    pub missed: Missed,
-    /// A run that nobody has begun so long after it was due is not begun any more.
+    /// What happens to a run that no node could start when it was due.
+    pub missed: MissedPolicy,
+    /// A run that has not started this long after it was due is skipped.
     pub deadline: Option<Duration>,
-    /// Of so many runs it is kept how they ended. An older one is never begun again.
+    /// The number of runs whose results are kept. An older run is never started again.
     pub history: u16,
-    /// How a run is worked off. Runs that were due up to its `since` are not this deploy's.
+    /// The job settings of each run. Runs that were due up to its `since` belong to an earlier deploy.
     pub job: Job,
 }
 
-/// What becomes of a run that comes due while an earlier one is not finished.
+/// What happens if a run is due while an earlier one has not finished.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub enum Overlap {
     /// Both run.
     #[default]
     Allow,
-    /// It is skipped.
+    /// The new run is skipped.
     Forbid,
-    /// The earlier one is stopped.
+    /// The earlier run is stopped.
     Replace,
 }
 
 impl Overlap {
-    /// As it is written.
+    /// The value as written in a Compose file.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -57,18 +57,18 @@ impl Overlap {
     }
 }
 
-/// What becomes of a run that nobody could begin when it was due.
+/// What happens to a run that no node could start when it was due.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
-pub enum Missed {
-    /// It is skipped.
+pub enum MissedPolicy {
+    /// The run is skipped.
     Skip,
-    /// Of all that were missed the last is made up for, until the next one is due.
+    /// The last missed run may start late, until the next one is due.
     #[default]
     RunOnce,
 }
 
-impl Missed {
-    /// As it is written.
+impl MissedPolicy {
+    /// The value as written in a Compose file.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -79,72 +79,73 @@ impl Missed {
 }
 
 impl Cron {
-    /// A run that is to be skipped if it was missed can be begun for so long, where nothing else is said.
+    /// With the `skip` policy and no deadline, a run may still start this long after it was due.
     pub const GRACE: Duration = Duration::from_secs(60);
-    /// Of so many runs it is kept how they ended, where nothing else is said.
+    /// The default number of runs whose results are kept.
     pub const HISTORY: u16 = 5;
-    /// And of no more than these.
+    /// The most runs whose results are kept.
     pub const MAX_HISTORY: u16 = 100;
 
-    /// Of a calendar by UTC, with all else as where nothing is said.
+    /// A cron job in UTC with default settings.
     #[must_use]
     pub const fn of(calendar: Calendar, job: Job) -> Self {
         Self {
             calendar,
             zone: ZoneName::UTC,
             overlap: Overlap::Allow,
-            missed: Missed::RunOnce,
+            missed: MissedPolicy::RunOnce,
             deadline: None,
             history: Self::HISTORY,
             job,
         }
     }
 
-    /// True if another one is due at the same moments.
+    /// True if both are due at the same moments.
     #[must_use]
-    pub fn keeps_time_with(&self, other: &Self) -> bool {
+    pub fn has_same_schedule(&self, other: &Self) -> bool {
         (self.calendar, self.zone) == (other.calendar, other.zone)
     }
 
-    /// How many of the last runs it is kept of; one at least, or nothing would tell which is the last.
+    /// The number of runs whose results are kept. It is at least one, because the last run must be known.
     #[must_use]
-    pub fn kept(&self) -> usize {
+    pub fn history_len(&self) -> usize {
         usize::from(self.history.clamp(1, Self::MAX_HISTORY))
     }
 
-    /// For how long a run can be begun once it is due, in seconds; none while no later one is.
+    /// For how many seconds a run may start once it is due. `None` means until the next run is due.
     #[must_use]
     pub fn window_s(&self) -> Option<u64> {
         let stated = self.deadline.map(|deadline| deadline.as_secs().max(1));
         match self.missed {
-            Missed::Skip => Some(stated.unwrap_or(Self::GRACE.as_secs())),
-            Missed::RunOnce => stated,
+            MissedPolicy::Skip => Some(stated.unwrap_or(Self::GRACE.as_secs())),
+            MissedPolicy::RunOnce => stated,
         }
     }
 }
 
-/// The five fields of cron, as the sets of what they allow: bit n is n.
+/// The five fields of a cron expression as bit sets. Bit n is set if the field allows the value n.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Calendar {
     /// 0 to 59.
     pub minutes: u64,
     /// 0 to 23.
     pub hours: u32,
-    /// Of the month, 1 to 31.
+    /// Days of the month, 1 to 31.
     pub days: u32,
     /// 1 to 12.
     pub months: u16,
     /// 0 (Sunday) to 6.
     pub weekdays: u8,
-    /// True if a day of either kind will do: both fields name days. Else a day must be of both.
+    /// True if a day must match `days` or `weekdays`, because both fields name days. Otherwise it must match both.
     pub either: bool,
-    /// True if the hours are `*` or `*/n`: what is due by the hour goes on when clocks are put back or forward. Else each time of a day
-    /// comes once that day.
+    /// True if the hours are `*` or `*/n`. Such a schedule keeps its interval when clocks are put back or forward.
+    /// Otherwise each time of day is due once per day.
     pub floats: bool,
 }
 
-/// A field: what its set has in it, or, where it may be a star and at least so many are in it, `*` or `*/n`.
-fn field(f: &mut fmt::Formatter<'_>, set: u64, least: u32, most: u32, star: Option<usize>) -> fmt::Result {
+/// Writes one field as a list of values and ranges. If `star` is `Some(k)` and the set has at least k evenly spaced
+/// values from `least` on, it writes `*` or `*/n` instead.
+fn write_field(f: &mut fmt::Formatter<'_>, set: u64, least: u32, most: u32, star: Option<usize>) -> fmt::Result {
     let has = |n: u32| n <= most && set & (1 << n) != 0;
     let steps = |step: &u32| (least..=most).all(|n| has(n) == (n - least).is_multiple_of(*step));
     let count = (least..=most).filter(|n| has(*n)).count();
@@ -169,41 +170,41 @@ fn field(f: &mut fmt::Formatter<'_>, set: u64, least: u32, most: u32, star: Opti
     Ok(())
 }
 
-/// As cron writes it; what was written otherwise and means the same is shown so.
+/// Formats as a cron expression. Equivalent expressions give the same text.
 impl fmt::Display for Calendar {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Two numbers are easier to read than the step between them, unless the star means something.
+        // Two numbers are easier to read than a step, so a star needs three values unless it changes the meaning.
         let short = Some(3);
         let (days, weekdays) = (u64::from(self.days), u64::from(self.weekdays));
         let both = days & 0xffff_fffe != 0xffff_fffe && weekdays & 0x7f != 0x7f;
         let of_days = if both { Some(1) } else { short }.filter(|_| !self.either);
-        field(f, self.minutes, 0, 59, short)?;
+        write_field(f, self.minutes, 0, 59, short)?;
         f.write_str(" ")?;
-        field(f, self.hours.into(), 0, 23, self.floats.then_some(1))?;
+        write_field(f, self.hours.into(), 0, 23, self.floats.then_some(1))?;
         f.write_str(" ")?;
-        field(f, days, 1, 31, of_days)?;
+        write_field(f, days, 1, 31, of_days)?;
         f.write_str(" ")?;
-        field(f, self.months.into(), 1, 12, short)?;
+        write_field(f, self.months.into(), 1, 12, short)?;
         f.write_str(" ")?;
-        field(f, weekdays, 0, 6, of_days)
+        write_field(f, weekdays, 0, 6, of_days)
     }
 }
 
-/// The name of a time zone, as `Europe/Berlin`. Whether there is such a zone is for `node/core` to say.
+/// The name of a time zone, such as `Europe/Berlin`. `node/core` checks whether the zone exists.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct ZoneName([u8; Self::MAX]);
 
 impl ZoneName {
-    /// Bytes of the longest; the longest there is has 32.
+    /// The longest name in bytes. The longest existing name has 32.
     pub const MAX: usize = 40;
-    /// The one without daylight saving time.
+    /// UTC, which has no daylight saving time.
     pub const UTC: Self = {
         let mut bytes = [0; Self::MAX];
         (bytes[0], bytes[1], bytes[2]) = (b'U', b'T', b'C');
         Self(bytes)
     };
 
-    /// Takes a name; none if it is empty, too long, or not of the letters that such names have.
+    /// Validates a name. Returns `None` if it is empty, too long, or has characters that zone names do not use.
     #[must_use]
     pub fn new(text: &str) -> Option<Self> {
         let is_fine = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'/' | b'_' | b'-' | b'+');
@@ -215,7 +216,7 @@ impl ZoneName {
         Some(Self(bytes))
     }
 
-    /// The text.
+    /// The name as text.
     #[must_use]
     pub fn as_str(&self) -> &str {
         let end = self.0.iter().position(|b| *b == 0).unwrap_or(Self::MAX);
@@ -244,7 +245,7 @@ impl Serialize for ZoneName {
 impl<'de> Deserialize<'de> for ZoneName {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = String::deserialize(deserializer)?;
-        Self::new(&text).ok_or_else(|| D::Error::custom("no name of a time zone"))
+        Self::new(&text).ok_or_else(|| D::Error::custom("invalid time zone name"))
     }
 }
 
@@ -255,7 +256,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn calendars_are_shown_as_cron_writes_them() {
+    fn calendar_displays_as_cron_expression() {
         let every = Calendar {
             minutes: (1 << 60) - 1,
             hours: (1 << 24) - 1,
@@ -273,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn names_of_zones_are_checked() {
+    fn invalid_zone_names_are_rejected() {
         for name in ["UTC", "America/Argentina/ComodRivadavia", "Etc/GMT+12"] {
             assert_eq!(ZoneName::new(name).map(|zone| format!("{zone}")).as_deref(), Some(name));
         }
@@ -285,14 +286,14 @@ mod tests {
     }
 
     #[test]
-    fn how_long_a_run_can_be_begun() {
+    fn start_window_follows_policy_and_history_is_clamped() {
         let calendar =
             Calendar { minutes: 1, hours: 1, days: 2, months: 2, weekdays: 127, either: false, floats: false };
         let cron = Cron::of(calendar, Job::default());
         assert_eq!(cron.window_s(), None);
-        assert_eq!(Cron { missed: Missed::Skip, ..cron }.window_s(), Some(60));
+        assert_eq!(Cron { missed: MissedPolicy::Skip, ..cron }.window_s(), Some(60));
         let deadline = Some(Duration::from_millis(10));
         assert_eq!(Cron { deadline, ..cron }.window_s(), Some(1));
-        assert_eq!((Cron { history: 0, ..cron }.kept(), Cron { history: 999, ..cron }.kept()), (1, 100));
+        assert_eq!((Cron { history: 0, ..cron }.history_len(), Cron { history: 999, ..cron }.history_len()), (1, 100));
     }
 }

@@ -4,24 +4,24 @@ use serde::{Deserialize, Serialize};
 
 use super::{RevisionId, ServiceName};
 
-/// A service that goes first: `depends_on` of a Compose file.
+/// A service that must start first: one entry of `depends_on` in a Compose file.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Dependency {
-    /// Which, of the same stack.
+    /// The service to wait for, in the same stack.
     pub service: ServiceName,
-    /// How far it has to be.
-    pub until: Until,
-    /// Its revision, where a new one of it makes a new one of who waits (`restart: true`).
+    /// The condition that it must meet.
+    pub until: StartCondition,
+    /// Its revision, with `restart: true`. A new revision of it then gives the dependent service a new revision too.
     pub revision: Option<RevisionId>,
 }
 
-/// How far a service has to be before those that wait for it begin.
+/// The condition that a service must meet before its dependents start.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub enum Until {
+pub enum StartCondition {
     /// Its replicas run.
     Started,
     /// Its replicas are ready: their health check passed.
     Healthy,
-    /// It is a job, and complete.
+    /// It is a job and has completed.
     Finished,
 }

@@ -1,4 +1,4 @@
-//! What a node has besides cpu and memory, what a replica asks of it, and what a claim holds of it.
+//! Resources other than CPU and memory: what a node offers, what a replica requests, and what a claim reserves.
 
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -10,101 +10,101 @@ use super::AllocId;
 use super::resources::impl_arithmetic;
 use crate::id::NodeId;
 
-/// Shares of one device: a whole one has so many.
-pub const WHOLE: u32 = 1_000;
-/// Devices of one node that are counted; what a header names beyond is not given out.
+/// One whole device, in thousandths.
+pub const WHOLE_DEVICE: u32 = 1_000;
+/// Most devices of one node. Devices that a header lists beyond this number are not allocated.
 pub const MAX_DEVICES: usize = 256;
 
-/// The kind of devices that a word means. Of GPUs alone the case does not matter: Swarm's users write `GPU`.
+/// Normalizes the name of a device kind. Only `gpu` is case-insensitive, because Swarm users write `GPU`.
 #[must_use]
 pub fn device_kind(word: &str) -> &str {
     if word.eq_ignore_ascii_case("gpu") { "gpu" } else { word }
 }
 
-/// Amounts besides cpu and memory. A node gives none of what it does not state.
+/// Amounts of resources other than CPU and memory. A node offers only the amounts that it declares.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default, Debug, Serialize, Deserialize)]
-pub struct Further {
+pub struct ExtraResources {
     /// Processes and threads.
     pub pids: u64,
     /// Bytes of disk.
     pub disk_bytes: u64,
 }
 
-impl_arithmetic!(Further { pids, disk_bytes });
+impl_arithmetic!(ExtraResources { pids, disk_bytes });
 
-/// Devices of a node that are all alike.
+/// A group of identical devices of one node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct DeviceGroup {
-    /// `gpu`, or whatever the operator calls them.
+    /// `gpu`, or any name that the operator chose.
     pub kind: String,
-    /// Which make, as constraints name it; empty if unknown.
+    /// The model, as constraints name it; empty if unknown.
     pub model: String,
-    /// How many.
+    /// The number of devices.
     pub count: u32,
 }
 
-/// What a node has besides cpu and memory.
+/// The capacity of a node other than CPU and memory.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Supply {
-    /// Amounts.
-    pub further: Further,
-    /// Devices, numbered through in this order from 0.
+pub struct ExtraCapacity {
+    /// Pids and disk space.
+    pub further: ExtraResources,
+    /// Devices, numbered consecutively from 0 in this order.
     pub devices: Vec<DeviceGroup>,
 }
 
-impl Supply {
-    /// The group of each device, by its number.
+impl ExtraCapacity {
+    /// The group of each device, in order of device number.
     pub fn units(&self) -> impl Iterator<Item = &DeviceGroup> {
         self.devices.iter().flat_map(|group| (0..group.count).map(move |_| group)).take(MAX_DEVICES)
     }
 }
 
-/// Devices that a replica asks for.
+/// Devices that a replica requests.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub struct DeviceRequest {
-    /// Of which kind.
+    /// The kind of device.
     pub kind: String,
-    /// Of any of these models; empty: of any.
+    /// The acceptable models. Empty means any model.
     pub models: Vec<String>,
-    /// How many.
+    /// The number of devices.
     pub count: u32,
-    /// So much of each, in thousandths.
+    /// The fraction of each device, in thousandths.
     pub milli: u32,
 }
 
 /// A device, or part of one, that a claim holds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct DeviceHold {
-    /// Its number on its node.
+    /// The device's number on its node.
     pub unit: u32,
-    /// How much of it, in thousandths.
+    /// The reserved fraction, in thousandths.
     pub milli: u32,
 }
 
-/// What a claim holds besides cpu and memory.
+/// The reservation of a claim other than CPU and memory.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Held {
-    /// Amounts.
-    pub further: Further,
+pub struct ExtraReservation {
+    /// Pids and disk space.
+    pub further: ExtraResources,
     /// Devices.
     pub devices: Vec<DeviceHold>,
 }
 
-/// A node that came takes a replica from another for its share.
+/// The allocation from which a newly joined node takes over a replica to rebalance the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Relieved {
-    /// Who has it.
+pub struct RebalanceSource {
+    /// The node that runs the replica.
     pub node: NodeId,
-    /// Under which claim.
+    /// The allocation on that node.
     pub alloc: AllocId,
-    /// How full the node that takes it was, in percent.
+    /// The utilization of the node that takes over, in percent.
     pub full: u8,
-    /// How full those were in the mean that suit it, in percent.
+    /// The mean utilization of the nodes that are eligible for the replica, in percent.
     pub mean: u8,
 }
 
-impl Held {
-    /// As a claim carries it: nothing where it holds nothing.
+impl ExtraReservation {
+    /// Converts to the form that an allocation stores: `None` if nothing is reserved.
     #[must_use]
     pub fn boxed(self) -> Option<Box<Self>> {
         (self != Self::default()).then(|| Box::new(self))

@@ -23,18 +23,18 @@ pub struct Hook {
     pub environment: BTreeMap<String, Content>,
 }
 
-/// Settings of the kernel's processor scheduler. Zero leaves a setting at its default.
+/// Settings of the kernel's CPU scheduler. Zero leaves a setting at its default.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct CpuScheduling {
     /// The weight against other containers of the node; the default is 1,024.
     pub shares: u32,
     /// The period of the quota, in microseconds.
     pub period: u32,
-    /// Processor time per period, in microseconds.
+    /// CPU time per period, in microseconds.
     pub quota: u32,
     /// The period of real-time scheduling, in microseconds.
     pub realtime_period: u32,
-    /// Real-time processor time per period, in microseconds.
+    /// Real-time CPU time per period, in microseconds.
     pub realtime_runtime: u32,
 }
 

@@ -1,6 +1,6 @@
-//! Work that runs to completion: how much of it there is, what is borne on the way, and the fact that a part of it is done.
+//! Jobs: services that run to completion, their retry limits, and the results of their slots.
 //!
-//! How a job is worked off is no part of its revision: to work it off more slowly is no reason to do it again.
+//! Job settings are not part of the revision, so changing the parallelism, for example, does not run the job again.
 
 use alloc::string::String;
 
@@ -11,28 +11,28 @@ use crate::hlc::Hlc;
 use crate::id::NodeId;
 use crate::time::{Duration, Wall};
 
-/// How a job is worked off.
+/// The settings of a job.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Job {
-    /// How many slots there are, each to be finished once. Of a global job one on each node, whatever this says.
+    /// The number of slots, each of which must finish once. A global job ignores this and has one slot per node.
     pub completions: u32,
-    /// Slots that may be under way at a time; 0 means all.
+    /// Most slots that run at the same time; 0 means all.
     pub parallelism: u32,
-    /// So often a slot that failed is run again before it has failed for good.
+    /// How often a failed slot is retried before it fails permanently.
     pub backoff_limit: u32,
-    /// A slot that is not done so long after its first start, restarts included, has failed for good.
+    /// A slot fails permanently if it has not finished this long after its first start, restarts included.
     pub timeout: Option<Duration>,
-    /// The stamp of the deploy that asked for this revision: what older claims finished counts no more. Set by the node that
-    /// takes the deploy.
+    /// The stamp of the deploy that introduced this revision. Results of older claims do not count. The node that
+    /// accepts the deploy sets it.
     #[serde(default)]
     pub since: Hlc,
-    /// The stamp of the deploy that asked for it once more after it had failed: failures under older claims count no more.
+    /// The stamp of the deploy that retried the job after it had failed. Failures of older claims do not count.
     #[serde(default)]
     pub again: Hlc,
 }
 
 impl Job {
-    /// True if an end under this claim counts.
+    /// True if a result under a claim with this epoch counts for the current deploy.
     #[must_use]
     pub const fn counts(&self, epoch: Epoch, succeeded: bool) -> bool {
         epoch.0 >= self.since.0 && (succeeded || epoch.0 >= self.again.0)
@@ -41,29 +41,29 @@ impl Job {
 
 impl Default for Job {
     fn default() -> Self {
-        // The limit is the one of Kubernetes.
+        // The backoff limit is the default of Kubernetes.
         Self { completions: 1, parallelism: 0, backoff_limit: 6, timeout: None, since: Hlc(0), again: Hlc(0) }
     }
 }
 
-/// How a service's replicas come and go.
+/// The kind of a service: its [`Mode`] without the settings.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum ServiceKind {
-    /// So many, for ever.
+    /// Keeps a fixed number of replicas running.
     #[default]
     Service,
-    /// One on each node.
+    /// Keeps one replica running on each node.
     Global,
-    /// Run to completion.
+    /// Runs to completion.
     Job,
-    /// Run to completion on each node.
+    /// Runs to completion on each node.
     GlobalJob,
-    /// Run to completion again and again.
+    /// Runs to completion on a schedule.
     Cron,
 }
 
 impl ServiceKind {
-    /// The word in rows and names.
+    /// The name of the kind in tables and names.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -77,7 +77,7 @@ impl ServiceKind {
 }
 
 impl Mode {
-    /// Its kind.
+    /// The kind of service that this mode describes.
     #[must_use]
     pub const fn kind(&self) -> ServiceKind {
         match self {
@@ -89,7 +89,7 @@ impl Mode {
         }
     }
 
-    /// How its work is worked off, if it runs to completion.
+    /// The job settings, if the service runs to completion.
     #[must_use]
     pub const fn job(&self) -> Option<&Job> {
         match self {
@@ -98,7 +98,7 @@ impl Mode {
         }
     }
 
-    /// The same, to be changed.
+    /// A mutable reference to the job settings, if the service runs to completion.
     pub const fn job_mut(&mut self) -> Option<&mut Job> {
         match self {
             Self::Job(job) | Self::GlobalJob(job) | Self::Cron(Cron { job, .. }) => Some(job),
@@ -106,7 +106,7 @@ impl Mode {
         }
     }
 
-    /// When its work is due, if it is done again and again.
+    /// The schedule, if the service is a cron job.
     #[must_use]
     pub const fn cron(&self) -> Option<&Cron> {
         match self {
@@ -115,13 +115,13 @@ impl Mode {
         }
     }
 
-    /// True if its slots are nodes.
+    /// True if the service has one slot per node.
     #[must_use]
     pub const fn is_global(&self) -> bool {
         matches!(self, Self::Global | Self::GlobalJob(_))
     }
 
-    /// The number of its slots, of each run if it has those; none where these are nodes.
+    /// The number of slots (per run, for a cron job). `None` for global modes.
     #[must_use]
     pub const fn count(&self) -> Option<u32> {
         match self {
@@ -132,7 +132,7 @@ impl Mode {
         }
     }
 
-    /// The same with so many slots; none where these are nodes.
+    /// A copy with `count` slots. `None` for global modes.
     #[must_use]
     pub const fn with_count(self, count: u32) -> Option<Self> {
         match self {
@@ -143,7 +143,7 @@ impl Mode {
         }
     }
 
-    /// True if it has this slot.
+    /// True if the slot exists in this mode.
     #[must_use]
     pub const fn has(&self, slot: Slot) -> bool {
         match (self, slot) {
@@ -159,26 +159,27 @@ impl Mode {
     }
 }
 
-/// The value of a slot's end: it is finished, and is not run again. Whoever ran it says so, and it outlives that node.
+/// The result of a job's slot. A finished slot does not run again. The node that ran it writes the record, which
+/// outlives that node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Finish {
-    /// Which.
+pub struct SlotResult {
+    /// The finished replica.
     pub replica: ReplicaKey,
-    /// At which revision.
+    /// The revision that ran.
     pub revision: RevisionId,
-    /// Under which claim. Below the job's `since` it was an earlier deploy's.
+    /// The epoch of the claim. An epoch below the job's `since` belongs to an earlier deploy.
     pub epoch: Epoch,
-    /// True if it did what it should; else it has failed for good.
+    /// True if the slot succeeded, false if it failed permanently.
     pub succeeded: bool,
-    /// Where.
+    /// The node that ran it.
     pub node: NodeId,
     /// The exit code, if there was one.
     pub code: Option<i32>,
-    /// How it ended, for people.
+    /// The outcome, as text for people.
     pub detail: String,
     /// When it was claimed.
     pub began: Wall,
-    /// When it ended.
+    /// When it finished.
     pub at: Wall,
 }
 
@@ -188,7 +189,7 @@ mod tests {
     use crate::model::Calendar;
 
     #[test]
-    fn slots_are_numbers_or_nodes_or_runs() {
+    fn each_mode_has_only_its_own_kind_of_slot() {
         let job = Job { completions: 2, ..Job::default() };
         let node = Slot::Node(NodeId([1; 16]));
         for (mode, has) in [

@@ -1,4 +1,4 @@
-//! Addresses of hosts: which ones a node has, which ones a service's ports ask for, and who holds a port.
+//! Host addresses: those that a node has and those that a service's ports request. Also the holder of a taken port.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -20,7 +20,7 @@ pub struct HostAddresses {
 }
 
 impl HostAddresses {
-    /// Addresses in one list of a header. A guess: a home server with a few Docker networks has ten.
+    /// Most addresses in one list of a header. A guess: a home server with a few Docker networks has ten.
     pub const MAX: usize = 64;
 }
 
@@ -46,7 +46,7 @@ impl HostIps {
         self.by_port.get(port).map_or(&[], Vec::as_slice)
     }
 
-    /// The addresses of a port that listens on these alone; none if it listens on its node's own address in any case.
+    /// The addresses of a port that listens only on specific addresses. `None` if it names none or names a wildcard.
     #[must_use]
     pub fn exclusive(&self, port: &str) -> Option<&[IpAddr]> {
         Some(self.of(port)).filter(|ips| !ips.is_empty() && !ips.iter().any(IpAddr::is_unspecified))

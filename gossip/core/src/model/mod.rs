@@ -1,8 +1,8 @@
-//! The words of the design as plain data: what a cluster should run, what it runs, and who is in it.
+//! The domain model as plain data: what a cluster should run, what it does run, and which nodes belong to it.
 //!
-//! No behaviour beyond validation and ordering. These types are what records carry as payload (through
-//! [`codec`](crate::wire::codec)), so a change of any of them is a change of format: golden bytes guard them.
-//! `docs/src/design/versions.md` says how to add a field.
+//! These types have no behaviour beyond validation and ordering. Records carry them as payloads (through
+//! [`codec`](crate::wire::codec)), so changing one changes the format. Golden-bytes tests guard them.
+//! `docs/src/design/versions.md` explains how to add a field.
 
 mod allocation;
 mod container;
@@ -33,16 +33,17 @@ mod wave;
 
 pub use allocation::{AllocId, Allocation, Endpoint, Epoch, Phase, PublishedPort, Reach, Refusal, RefusalReason};
 pub use container::{ContainerFile, ContainerOption, Content, HostDevice, Logging, Ulimit};
-pub use cron::{Calendar, Cron, Missed, Overlap, ZoneName};
-pub use dependency::{Dependency, Until};
+pub use cron::{Calendar, Cron, MissedPolicy, Overlap, ZoneName};
+pub use dependency::{Dependency, StartCondition};
 pub use device::{
-    DeviceGroup, DeviceHold, DeviceRequest, Further, Held, MAX_DEVICES, Relieved, Supply, WHOLE, device_kind,
+    DeviceGroup, DeviceHold, DeviceRequest, ExtraCapacity, ExtraReservation, ExtraResources, MAX_DEVICES,
+    RebalanceSource, WHOLE_DEVICE, device_kind,
 };
 pub use engine::{BlockIo, CpuScheduling, EngineDevices, Hook};
-pub use job::{Finish, Job, ServiceKind};
+pub use job::{Job, ServiceKind, SlotResult};
 pub use listening::{HostAddresses, HostIps, PortHolder};
-pub use name::{Asker, NameError, NodeName, ReplicaKey, ServiceKey, ServiceName, Slot, StackName};
-pub use naming::Naming;
+pub use name::{NameError, NodeName, ReplicaKey, Requester, ServiceKey, ServiceName, Slot, StackName};
+pub use naming::DnsPolicy;
 pub use network::{
     AddressClaim, Attachment, EndpointMode, NetworkName, NetworkRef, NodeNetwork, PoolChoice, ServiceNetworks,
     SubnetClaim, TunnelInfo, TunnelKind,
@@ -50,13 +51,13 @@ pub use network::{
 pub use node::{CertificateInfo, DriverKind, Flaps, NodeHeader, Platform};
 pub use orders::{Drain, NodeOrders, Taint, TaintEffect, Toleration};
 pub use origin::Origin;
-pub use peer::{Peer, Shared, VolumesFrom};
-pub use placing::{Affinity, Placing, Preemptible, Skew, Strategy};
+pub use peer::{Peer, SharedPart, VolumesFrom};
+pub use placing::{Affinity, PlacementRules, Preemptible, Skew, Strategy};
 pub use ports::PortRange;
 pub use registry::RegistryLogin;
 pub use resources::Resources;
 pub use rollout::{
-    Canary, Failure, FailureAction, MAX_KEPT, Promotion, Rollout, RolloutPolicy, UpdateOrder, UpdatePolicy,
+    Canary, Failure, FailureAction, MAX_KEPT_REVISIONS, Promotion, Rollout, RolloutPolicy, UpdateOrder, UpdatePolicy,
 };
 pub use roster::{Removal, RemovalKind, RosterEntry, Token, TokenId};
 pub use service::{
@@ -66,4 +67,4 @@ pub use service::{
 pub use shipment::{EntryKind, FileBytes, FileTree, Purpose, Shipment, TreeEntry};
 pub use volume::{Home, HostPath, Mount, MountSource, Volume, VolumeName};
 pub use voters::{Accepted, Ballot, MAX_VOTERS, Promised, VoterList};
-pub use wave::{Outcome, Share, Verdict, Wave, Waves};
+pub use wave::{Outcome, Verdict, Wave, WaveSize, Waves};

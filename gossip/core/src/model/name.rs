@@ -1,4 +1,4 @@
-//! Names of stacks, services, nodes and replicas, validated once when they enter.
+//! Names of stacks, services, nodes and replicas. Each is validated once, when it is created.
 
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -11,14 +11,14 @@ use serde::{Deserialize, Serialize};
 use crate::id::NodeId;
 use crate::limits::MAX_NAME;
 
-/// Why a text is no name. The remedy is in the message.
+/// Why a text is not a valid name. The message states the rule.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum NameError {
     /// Empty.
     Empty,
     /// Longer than [`MAX_NAME`].
     TooLong,
-    /// Holds something other than letters, digits, `-`, `_` and `.`, or begins with one of the signs.
+    /// Has a character other than letters, digits, `-`, `_` and `.`, or does not start with a letter or digit.
     BadCharacter,
 }
 
@@ -54,7 +54,7 @@ macro_rules! name {
         #[derive(Clone, Eq, Serialize, Deserialize)]
         pub struct $type(Arc<str>);
 
-        // Most names that are compared are copies of one, which share their text.
+        // Most compared names are clones that share their text, so compare the pointers first.
         impl PartialEq for $type {
             fn eq(&self, other: &Self) -> bool {
                 Arc::ptr_eq(&self.0, &other.0) || self.0 == other.0
@@ -80,7 +80,7 @@ macro_rules! name {
         }
 
         impl $type {
-            /// Checks and takes a name.
+            /// Validates a text and creates a name from it.
             ///
             /// # Errors
             /// [`NameError`] says what is wrong with the text.
@@ -88,7 +88,7 @@ macro_rules! name {
                 check(text).map(|()| Self(Arc::from(text)))
             }
 
-            /// The text.
+            /// The name as text.
             #[must_use]
             pub fn as_str(&self) -> &str {
                 &self.0
@@ -110,38 +110,38 @@ macro_rules! name {
 }
 
 name! {
-    /// A stack: what one Compose project deploys, and the only namespace there is.
+    /// The name of a stack. A stack is one deployed Compose project, and the only kind of namespace.
     StackName
 }
 name! {
-    /// A service inside its stack.
+    /// The name of a service within its stack.
     ServiceName
 }
 name! {
-    /// What people call a node.
+    /// The human-readable name of a node.
     NodeName
 }
 
-/// Who asked for a write, as its node knew them: a user of its host, or a token. Empty where nobody did but the node itself.
+/// The user or token that requested a write, as the writing node knew them. Empty for a node's own writes.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
-pub struct Asker(Arc<str>);
+pub struct Requester(Arc<str>);
 
-impl Asker {
-    /// The text, cut to [`MAX_NAME`] characters; what a terminal would not show becomes `?`.
+impl Requester {
+    /// Truncates the text to [`MAX_NAME`] characters and replaces control characters and whitespace with `?`.
     #[must_use]
     pub fn new(text: &str) -> Self {
         let shown = |c: char| if c.is_control() || c.is_whitespace() { '?' } else { c };
         Self(text.chars().take(MAX_NAME).map(shown).collect::<String>().into())
     }
 
-    /// The text.
+    /// The requester as text.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }
 }
 
-impl fmt::Debug for Asker {
+impl fmt::Debug for Requester {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
@@ -157,7 +157,7 @@ pub struct ServiceKey {
 }
 
 impl ServiceKey {
-    /// Comes before all services of a stack in order, and names none.
+    /// A key that sorts before all services of a stack and names none of them. Use it as a range bound.
     #[must_use]
     pub fn before_all(stack: &StackName) -> Self {
         Self { stack: stack.clone(), service: ServiceName(Arc::from("")) }
@@ -176,7 +176,7 @@ impl fmt::Debug for ServiceKey {
     }
 }
 
-/// Which replica of its service.
+/// Identifies a replica within its service.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub enum Slot {
     /// A replicated service's number, from 1.
@@ -232,8 +232,8 @@ mod tests {
     }
 
     #[test]
-    fn who_asked_fits_a_line() {
-        assert_eq!(Asker::new("ann\u{1b}[31m b\n").as_str(), "ann?[31m?b?");
-        assert_eq!(Asker::new(&"é".repeat(100)).as_str().chars().count(), MAX_NAME);
+    fn requester_is_sanitized_and_truncated() {
+        assert_eq!(Requester::new("ann\u{1b}[31m b\n").as_str(), "ann?[31m?b?");
+        assert_eq!(Requester::new(&"é".repeat(100)).as_str().chars().count(), MAX_NAME);
     }
 }

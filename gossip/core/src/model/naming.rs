@@ -1,22 +1,23 @@
-//! What a specification says of the answers to its service's names.
+//! The DNS settings of a service.
 
 use serde::{Deserialize, Serialize};
 
-/// What a specification says of the answers to its service's names.
+/// The DNS settings of a service.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Naming {
-    /// For how many seconds a client may keep an answer: the TTL of the service's records.
+pub struct DnsPolicy {
+    /// The TTL of the service's DNS records, in seconds.
     pub ttl: u32,
 }
 
-impl Naming {
-    /// The longest TTL that a deploy may ask for, in seconds. What stops runs on for those who still have its address; with the 2 s at
-    /// most until the last node answers without it, that is a minute for each step of a deploy or a drain.
+impl DnsPolicy {
+    /// The longest TTL that a deploy may request, in seconds. A stopping replica keeps running for clients that have
+    /// cached its address. Nodes need up to 2 s more to drop it from their answers, so each step of a deploy or drain
+    /// takes at most a minute.
     pub const MAX_TTL: u32 = 58;
 }
 
-impl Default for Naming {
-    /// What changes within a second must be asked again within a second.
+impl Default for DnsPolicy {
+    /// The default TTL is one second, because answers can change within a second.
     fn default() -> Self {
         Self { ttl: 1 }
     }

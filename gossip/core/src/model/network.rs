@@ -76,7 +76,7 @@ pub struct Attachment {
     pub aliases: Vec<String>,
     /// `ipv4_address`: one more stable address of the service, for the members of this network only.
     pub fixed_address: Option<Ipv4Addr>,
-    /// `internal: true`: this network gives no way out.
+    /// `internal: true`: this network has no route to the outside.
     pub is_internal: bool,
 }
 
@@ -168,6 +168,6 @@ pub struct AddressClaim {
     pub since: Wall,
     /// True if the service's last deploy knew no service network. Its published port numbers then work at the address.
     pub has_port_aliases: bool,
-    /// When the service was found to be gone. The address rests for a day from then.
+    /// When the service was found to be removed. The address is not reused for a day from then.
     pub freed: Option<Wall>,
 }

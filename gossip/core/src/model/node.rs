@@ -1,4 +1,4 @@
-//! A node's header: what it says of itself.
+//! A node's header: the record in which a node describes itself.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -6,11 +6,11 @@ use core::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
-use super::{AllocId, Epoch, HostAddresses, NodeName, NodeNetwork, Resources, Supply};
-use crate::few::Few;
+use super::{AllocId, Epoch, ExtraCapacity, HostAddresses, NodeName, NodeNetwork, Resources};
+use crate::small_map::SmallMap;
 use crate::time::Wall;
 
-/// What runs an allocation.
+/// The driver that runs an allocation.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub enum DriverKind {
     /// Processes of the host.
@@ -19,67 +19,67 @@ pub enum DriverKind {
     Docker,
 }
 
-/// Operating system and processor, in Go's words, as Docker users write them (`linux`, `amd64`).
+/// Operating system and CPU architecture, with the names that Go and Docker use (`linux`, `amd64`).
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Platform {
     /// Operating system.
     pub os: String,
-    /// Processor architecture.
+    /// CPU architecture.
     pub arch: String,
 }
 
-/// What a node says of its certificate, so that others know how far a change of authority has come.
+/// The state of a node's certificate. Other nodes use it to follow the progress of a CA rotation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct CertificateInfo {
-    /// The newest authority that it holds, by its serial number.
+    /// The serial number of the newest CA that the node has.
     pub holds: u64,
-    /// The authority by which the certificate is that it shows.
+    /// The serial number of the CA that signed the certificate that the node presents.
     pub shows: u64,
-    /// Until when that one is good.
+    /// When that certificate expires.
     pub until: Wall,
 }
 
-/// How often a node was lost of late while its flock was not: it stood still, was cut off, or its agent or host crashed.
+/// A node's recent outages while the rest of the cluster kept running: stalls, partitions, agent or host crashes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Flaps {
-    /// How often.
+    /// The number of outages.
     pub count: u32,
-    /// When it was back the last time, by its own clock.
+    /// When the node last came back, by its own clock.
     pub last: Wall,
 }
 
 /// The payload of a node's header record. Written only by that node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NodeHeader {
-    /// What people call it.
+    /// The node's name.
     pub name: NodeName,
-    /// Where its port can be reached now.
+    /// The current addresses of its gossip port.
     pub addresses: Vec<SocketAddr>,
-    /// Where its workloads' ports can be reached.
+    /// The address at which its workloads' ports are reachable.
     pub service_address: IpAddr,
-    /// Labels, `zone` among them.
-    pub labels: Few<String, String>,
-    /// What its allocations may reserve in sum.
+    /// Labels, including `zone`.
+    pub labels: SmallMap<String, String>,
+    /// The total CPU and memory that its allocations may reserve.
     pub allocatable: Resources,
-    /// Drivers that answer.
+    /// The drivers that are available.
     pub drivers: Vec<DriverKind>,
-    /// Where it runs.
+    /// The host's operating system and architecture.
     pub platform: Platform,
     /// The agent's version.
     pub version: String,
-    /// Its certificate.
+    /// The state of its certificate.
     pub certificate: CertificateInfo,
     /// The allocations that this boot adopted. Once a peer holds the header and all of these at this generation, the
     /// records of older generations are void.
     pub adopted: Vec<AllocId>,
-    /// What its allocations may reserve besides.
-    pub supply: Supply,
-    /// The epoch at which the node joined, while it still takes its share of the replicas that ran before. A restarted agent
-    /// continues from it.
+    /// The pids, disk space and devices that its allocations may reserve.
+    pub supply: ExtraCapacity,
+    /// The epoch at which the node joined. It is set while the node still takes over replicas to rebalance the cluster.
+    /// A restarted agent continues from it.
     pub rebalancing_since: Option<Epoch>,
     /// An address of the other family than `service_address`, at which its workloads' ports can be reached too.
     pub second_address: Option<IpAddr>,
-    /// How often it was lost recently. Placement avoids a node that is lost again and again.
+    /// Its recent outages. Placement avoids a node that fails repeatedly.
     pub flaps: Flaps,
     /// The addresses of its host. An agent of an earlier version reports none.
     pub host_addresses: HostAddresses,
@@ -95,14 +95,14 @@ impl NodeHeader {
             name,
             addresses: Vec::new(),
             service_address: Ipv4Addr::UNSPECIFIED.into(),
-            labels: Few::default(),
+            labels: SmallMap::default(),
             allocatable: Resources::default(),
             drivers: Vec::new(),
             platform: Platform { os: String::new(), arch: String::new() },
             version: String::new(),
             certificate: CertificateInfo::default(),
             adopted: Vec::new(),
-            supply: Supply::default(),
+            supply: ExtraCapacity::default(),
             rebalancing_since: None,
             second_address: None,
             flaps: Flaps::default(),

@@ -1,4 +1,4 @@
-//! What operators order of a node: that it gets no new work, or none at all, which labels it has, and what keeps work off it.
+//! The settings that operators apply to a node: cordon, drain, labels and taints.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -9,58 +9,58 @@ use serde::{Deserialize, Serialize};
 
 use crate::time::{Duration, Wall};
 
-/// The value of a node's register of orders. Written by any node; none is the same as all empty.
+/// The operator settings of one node. Any node may write them. A missing register equals the default value.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct NodeOrders {
-    /// Nothing new comes; what runs there stays.
+    /// The node gets no new replicas, but keeps those that it runs.
     pub cordoned: bool,
-    /// What runs there goes elsewhere, and nothing new comes.
+    /// The node's replicas move elsewhere, and it gets no new ones.
     pub drain: Option<Drain>,
-    /// Labels, which stand over those that its agent was started with.
+    /// Labels that override those that the agent was started with.
     pub labels: BTreeMap<String, String>,
-    /// What keeps work off that does not tolerate it, in order of key and effect.
+    /// Taints, sorted by key and effect. They repel replicas that do not tolerate them.
     pub taints: Vec<Taint>,
 }
 
-/// An order to move everything elsewhere.
+/// A request to move all replicas off a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Drain {
-    /// Since when, by the clock of the node that took the order.
+    /// When the drain started, by the clock of the node that accepted the request.
     pub since: Wall,
-    /// After this time what is still there stops, though it fits nowhere else; none: it waits for as long as it takes.
+    /// After this duration the remaining replicas stop, even if they fit nowhere else. `None` waits indefinitely.
     pub deadline: Option<Duration>,
 }
 
 impl Drain {
-    /// When what is still there stops; none: never.
+    /// When the remaining replicas stop. `None` if the drain has no deadline.
     #[must_use]
     pub fn until(&self) -> Option<Wall> {
         self.deadline.map(|deadline| self.since.plus(deadline))
     }
 }
 
-/// Something about a node that keeps work off it.
+/// A mark on a node that repels replicas that do not tolerate it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct Taint {
-    /// What, as operators call it.
+    /// The name that the operator chose.
     pub key: String,
-    /// What it does.
+    /// The effect on replicas.
     pub effect: TaintEffect,
-    /// Which of its kind; may be empty.
+    /// An optional qualifier of the key; may be empty.
     pub value: String,
 }
 
-/// What a taint does.
+/// The effect of a taint on replicas that do not tolerate it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub enum TaintEffect {
-    /// Nothing new comes.
+    /// The node gets no new replicas.
     NoSchedule,
-    /// What runs there stops as well.
+    /// The node gets no new replicas, and its running ones stop.
     NoExecute,
 }
 
 impl TaintEffect {
-    /// The word in files, on the command line and in rows.
+    /// The name of the effect in files, on the command line and in tables.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -69,9 +69,9 @@ impl TaintEffect {
         }
     }
 
-    /// The effect of this word, or of the one that Kubernetes has for it.
+    /// Parses the name of an effect. Also accepts the Kubernetes spelling.
     #[must_use]
-    pub fn named(word: &str) -> Option<Self> {
+    pub fn parse(word: &str) -> Option<Self> {
         match word {
             "no-schedule" | "NoSchedule" => Some(Self::NoSchedule),
             "no-execute" | "NoExecute" => Some(Self::NoExecute),
@@ -87,10 +87,10 @@ impl fmt::Display for Taint {
     }
 }
 
-/// The parts of `KEY[=VALUE][:EFFECT]`; none if the effect is none, or a part is empty.
-fn parts(text: &str) -> Option<(&str, Option<&str>, Option<TaintEffect>)> {
+/// Splits `KEY[=VALUE][:EFFECT]`. Returns `None` if the effect is unknown or a part is empty.
+fn split_taint(text: &str) -> Option<(&str, Option<&str>, Option<TaintEffect>)> {
     let (rest, effect) = match text.rsplit_once(':') {
-        Some((rest, effect)) => (rest, Some(TaintEffect::named(effect)?)),
+        Some((rest, effect)) => (rest, Some(TaintEffect::parse(effect)?)),
         None => (text, None),
     };
     let (key, value) = rest.split_once('=').map_or((rest, None), |(key, value)| (key, Some(value)));
@@ -98,35 +98,35 @@ fn parts(text: &str) -> Option<(&str, Option<&str>, Option<TaintEffect>)> {
 }
 
 impl Taint {
-    /// Reads `KEY[=VALUE][:EFFECT]`; without an effect nothing new comes.
+    /// Parses `KEY[=VALUE][:EFFECT]`. The default effect is `no-schedule`.
     #[must_use]
-    pub fn read(text: &str) -> Option<Self> {
-        let (key, value, effect) = parts(text)?;
+    pub fn parse(text: &str) -> Option<Self> {
+        let (key, value, effect) = split_taint(text)?;
         let effect = effect.unwrap_or(TaintEffect::NoSchedule);
         Some(Self { key: key.into(), effect, value: value.unwrap_or_default().into() })
     }
 }
 
-/// A taint that a specification puts up with.
+/// A pattern of taints that a service tolerates.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub struct Toleration {
-    /// Which; none: all of them.
+    /// The taint's key. `None` matches any key.
     pub key: Option<String>,
-    /// With which value; none: with any.
+    /// The taint's value. `None` matches any value.
     pub value: Option<String>,
-    /// With which effect; none: with any.
+    /// The taint's effect. `None` matches any effect.
     pub effect: Option<TaintEffect>,
 }
 
 impl Toleration {
-    /// Reads `KEY[=VALUE][:EFFECT]`, where what is left out may be anything; `*` is any key.
+    /// Parses `KEY[=VALUE][:EFFECT]`. An omitted part matches anything, and `*` matches any key.
     #[must_use]
-    pub fn read(text: &str) -> Option<Self> {
-        let (key, value, effect) = parts(text)?;
+    pub fn parse(text: &str) -> Option<Self> {
+        let (key, value, effect) = split_taint(text)?;
         Some(Self { key: (key != "*").then(|| key.into()), value: value.map(Into::into), effect })
     }
 
-    /// True if a taint does not matter to whoever tolerates this.
+    /// True if this toleration matches the taint.
     #[must_use]
     pub fn covers(&self, taint: &Taint) -> bool {
         self.key.as_ref().is_none_or(|key| *key == taint.key)
@@ -138,14 +138,18 @@ impl Toleration {
 static NONE: NodeOrders = NodeOrders { cordoned: false, drain: None, labels: BTreeMap::new(), taints: Vec::new() };
 
 impl NodeOrders {
-    /// No orders.
+    /// The settings of a node that has no cordon, drain, labels or taints.
     #[must_use]
     pub fn none() -> &'static Self {
         &NONE
     }
 
-    /// The first taint with one of these effects that nothing here covers.
-    pub fn taint_against<'a>(&'a self, tolerations: &[Toleration], only: Option<TaintEffect>) -> Option<&'a Taint> {
+    /// Finds the first taint that none of the tolerations covers. With `only`, it considers only taints of that effect.
+    pub fn find_untolerated_taint<'a>(
+        &'a self,
+        tolerations: &[Toleration],
+        only: Option<TaintEffect>,
+    ) -> Option<&'a Taint> {
         let matters = |taint: &&Taint| only.is_none_or(|effect| taint.effect == effect);
         self.taints.iter().filter(matters).find(|taint| !tolerations.iter().any(|toleration| toleration.covers(taint)))
     }
@@ -156,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_toleration_covers_what_it_does_not_narrow() {
+    fn toleration_covers_taint_if_all_given_parts_match() {
         let taint = Taint { key: "gpu".into(), value: "broken".into(), effect: TaintEffect::NoExecute };
         let toleration = |key: Option<&str>, value: Option<&str>, effect| Toleration {
             key: key.map(Into::into),
@@ -180,29 +184,29 @@ mod tests {
     }
 
     #[test]
-    fn taints_are_read_as_they_are_written() {
+    fn taints_and_tolerations_parse_and_display() {
         for (text, written) in [
             ("gpu", "gpu:no-schedule"),
             ("gpu=old:NoExecute", "gpu=old:no-execute"),
             ("a.b/c:no-schedule", "a.b/c:no-schedule"),
         ] {
-            assert_eq!(Taint::read(text).map(|taint| alloc::format!("{taint}")).as_deref(), Some(written));
+            assert_eq!(Taint::parse(text).map(|taint| alloc::format!("{taint}")).as_deref(), Some(written));
         }
         let all = Toleration { key: None, value: None, effect: Some(TaintEffect::NoExecute) };
-        assert_eq!(Toleration::read("*:no-execute"), Some(all));
+        assert_eq!(Toleration::parse("*:no-execute"), Some(all));
         for not in ["", "=x", "a=", "a:", "a:often", ":no-execute"] {
-            assert_eq!((Taint::read(not), Toleration::read(not)), (None, None), "{not}");
+            assert_eq!((Taint::parse(not), Toleration::parse(not)), (None, None), "{not}");
         }
     }
 
     #[test]
-    fn a_taint_matters_by_its_effect() {
+    fn untolerated_taints_are_filtered_by_effect() {
         let taint = |key: &str, effect| Taint { key: key.into(), value: String::new(), effect };
         let orders = NodeOrders {
             taints: Vec::from([taint("a", TaintEffect::NoSchedule), taint("b", TaintEffect::NoExecute)]),
             ..NodeOrders::default()
         };
-        let key = |only| orders.taint_against(&[], only).map(|taint| taint.key.as_str());
+        let key = |only| orders.find_untolerated_taint(&[], only).map(|taint| taint.key.as_str());
         assert_eq!((key(None), key(Some(TaintEffect::NoExecute))), (Some("a"), Some("b")));
         assert_eq!(alloc::format!("{}", orders.taints[0]), "a:no-schedule");
     }

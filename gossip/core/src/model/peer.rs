@@ -26,7 +26,7 @@ pub struct VolumesFrom {
 
 /// The part of a peer that a container uses.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Shared {
+pub enum SharedPart {
     /// A namespace, which ends with the peer's current run.
     Namespace,
     /// Volumes, which last as long as the peer's allocation.
@@ -35,16 +35,16 @@ pub enum Shared {
 
 impl Workload {
     /// The services whose containers this workload uses. A service appears once for each use.
-    pub fn peers(&self) -> impl Iterator<Item = (&ServiceName, Shared)> {
+    pub fn peers(&self) -> impl Iterator<Item = (&ServiceName, SharedPart)> {
         let peers = self.options().iter().flat_map(|option| {
             let (namespace, volumes) = match option {
                 ContainerOption::NetworkOf(peer) | ContainerOption::PidOf(peer) | ContainerOption::IpcOf(peer) => {
-                    (Some((peer, Shared::Namespace)), &[][..])
+                    (Some((peer, SharedPart::Namespace)), &[][..])
                 }
                 ContainerOption::VolumesFrom(sources) => (None, sources.as_slice()),
                 _ => (None, &[][..]),
             };
-            namespace.into_iter().chain(volumes.iter().map(|source| (&source.peer, Shared::Volumes)))
+            namespace.into_iter().chain(volumes.iter().map(|source| (&source.peer, SharedPart::Volumes)))
         });
         peers.filter_map(|(peer, shared)| match peer {
             Peer::Service(service) => Some((service, shared)),

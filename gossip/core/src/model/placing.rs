@@ -1,26 +1,26 @@
-//! What a specification says of where its replicas should be, beyond constraints that a node meets by itself.
+//! The placement rules of a service, other than constraints on a single node.
 
 use alloc::string::String;
 use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
-use super::{DeviceRequest, Further, ServiceKey, ServiceName, StackName, Toleration};
+use super::{DeviceRequest, ExtraResources, ServiceKey, ServiceName, StackName, Toleration};
 
-/// What the best of the candidates is.
+/// How placement ranks the candidate nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum Strategy {
-    /// Replicas of one service apart, then packed so that little is left in pieces.
+    /// Keeps the replicas of a service apart, then packs nodes to minimize fragmentation.
     #[default]
     Apart,
-    /// Replicas of one service apart, then where most is left.
+    /// Keeps the replicas of a service apart, then prefers the node with the most free resources.
     Spread,
-    /// Packed, whatever else of the service is there.
+    /// Packs nodes, regardless of where the service's other replicas are.
     Binpack,
 }
 
 impl Strategy {
-    /// The word in files and rows.
+    /// The name of the strategy in files and tables.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -31,52 +31,52 @@ impl Strategy {
     }
 }
 
-/// Replicas near to, or far from, those of a service.
+/// An affinity or anti-affinity to the replicas of a service.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Affinity {
-    /// In which stack it is; none: in the same.
+    /// The stack of the target service. `None` means the same stack.
     pub stack: Option<StackName>,
-    /// Of which service; its own name means its other replicas.
+    /// The target service. A service's own name refers to its other replicas.
     pub service: ServiceName,
-    /// What two nodes must share to count as one place: a label, or nothing for the node itself.
+    /// The topology label: nodes with the same value count as one place. With `None`, each node is its own place.
     pub label: Option<String>,
-    /// True: away from them.
+    /// True for an anti-affinity.
     pub anti: bool,
-    /// How much it counts among the candidates; none: it must hold.
+    /// The weight of a preference when candidates are ranked. `None` makes the rule mandatory.
     pub weight: Option<u32>,
 }
 
 impl Affinity {
-    /// The service that is meant where a service of this stack says so.
+    /// The target service, for an affinity of a service in the stack `own`.
     #[must_use]
-    pub fn meant(&self, own: &StackName) -> ServiceKey {
+    pub fn target(&self, own: &StackName) -> ServiceKey {
         ServiceKey { stack: self.stack.clone().unwrap_or_else(|| own.clone()), service: self.service.clone() }
     }
 }
 
-/// How unevenly a service may lie over the values of a label.
+/// Limits how unevenly a service's replicas may be spread over the values of a label.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Skew {
-    /// Which label.
+    /// The node label.
     pub label: String,
-    /// So many replicas more than in the emptiest value.
+    /// The most replicas by which one value may exceed the value with the fewest.
     pub most: u32,
 }
 
-/// Who may end a replica to have its room, where nothing else has any.
+/// Which replicas may preempt this one when no node has room for them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum Preemptible {
-    /// Whatever has a higher priority.
+    /// Any replica of higher priority.
     #[default]
     ByHigher,
-    /// What has a higher priority, and at least this one.
+    /// A replica of higher priority whose priority is at least this value.
     From(i32),
-    /// Nothing.
+    /// No replica.
     Never,
 }
 
 impl Preemptible {
-    /// True if a priority that is higher than its own is high enough.
+    /// True if a replica of this priority may preempt. The caller has checked that the priority is the higher one.
     #[must_use]
     pub const fn by(self, priority: i32) -> bool {
         match self {
@@ -89,20 +89,20 @@ impl Preemptible {
 
 /// The placement rules of a specification.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Placing {
-    /// What it reserves besides cpu and memory.
-    pub further: Further,
-    /// Devices.
+pub struct PlacementRules {
+    /// The pids and disk space that a replica reserves.
+    pub further: ExtraResources,
+    /// The devices that a replica requests.
     pub devices: Vec<DeviceRequest>,
-    /// Which candidate is best.
+    /// How candidate nodes are ranked.
     pub strategy: Strategy,
-    /// Labels over whose values to spread, the first counts most.
+    /// Labels over whose values the replicas are spread, most important first.
     pub spread: Vec<String>,
-    /// Replicas on one node.
+    /// Most replicas on one node.
     pub max_per_node: Option<u32>,
-    /// Near and far.
+    /// Affinities and anti-affinities.
     pub affinities: Vec<Affinity>,
-    /// Limits of unevenness.
+    /// Limits on uneven spread.
     pub skews: Vec<Skew>,
     /// Taints that do not keep a replica off a node.
     pub tolerations: Vec<Toleration>,

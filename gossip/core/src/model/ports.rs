@@ -4,25 +4,25 @@ use serde::{Deserialize, Serialize};
 
 use super::ServiceSpec;
 
-/// Numbers on the host of which the node chooses one for a port.
+/// A range of host ports from which the node chooses one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct PortRange {
-    /// For which of the specification's ports.
+    /// The index of the port in the specification's `ports`.
     pub port: u32,
     /// The lowest number.
     pub first: u16,
-    /// The highest.
+    /// The highest number.
     pub last: u16,
 }
 
 impl PortRange {
-    /// How many numbers there are.
+    /// The number of ports in the range.
     #[must_use]
     pub fn len(&self) -> u32 {
         u32::from(self.last.saturating_sub(self.first)) + 1
     }
 
-    /// Never: a range has at least one number.
+    /// Always false: a range has at least one port.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         false

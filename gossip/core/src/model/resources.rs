@@ -1,4 +1,4 @@
-//! Amounts of what a node has and a replica reserves.
+//! Amounts of CPU and memory that a node has or a replica reserves.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,7 +14,7 @@ pub struct Resources {
 impl Resources {
     /// The default reservation of a service that states none: 100 thousandths of a CPU and 64 MiB.
     ///
-    /// Nine of ten real Compose files state nothing; without a default, packing has nothing to work with.
+    /// Nine of ten real Compose files state no reservation. Without a default, packing would have no input.
     pub const DEFAULT_REQUEST: Self = Self { cpu_milli: 100, memory_bytes: 64 << 20 };
 }
 

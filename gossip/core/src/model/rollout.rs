@@ -1,6 +1,7 @@
-//! How a service gets from one revision to the next: what its author ordered, what was kept to go back to, and what failed.
+//! Rollouts: how a service moves from one revision to the next, which revisions are kept for rollback, and which
+//! replicas failed.
 //!
-//! None of it is part of a revision: to update more carefully is no new version of what runs.
+//! Rollout settings are not part of the revision, so changing them does not replace any replica.
 
 use alloc::string::String;
 
@@ -11,21 +12,21 @@ use crate::hlc::Hlc;
 use crate::id::NodeId;
 use crate::time::{Duration, Wall};
 
-/// Revisions of a service that are kept besides the one that is wanted.
-pub const MAX_KEPT: usize = 10;
+/// The number of revisions of a service that are kept in addition to the desired one.
+pub const MAX_KEPT_REVISIONS: usize = 10;
 
-/// Which of the two goes first in a slot.
+/// The order in which a slot's old replica stops and its new replica starts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum UpdateOrder {
-    /// The old one ends, then the new one starts in its room.
+    /// The old replica stops, then the new one starts with the freed resources.
     #[default]
     StopFirst,
-    /// The new one is ready somewhere, then the old one ends.
+    /// The new replica becomes ready on some node, then the old one stops.
     StartFirst,
 }
 
 impl UpdateOrder {
-    /// The word in files and rows.
+    /// The name of the order in files and tables.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -38,19 +39,19 @@ impl UpdateOrder {
 /// What to do once too many replicas failed at the new revision.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum FailureAction {
-    /// Nothing is held to have failed for good: each slot is tried again until it is ready, and the next waits for it.
+    /// No failure is final. Each slot is retried until it is ready, and the next slot waits for it.
     #[default]
     Retry,
-    /// No further slot has its turn.
+    /// No further slot is updated.
     Pause,
-    /// A slot that failed holds nobody up.
+    /// A failed slot does not block the others.
     Continue,
-    /// Everything goes back to what it was before.
+    /// The service rolls back to the previous revision.
     Rollback,
 }
 
 impl FailureAction {
-    /// The word in files and rows.
+    /// The name of the action in files and tables.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -62,20 +63,20 @@ impl FailureAction {
     }
 }
 
-/// How slots go over, one after another.
+/// How a rollout updates the slots of a service.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct UpdatePolicy {
-    /// Slots under way at a time; 0 means all.
+    /// Most slots that are updated at the same time; 0 means all.
     pub parallelism: u32,
-    /// Between a slot's end and the next one's turn.
+    /// The pause between finishing one slot and starting the next.
     pub delay: Duration,
-    /// Which goes first.
+    /// Whether the old replica stops before the new one starts.
     pub order: UpdateOrder,
-    /// A replica that ends or turns unhealthy within this time of its first ready counts as failed.
+    /// A replica counts as failed if it exits or turns unhealthy within this time of first becoming ready.
     pub monitor: Duration,
-    /// Failed slots in a million of all that are borne.
+    /// The tolerated fraction of failed slots, in parts per million.
     pub max_failure_ppm: u32,
-    /// What to do beyond that.
+    /// The action when more slots fail.
     pub on_failure: FailureAction,
 }
 
@@ -92,70 +93,70 @@ impl Default for UpdatePolicy {
     }
 }
 
-/// When the slots beyond the canaries may follow.
+/// When the remaining slots may follow the canaries.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Promotion {
-    /// Once somebody says so.
+    /// When an operator promotes the rollout.
     ByHand,
     /// Once all canaries have been ready for this time.
     ByHealth(Duration),
 }
 
-/// Slots that go first, alone.
+/// The canaries of a rollout: slots that are updated before all others.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Canary {
-    /// How many, from the lowest.
+    /// The number of canaries. They are the lowest slots.
     pub count: u32,
-    /// What ends the wait for them.
+    /// When the remaining slots follow.
     pub promotion: Promotion,
 }
 
-/// What a file says of the ways from one revision to the next.
+/// The rollout settings of a service, from its Compose file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct RolloutPolicy {
-    /// Forward.
+    /// The policy for updates.
     pub update: UpdatePolicy,
-    /// Back.
+    /// The policy for rollbacks.
     pub rollback: UpdatePolicy,
-    /// Who goes first.
+    /// The canaries, if any.
     pub canary: Option<Canary>,
 }
 
-/// The value of a service's rollout register: the way to its wanted revision, and what people said about it since.
+/// The value of a service's rollout register: the rollout to the desired revision, and the operator's later commands.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Rollout {
-    /// How.
+    /// The rollout settings.
     pub policy: RolloutPolicy,
-    /// To which revision. What follows means nothing for any other.
+    /// The target revision. The fields below apply only to this revision.
     pub of: RevisionId,
-    /// From which, if one was in force.
+    /// The revision that was in force before, if any.
     pub from: Option<RevisionId>,
-    /// Which attempt it is: failures of earlier ones count no more.
+    /// Identifies the attempt. Failures of earlier attempts do not count.
     pub attempt: Hlc,
-    /// No further slot has its turn.
+    /// True if no further slot is updated.
     pub paused: bool,
-    /// The canaries were found good.
+    /// True if the canaries were promoted.
     pub promoted: bool,
-    /// It is a way back that somebody asked for.
+    /// True if this is a rollback that an operator requested.
     pub undo: bool,
 }
 
-/// The value of a failure's register: a replica failed at the revision to which a rollout leads. Nobody takes it back; a new
-/// attempt makes it void.
+/// The value of a failure register: a replica failed at the target revision of a rollout. No node retracts a failure; a
+/// new attempt makes it void.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Failure {
-    /// In which attempt.
+    /// The attempt of the rollout.
     pub attempt: Hlc,
-    /// Which.
+    /// The failed replica.
     pub replica: ReplicaKey,
-    /// At which revision.
+    /// The revision that failed.
     pub revision: RevisionId,
-    /// Where it failed.
+    /// The node on which it failed.
     pub node: NodeId,
-    /// How.
+    /// The cause, as text for people.
     pub reason: String,
-    /// When.
+    /// When it failed.
     pub at: Wall,
-    /// How many nodes there were then, if the slot is a node's own; 0: whoever says this did not know.
+    /// For a slot of a global service, the number of nodes at that time. 0 if the writer did not know it.
     pub among: u64,
 }

@@ -1,4 +1,4 @@
-//! Who belongs: admissions, removals, and the tokens that lead to admissions.
+//! The roster: admissions, removals and join tokens.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -17,47 +17,47 @@ pub struct TokenId(pub u64);
 /// The payload of a roster record: a node was admitted. Grow-only; removal always wins.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RosterEntry {
-    /// Who.
+    /// The admitted node.
     pub node: NodeId,
-    /// Under which name.
+    /// Its name at admission.
     pub name: NodeName,
     /// Its certificate, DER.
     pub certificate: Vec<u8>,
     /// Its static X25519 key for sealed packets.
     pub seal_key: [u8; 32],
-    /// Where it was at admission.
+    /// Its addresses at admission.
     pub addresses: Vec<SocketAddr>,
-    /// By whom; none for the first node.
+    /// The node that admitted it; `None` for the first node.
     pub admitted_by: Option<NodeId>,
-    /// By which token; none for the first node.
+    /// The join token that it used; `None` for the first node.
     pub token: Option<TokenId>,
-    /// When.
+    /// When it was admitted.
     pub at: Wall,
 }
 
-/// How a node ceased to belong.
+/// How a node left the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub enum RemovalKind {
-    /// It left by itself.
+    /// It left voluntarily.
     Left,
     /// It was down too long; its key may be admitted again.
     Forgotten,
-    /// It was removed for good.
+    /// It was removed permanently.
     Revoked,
 }
 
 /// The payload of a removal record.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Removal {
-    /// Who.
+    /// The removed node.
     pub node: NodeId,
-    /// How.
+    /// How it left.
     pub kind: RemovalKind,
-    /// By whom.
+    /// The node that wrote the removal.
     pub by: NodeId,
-    /// When.
+    /// When it was removed.
     pub at: Wall,
-    /// The token by which it had been admitted: the removal voids the admission, and the use stays used.
+    /// The join token that admitted it. The removal voids the admission, but the use still counts against the token.
     pub token: Option<TokenId>,
 }
 
@@ -70,12 +70,12 @@ pub struct Token {
     pub secret_hash: [u8; 32],
     /// The node that issued it.
     pub issuer: NodeId,
-    /// What it is for, in its maker's words.
+    /// A description from the token's creator.
     pub label: String,
-    /// When made.
+    /// When it was created.
     pub created: Wall,
-    /// Not good from then on.
+    /// When it expires.
     pub expires: Wall,
-    /// How many nodes it may admit; none means as many as there are.
+    /// How many nodes it may admit. `None` means unlimited.
     pub uses: Option<u32>,
 }

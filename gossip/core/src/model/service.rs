@@ -1,4 +1,4 @@
-//! What should run: a service's specification, and the manifest that makes a deploy one thing.
+//! Desired state: a service's specification, and the manifest that makes the deploy of a stack atomic.
 
 use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
@@ -8,13 +8,13 @@ use core::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ContainerOption, Cron, Dependency, HostIps, Job, Naming, Placing, PortRange, Resources, ServiceName,
+    ContainerOption, Cron, Dependency, DnsPolicy, HostIps, Job, PlacementRules, PortRange, Resources, ServiceName,
     ServiceNetworks,
 };
 use crate::hlc::Hlc;
 use crate::time::Duration;
 
-/// A revision: the hash of a specification's canonical bytes. Scaling makes no new revision.
+/// A revision: the hash of a specification's canonical bytes. Scaling does not change it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct RevisionId(pub u64);
 
@@ -39,65 +39,65 @@ impl fmt::Debug for RevisionId {
     }
 }
 
-/// The value of a service's register: how many, and of what.
+/// The value of a service's register.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Service {
-    /// How many replicas, where.
+    /// The number and kind of its slots.
     pub mode: Mode,
-    /// What each replica is; its hash is the revision.
+    /// The specification of each replica. Its hash is the revision.
     pub spec: ServiceSpec,
 }
 
 /// How many replicas a service has.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Mode {
-    /// So many, numbered from 1.
+    /// This many replicas, numbered from 1.
     Replicated(u32),
-    /// One on each node that its constraints allow.
+    /// One replica on each node that the constraints allow.
     Global,
-    /// Work to be done: numbered slots, each of which is run until it is finished.
+    /// A job with numbered slots. Each slot runs until it has finished.
     Job(Job),
-    /// Work to be done once on each node that its constraints allow.
+    /// A job that runs once on each node that the constraints allow.
     GlobalJob(Job),
-    /// Work to be done again and again by the calendar. A version that does not know this cannot read the specification, and
-    /// runs nothing of it.
+    /// A job that runs on a schedule. A build that does not know this variant cannot read the specification and does
+    /// not run the service.
     Cron(Cron),
 }
 
-/// What one replica is. Everything here is part of the revision.
+/// The specification of one replica. Every field is part of the revision.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ServiceSpec {
-    /// What to run.
+    /// The process or container to run.
     pub workload: Workload,
     /// Environment set by the author, before dunlin's own variables.
     pub environment: BTreeMap<String, String>,
     /// Ports it listens on.
     pub ports: Vec<PortSpec>,
-    /// How to tell that it is well; none means: running is ready.
+    /// The health check. Without one, a running replica is ready.
     pub health: Option<HealthCheck>,
-    /// What to do when it ends.
+    /// What to do when it exits.
     pub restart: RestartPolicy,
     /// How to stop it.
     pub stop: StopPolicy,
-    /// What it reserves on its node.
+    /// The CPU and memory that it reserves on its node.
     pub reservation: Resources,
-    /// Upper bounds for the driver to enforce; zero in a field means none.
+    /// Limits that the driver enforces. Zero in a field means unlimited.
     pub limits: Resources,
     /// Where it may run.
     pub constraints: Vec<Constraint>,
-    /// Higher goes first.
+    /// Replicas of higher priority are placed first.
     pub priority: i32,
-    /// Which of two equal claims stays after a partition.
+    /// Which of two competing claims survives after a partition.
     pub prefer: Prefer,
     /// Placement rules beyond `constraints`.
-    pub placing: Placing,
+    pub placing: PlacementRules,
     /// The most processes and threads of a replica; zero means no limit.
     pub pids_limit: u64,
-    /// The author stated the reserved cpu, although it equals the default. Nodes do not learn another amount.
+    /// The author stated the reserved CPU, although it equals the default. Nodes do not learn another amount.
     pub firm_cpu: bool,
     /// The author stated the reserved memory, although it equals the default. Nodes do not learn another amount.
     pub firm_memory: bool,
-    /// Ports whose number the node chooses from a range of the author's.
+    /// Ports whose number the node chooses from a given range.
     pub port_ranges: Vec<PortRange>,
     /// Ports that are open to their own host only, as indexes into `ports`.
     pub local_ports: Vec<u32>,
@@ -106,7 +106,7 @@ pub struct ServiceSpec {
     /// Labels of its containers. DNS queries can select instances by them.
     pub labels: BTreeMap<String, String>,
     /// Settings of its DNS records.
-    pub naming: Naming,
+    pub naming: DnsPolicy,
     /// Services of the same stack that start first, in order of name.
     pub depends_on: Vec<Dependency>,
     /// When an operator last restarted all replicas, in milliseconds since 1970; 0 if nobody did.
@@ -116,8 +116,8 @@ pub struct ServiceSpec {
 }
 
 impl ServiceSpec {
-    /// What runs, and nothing else said of it: everywhere, always again, with the default request. What a test, a bench or a
-    /// simulated service wants otherwise it says itself; what a Compose file leaves unsaid is decided where that is read.
+    /// A specification with only a workload: no constraints, unlimited restarts and the default reservation. Tests,
+    /// benchmarks and simulated services use it as a base. The Compose parser has its own defaults.
     #[must_use]
     pub fn bare(workload: Workload) -> Self {
         Self {
@@ -137,7 +137,7 @@ impl ServiceSpec {
             constraints: Vec::new(),
             priority: 0,
             prefer: Prefer::Ready,
-            placing: Placing::default(),
+            placing: PlacementRules::default(),
             pids_limit: 0,
             firm_cpu: false,
             firm_memory: false,
@@ -145,7 +145,7 @@ impl ServiceSpec {
             local_ports: Vec::new(),
             host_ips: HostIps::default(),
             labels: BTreeMap::new(),
-            naming: Naming::default(),
+            naming: DnsPolicy::default(),
             depends_on: Vec::new(),
             restarted_ms: 0,
             networks: ServiceNetworks::default(),
@@ -153,7 +153,7 @@ impl ServiceSpec {
     }
 }
 
-/// What runs a replica.
+/// The kind of workload that a replica runs.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Workload {
     /// A process of the host.
@@ -163,28 +163,28 @@ pub enum Workload {
 }
 
 impl Workload {
-    /// A process of this program, without arguments, in its allocation's own directory.
+    /// A process that runs this program without arguments, in its allocation's own directory.
     #[must_use]
     pub fn program(name: &str) -> Self {
         Self::Exec(Exec { argv: Vec::from([name.to_string()]), working_dir: None, user: None })
     }
 }
 
-/// A process: never a shell unless the author wrote one.
+/// A host process. It is executed directly, without an implicit shell.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Exec {
     /// Program and arguments, at least one element.
     pub argv: Vec<String>,
     /// Working directory; none means the allocation's own directory.
     pub working_dir: Option<String>,
-    /// As whom it runs, `USER[:GROUP]`: names are those of its node. None means as the agent does.
+    /// The user to run as, `USER[:GROUP]`. Names are resolved on the node. `None` means the agent's user.
     pub user: Option<String>,
 }
 
 /// A container image and how to start it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Image {
-    /// Reference as written.
+    /// The image reference, as written.
     pub image: String,
     /// Replaces the image's entry point.
     pub entrypoint: Option<Vec<String>>,
@@ -192,7 +192,7 @@ pub struct Image {
     pub command: Option<Vec<String>>,
     /// Replaces the image's working directory.
     pub working_dir: Option<String>,
-    /// What else is said of its container.
+    /// All other options of the container.
     pub options: Vec<ContainerOption>,
 }
 
@@ -219,35 +219,35 @@ impl Protocol {
 /// A port that a replica listens on.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct PortSpec {
-    /// Name in SRV and in `PORT_<name>`; by default the target's number as text, or `http` when nothing else is known.
+    /// The name in SRV records and in `PORT_<name>`. The default is the target's number, or `http` without a target.
     pub name: String,
-    /// Inside the workload; none for an exec service that takes whatever `PORT` says.
+    /// The number inside the workload. `None` for an exec service that listens on `$PORT`.
     pub target: Option<u16>,
-    /// On the host; none means that the node chooses. A fixed one is a placement constraint.
+    /// The number on the host. With `None` the node chooses. A fixed number constrains placement.
     pub published: Option<u16>,
     /// Protocol.
     pub protocol: Protocol,
 }
 
 impl PortSpec {
-    /// The variable that tells a workload its port of this name: `PORT_` and the name, with `_` for what a shell would
-    /// not accept.
+    /// The environment variable that passes a port to the workload: `PORT_` and the port's name. Characters that a
+    /// shell would reject become `_`.
     #[must_use]
     pub fn variable(name: &str) -> String {
         "PORT_".chars().chain(name.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '_' })).collect()
     }
 }
 
-/// How to tell that a replica is well.
+/// The health check of a replica.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct HealthCheck {
-    /// What to try. The first probe comes at once.
+    /// The probe to run. The first one runs immediately after the start.
     pub probe: Probe,
     /// Time between two probes.
     pub interval: Duration,
-    /// How long one may take.
+    /// The timeout of one probe.
     pub timeout: Duration,
-    /// Failures in a row that make it unhealthy.
+    /// The number of consecutive failures that make the replica unhealthy.
     pub retries: u32,
     /// Failures in this time after the start do not count.
     pub start_period: Duration,
@@ -256,9 +256,9 @@ pub struct HealthCheck {
 /// One kind of health probe.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Probe {
-    /// Runs a program; exit code 0 is well.
+    /// Runs a program. Exit code 0 passes.
     Command(Vec<String>),
-    /// GET of a path on a named port; 200 to 399 is well.
+    /// Sends an HTTP GET to a named port. Status 200 to 399 passes.
     Http {
         /// Name of a port of this service.
         port: String,
@@ -272,10 +272,10 @@ pub enum Probe {
     },
 }
 
-/// When to start an ended replica again.
+/// When a replica is restarted after it exits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum RestartCondition {
-    /// Never: its end is final.
+    /// Never.
     None,
     /// Only after a failure.
     OnFailure,
@@ -283,39 +283,41 @@ pub enum RestartCondition {
     Any,
 }
 
-/// What to do when a replica ends.
+/// What to do when a replica exits.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RestartPolicy {
-    /// When.
+    /// Which exits cause a restart.
     pub condition: RestartCondition,
-    /// Wait before the second and later attempts; the first restart of a replica that ran well is immediate.
+    /// The delay before the second and later attempts. The first restart after a successful run is immediate.
     pub delay: Duration,
-    /// Attempts on one node within `window` before it withdraws and refuses; none means for ever.
+    /// Most attempts on one node within `window`. The node then withdraws its claim and refuses the replica. `None`
+    /// means unlimited.
     pub max_attempts: Option<u32>,
-    /// A run of this length counts as success and forgets earlier attempts.
+    /// A run of this length counts as a success and resets the number of attempts.
     pub window: Duration,
 }
 
 /// How to stop a replica.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct StopPolicy {
-    /// Signal by name, `SIGTERM` unless said otherwise.
+    /// The name of the stop signal. The default is `SIGTERM`.
     pub signal: String,
     /// Time until SIGKILL.
     pub grace: Duration,
 }
 
-/// Which of two equally good claims stays.
+/// Decides which of two competing claims of a replica survives. Claims are ordered by epoch, then by node id.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Prefer {
-    /// Unstated: a claim that was ready once beats one that was not; then the higher order.
+    /// The default. A claim that has been ready beats one that has not; otherwise the higher claim wins.
     Ready,
-    /// The higher order regardless; makes the epoch a fencing token.
+    /// The higher claim always wins. This makes the epoch a fencing token.
     New,
-    /// Like `Ready`, then the lower order.
+    /// A claim that has been ready beats one that has not; otherwise the lower claim wins.
     Old,
-    /// The higher order regardless, and none runs without grants of more than half of the voters
-    /// ([`VoterList`](super::VoterList)). A version that does not know this cannot read the specification, and runs nothing of it.
+    /// The higher claim always wins, and a replica runs only with grants from a majority of the voters
+    /// ([`VoterList`](super::VoterList)). A build that does not know this variant cannot read the specification and
+    /// does not run the service.
     Majority,
 }
 
@@ -324,28 +326,28 @@ pub enum Prefer {
 pub struct Constraint {
     /// `node.labels.X`, `node.hostname`, `node.id`, `node.platform.os` or `node.platform.arch`.
     pub attribute: String,
-    /// How it is compared.
+    /// The comparison operator.
     pub op: ConstraintOp,
-    /// With what.
+    /// The value to compare the attribute with.
     pub value: String,
 }
 
-/// How a constraint compares.
+/// The comparison operator of a constraint.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ConstraintOp {
     /// `==`
     Equal,
     /// `!=`
     NotEqual,
-    /// `=~`: a regular expression finds something in it.
+    /// `=~`: the regular expression matches a part of the attribute.
     Matches,
     /// `!~`
     MatchesNot,
-    /// `in`: it is one of the words, which commas part.
+    /// `in`: the attribute is one of the comma-separated words.
     In,
     /// `not in`
     NotIn,
-    /// `version <`: it is a version, and a lower one.
+    /// `version <`: the attribute is a version, and lower than the value.
     Below,
     /// `version <=`
     AtMost,
@@ -356,7 +358,7 @@ pub enum ConstraintOp {
 }
 
 impl ConstraintOp {
-    /// As it is written between attribute and value.
+    /// The operator as written between attribute and value.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -380,14 +382,15 @@ impl fmt::Display for Constraint {
     }
 }
 
-/// The value of a stack's register: what a deploy consists of.
+/// The value of a stack's register: the list of records that make up a deploy.
 ///
-/// A node acts on a manifest once it holds each named service's record with this stamp or a later one. Of concurrent ones
-/// that of the newest deploy is in force: what changes one service writes the manifest as well, so that the stack outlives a
-/// concurrent removal, but says nothing of what else belongs to it.
+/// A node acts on a manifest once it has each listed service's record with the listed stamp or a later one. Among
+/// concurrent manifests, the one with the newest `deployed` is in force. A change to a single service also writes the
+/// manifest, so that the stack survives a concurrent removal. Such a write does not decide which other services belong
+/// to the stack.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct StackManifest {
-    /// The stamp of the deploy that said what belongs to the stack.
+    /// The stamp of the deploy that defined the stack's set of services.
     pub deployed: Hlc,
     /// Each service and the stamp of the batch that wrote its record.
     pub services: BTreeMap<ServiceName, Hlc>,

@@ -1,4 +1,4 @@
-//! Files and folders that lay beside a Compose file and travel to the nodes inside a service's specification.
+//! Local files and folders of a Compose project that are shipped to the nodes inside a service's specification.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -113,7 +113,7 @@ impl FileTree {
 }
 
 impl Workload {
-    /// The files and folders that travel with a container.
+    /// The files and folders that are shipped with a container.
     #[must_use]
     pub fn shipments(&self) -> &[Shipment] {
         let Self::Docker(image) = self else { return &[] };

@@ -1,8 +1,9 @@
-//! Volumes: what a container has at paths of its own, and where the data of those is that outlive it.
+//! Volumes: the mounts of a container, and the node that holds the data of a named volume.
 //!
-//! Two things are said of a named volume. To the engine: mount it ([`Mount`]). To placement: be where its data is, which is a
-//! constraint like others ([`Constraint::on_data`]). What an engine finds on every node (a file server's folder) has no such
-//! constraint, and what the simulator runs has no engine.
+//! A specification refers to a named volume twice. A [`Mount`] tells the engine to mount it. An ordinary constraint
+//! ([`Constraint::on_volume`]) tells placement to choose the node that has the data. A volume that is available on
+//! every node, such as a file server's folder, has only the mount. Simulated workloads have no engine, so they have
+//! only the constraint.
 
 use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
@@ -16,23 +17,25 @@ use crate::hlc::Hlc;
 use crate::id::NodeId;
 use crate::limits::MAX_FOLDER;
 
-/// Before a volume's name in the attribute of a constraint.
+/// The prefix of a volume's name in the attribute of a constraint.
 const DATA_OF: &str = "volume.";
 
-/// A named volume, as engines call it. No name that is valid for them begins with `_`: in a specification that stands for one of
-/// its own stack, whose name comes first. A name that begins with `/` is a folder of a host, which has a home as a volume does.
+/// The name of a volume in the engine.
+///
+/// No valid engine name starts with `_`, so a specification uses that prefix for a volume of its own stack; the stack's
+/// name is prepended. A name that starts with `/` is a host folder, which has a home like a volume.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct VolumeName(pub String);
 
 impl VolumeName {
-    /// The volume that is meant where a service of this stack says so.
+    /// Resolves a volume name in the specification of a service of this stack.
     #[must_use]
-    pub fn meant(text: &str, stack: &StackName) -> Self {
+    pub fn resolve(text: &str, stack: &StackName) -> Self {
         let stack = if text.starts_with('_') { stack.as_str() } else { "" };
         Self(alloc::format!("{stack}{text}"))
     }
 
-    /// True for a name that engines take, and for an absolute path that fits into the key of a record.
+    /// True for a name that engines accept, and for an absolute path that fits into the key of a record.
     #[must_use]
     pub fn is_valid(&self) -> bool {
         let is_name = self.0.starts_with(|c: char| c.is_ascii_alphanumeric())
@@ -40,9 +43,9 @@ impl VolumeName {
         (is_name || self.is_folder()) && self.0.len() <= MAX_FOLDER
     }
 
-    /// The name as messages have it: `volume shop_data`, or a folder's path alone.
+    /// Formats the name for messages: `volume shop_data`, or just the path of a folder.
     #[must_use]
-    pub fn described(&self) -> String {
+    pub fn describe(&self) -> String {
         if self.is_folder() { self.0.clone() } else { alloc::format!("volume {self}") }
     }
 
@@ -59,19 +62,21 @@ impl fmt::Display for VolumeName {
     }
 }
 
-/// The value of a volume's register: the node that has its data. Of several that were written at the same time the
-/// least is in force: one with data, and of these the first, with which most was done.
+/// The value of a volume's register: the node that holds its data.
+///
+/// Among concurrent values the least is in force. A home with data beats a vacant one. Next the earliest wins, because
+/// it has seen the most use.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Home {
-    /// Since when.
+    /// When the node became the home.
     pub since: Hlc,
-    /// Who.
+    /// The node that holds the data.
     pub node: NodeId,
-    /// The stack that made it; none: it was there before. The services that mount it may be gone.
+    /// The stack that created the volume; `None` if it already existed. The services that mount it may be gone.
     pub stack: Option<StackName>,
-    /// Nothing that mounts it has started there yet, so that no data would be lost with it.
+    /// True while no replica that mounts the volume has started there, so there is no data to lose.
     pub vacant: bool,
-    /// What that node was called then. Once it does not belong any more, nothing else tells.
+    /// The node's name at that time. After the node has left the cluster, no other record has its name.
     pub name: Option<NodeName>,
 }
 
@@ -89,14 +94,14 @@ impl PartialOrd for Home {
 }
 
 impl Constraint {
-    /// Where the data of a volume is, or anywhere as long as there is none.
+    /// The constraint that a replica runs on a volume's home, or on any node while the volume has no home.
     #[must_use]
-    pub fn on_data(volume: &str) -> Self {
+    pub fn on_volume(volume: &str) -> Self {
         let attribute = alloc::format!("{DATA_OF}{volume}");
         Self { attribute, op: ConstraintOp::Equal, value: "here".to_string() }
     }
 
-    /// The volume whose data has to be there, as the specification calls it.
+    /// The volume whose home this constraint requires, as the specification names it.
     #[must_use]
     pub fn data(&self) -> Option<&str> {
         self.attribute.strip_prefix(DATA_OF)
@@ -104,22 +109,22 @@ impl Constraint {
 }
 
 impl ServiceSpec {
-    /// The volumes whose data has to be where its replicas are, if it is one of this stack.
+    /// The volumes on whose home the replicas must run, for a service of this stack.
     pub fn data<'a>(&'a self, stack: &'a StackName) -> impl Iterator<Item = VolumeName> {
-        self.constraints.iter().filter_map(Constraint::data).map(move |volume| VolumeName::meant(volume, stack))
+        self.constraints.iter().filter_map(Constraint::data).map(move |volume| VolumeName::resolve(volume, stack))
     }
 
     /// The mounted volumes that somebody else creates.
     pub fn external_volumes<'a>(&'a self, stack: &'a StackName) -> impl Iterator<Item = VolumeName> {
         self.workload.mounts().iter().filter_map(|mount| match &mount.source {
             MountSource::Volume(Volume { name: Some(name), external: true, .. }) => {
-                Some(VolumeName::meant(name, stack))
+                Some(VolumeName::resolve(name, stack))
             }
             MountSource::Host(_) | MountSource::Volume(_) | MountSource::Memory { .. } => None,
         })
     }
 
-    /// The home of a volume that nobody had before one of its replicas, if it is one of this stack.
+    /// Builds the first home of a volume, for a replica of this service that `node` claims.
     #[must_use]
     pub fn home(&self, stack: &StackName, volume: &VolumeName, since: Hlc, node: NodeId) -> Home {
         let is_made = !self.external_volumes(stack).any(|external| external == *volume);
@@ -129,7 +134,7 @@ impl ServiceSpec {
 }
 
 impl Workload {
-    /// What a container has at paths of its own.
+    /// The mounts of a container. A process has none.
     #[must_use]
     pub fn mounts(&self) -> &[Mount] {
         let Self::Docker(image) = self else { return &[] };
@@ -140,7 +145,7 @@ impl Workload {
         mounts.unwrap_or_default()
     }
 
-    /// The mounts of a container, to be changed in place.
+    /// The mounts of a container, as a mutable slice.
     pub fn mounts_mut(&mut self) -> &mut [Mount] {
         let Self::Docker(image) = self else { return &mut [] };
         let mounts = image.options.iter_mut().find_map(|option| match option {
@@ -151,29 +156,29 @@ impl Workload {
     }
 }
 
-/// Something that a container has at a path of its own.
+/// One mount of a container.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Mount {
-    /// The path.
+    /// The path in the container.
     pub target: String,
-    /// Nothing can be written there.
+    /// True if the mount is read-only.
     pub read_only: bool,
-    /// What it has there.
+    /// The mounted host path, volume or memory.
     pub source: MountSource,
 }
 
-/// What a container has at a path.
+/// The source of a mount.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum MountSource {
     /// A file or folder of its host.
     Host(HostPath),
     /// A volume.
     Volume(Volume),
-    /// Memory: so many bytes, with these permissions. Zero leaves either to the engine.
+    /// An in-memory file system. Zero in a field selects the engine's default.
     Memory {
-        /// At most.
+        /// The size limit.
         bytes: u64,
-        /// As chmod(2) has them.
+        /// The permissions, as in chmod(2).
         mode: u32,
     },
 }
@@ -181,28 +186,28 @@ pub enum MountSource {
 /// A file or folder of a host.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct HostPath {
-    /// Where.
+    /// The path on the host.
     pub path: String,
-    /// A folder is made of it where it is missing. Else a host without it does not start the container.
+    /// True if a missing path is created as a folder. Otherwise a host without the path does not start the container.
     pub create: bool,
-    /// Whether mounts on one side are seen on the other, in the words of mount(8); empty: the engine's own choice.
+    /// The mount propagation, as in mount(8). Empty selects the engine's default.
     pub propagation: String,
-    /// `z` or `Z`: it gets a label of SELinux by which containers, or this one alone, may use it; empty: it keeps its own.
+    /// SELinux relabelling: `z` shares the path among containers, `Z` restricts it to this one. Empty keeps its label.
     pub relabel: String,
 }
 
 /// A volume of an engine.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Volume {
-    /// What it is called, as [`VolumeName::meant`] reads it; none: it goes with its container.
+    /// The name, which [`VolumeName::resolve`] resolves. `None` for an anonymous volume, removed with its container.
     pub name: Option<String>,
-    /// Somebody else makes it. A host without it does not start the container.
+    /// True if the volume is created outside dunlin. A host without it does not start the container.
     pub external: bool,
-    /// What the image has at the path is not copied into a new one.
+    /// True if the image's files at the mount path are not copied into a new volume.
     pub no_copy: bool,
-    /// Who keeps it; none: the engine itself.
+    /// The volume driver. `None` means the engine's own.
     pub driver: Option<String>,
-    /// What is said to the driver when it is made.
+    /// The options that the driver gets when it creates the volume.
     pub options: BTreeMap<String, String>,
     /// Its labels.
     pub labels: BTreeMap<String, String>,

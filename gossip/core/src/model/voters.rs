@@ -1,5 +1,4 @@
-//! Who votes about replicas of which one at most may run, and what a voter has accepted and promised about who
-//! shall vote next.
+//! The voters that grant majority leases, and the Paxos state with which they agree on the next list of voters.
 
 use alloc::vec::Vec;
 
@@ -7,57 +6,58 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::{Generation, NodeId};
 
-/// More voters make a majority no safer, only slower.
+/// Most voters in a list. More would make a majority slower but no safer.
 pub const MAX_VOTERS: usize = 7;
 
-/// The voters, as one version of the list says. Each version adds or removes one node of the version before, so that
-/// majorities of the two always share a voter.
+/// One version of the list of voters. Each version adds or removes one node, so majorities of two consecutive versions
+/// always share a voter.
 ///
-/// Of several lists the greatest is in force: the newest, and of two that [began anew](Self::anew) in one millisecond the
-/// same one everywhere.
+/// Among several lists the greatest is in force, which is the newest. If two lists were [reset](Self::reset) in the
+/// same millisecond, all nodes pick the same one.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct VoterList {
-    /// Grows by one with each change; the first is 1, or far above all that were before it ([`VoterList::anew`]).
+    /// Increases by one with each change. It starts at 1, or far above all earlier versions after a
+    /// [`VoterList::reset`].
     pub version: u64,
-    /// Who votes, in order of node id.
+    /// The voters, sorted by node id.
     pub voters: Vec<NodeId>,
-    /// Who voted before.
+    /// The voters of the previous version.
     pub previous: Vec<NodeId>,
 }
 
 impl VoterList {
-    /// The list with which a cluster begins.
+    /// The list with which a cluster starts.
     #[must_use]
     pub fn first(node: NodeId) -> Self {
         Self { version: 1, voters: Vec::from([node]), previous: Vec::new() }
     }
 
-    /// The list with which voters begin anew, since too few of the old ones are left to decide on the next. Its version
-    /// is the moment in milliseconds, to which no count of changes comes.
+    /// Starts over with a single voter, because too few of the old voters are left to decide on the next list. The
+    /// version is the current time in milliseconds, which no count of changes reaches.
     #[must_use]
-    pub fn anew(node: NodeId, version: u64) -> Self {
+    pub fn reset(node: NodeId, version: u64) -> Self {
         Self { version, ..Self::first(node) }
     }
 
-    /// True for a list that [`VoterList::anew`] made: nobody may know under which lists there were grants before.
+    /// True for a list from [`VoterList::reset`]. It may be unknown under which lists earlier leases were granted.
     #[must_use]
-    pub fn is_anew(&self) -> bool {
+    pub fn is_reset(&self) -> bool {
         self.version > 1 && self.previous.is_empty()
     }
 
-    /// Of whom a majority decides on the next list: the voters, but for one who has just made their number even. So two
-    /// are lost no sooner than the one before was, and four no sooner than three.
+    /// The nodes of which a majority decides on the next list: the voters, except one whose addition has just made
+    /// their number even. So two voters lose their quorum no sooner than one did, and four no sooner than three.
     ///
-    /// Any two majorities of these share a voter. Each shares one with every majority of this list, by which earlier
-    /// builds decide; and with every majority of the list before, so that nobody gets a lease under that one any more
-    /// once a majority of these knows this list.
+    /// Any two majorities of the deciders share a voter. Each also shares a voter with every majority of this list, by
+    /// which earlier builds decide, and with every majority of the previous list. So no node gets a lease under the
+    /// previous list once a majority of the deciders knows this one.
     #[must_use]
     pub fn deciders(&self) -> &[NodeId] {
         let has_grown = self.voters.len() == self.previous.len() + 1;
         if has_grown && self.voters.len().is_multiple_of(2) { &self.previous } else { &self.voters }
     }
 
-    /// The list after it, with one more voter, or with one less if that one votes already.
+    /// Builds the next version. It adds the node, or removes it if it is a voter already.
     #[must_use]
     pub fn toggled(&self, node: NodeId) -> Self {
         let mut voters = self.voters.clone();
@@ -68,15 +68,15 @@ impl VoterList {
         Self { version: self.version + 1, voters, previous: self.voters.clone() }
     }
 
-    /// How many of so many voters are a majority.
+    /// The size of a majority of this many voters.
     #[must_use]
     pub const fn majority(voters: usize) -> usize {
         voters / 2 + 1
     }
 
-    /// True for what [`VoterList::toggled`], [`VoterList::first`] and [`VoterList::anew`] can make.
+    /// True for a list that [`VoterList::toggled`], [`VoterList::first`] or [`VoterList::reset`] can produce.
     #[must_use]
-    pub fn is_sound(&self) -> bool {
+    pub fn is_valid(&self) -> bool {
         let is_in = |list: &[NodeId], node: &NodeId| list.binary_search(node).is_ok();
         let more = self.voters.iter().filter(|node| !is_in(&self.previous, node)).count();
         let fewer = self.previous.iter().filter(|node| !is_in(&self.voters, node)).count();
@@ -89,32 +89,32 @@ impl VoterList {
     }
 }
 
-/// A number under which something is asked of voters: of two the higher counts. No two requests have one number, not even of two
-/// boots of one node.
+/// The ballot of a request to voters. The higher of two ballots wins. Ballots are unique, even across the boots of one
+/// node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct Ballot {
-    /// Grows with each request.
+    /// Increases with each request.
     pub number: u64,
-    /// Who asks.
+    /// The requesting node.
     pub node: NodeId,
-    /// In which boot.
+    /// The boot of the requesting node.
     pub generation: Generation,
 }
 
-/// What a node has accepted as the next list of voters and must not forget: the last of its own records that says so.
+/// The last proposal for the next list of voters that a node accepted. The node persists it in its own record.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Accepted {
-    /// Under which ballot.
+    /// The ballot of the proposal.
     pub ballot: Ballot,
-    /// Which list.
+    /// The proposed list.
     pub list: VoterList,
 }
 
-/// What a node must not forget of its promises about the list of voters: one of its own records says so before it
-/// gives them.
+/// An upper bound on a node's promises about the list of voters. The node persists it in its own record before it makes
+/// a promise.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Promised {
-    /// It may have answered any ballot up to this number. A later boot of it answers none of them.
+    /// The node may have replied to any ballot up to this number. Its later boots reply to none of them.
     pub up_to: u64,
 }
 
@@ -127,39 +127,39 @@ mod tests {
     }
 
     #[test]
-    fn a_list_changes_by_one_node_and_majorities_of_two_versions_share_a_voter() {
+    fn majorities_of_consecutive_lists_share_a_voter() {
         let mut list = VoterList::first(node(1));
-        assert!(list.is_sound());
+        assert!(list.is_valid());
         for n in [5, 3, 7, 2, 6, 4] {
             let next = list.toggled(node(n));
-            assert!(next.is_sound(), "{next:?}");
+            assert!(next.is_valid(), "{next:?}");
             let both = next.voters.len().max(list.voters.len());
             assert!(VoterList::majority(list.voters.len()) + VoterList::majority(next.voters.len()) > both);
             list = next;
         }
         assert_eq!(list.voters.len(), MAX_VOTERS);
-        assert!(!list.toggled(node(9)).is_sound(), "one too many");
-        assert!(list.toggled(node(4)).is_sound());
+        assert!(!list.toggled(node(9)).is_valid(), "one too many");
+        assert!(list.toggled(node(4)).is_valid());
         let two = VoterList { previous: Vec::from([node(1), node(9)]), ..list.clone() };
-        assert!(!two.is_sound());
-        assert!(!VoterList { voters: Vec::new(), ..list }.is_sound());
+        assert!(!two.is_valid());
+        assert!(!VoterList { voters: Vec::new(), ..list }.is_valid());
     }
 
     #[test]
-    fn who_makes_the_number_even_has_no_say_in_the_next_list() {
+    fn voter_that_makes_count_even_is_not_a_decider() {
         let one = VoterList::first(node(2));
         let two = one.toggled(node(1));
         assert_eq!((one.deciders(), two.deciders()), (&[node(2)][..], &[node(2)][..]));
         let three = two.toggled(node(3));
         assert_eq!(three.deciders(), three.voters);
         let fewer = three.toggled(node(1));
-        assert_eq!(fewer.deciders(), fewer.voters, "half of them share nobody with the other two of three");
+        assert_eq!(fewer.deciders(), fewer.voters, "one of two need not be in a majority of the previous three");
     }
 
     #[test]
-    fn who_begins_anew_is_understood_by_earlier_builds() {
-        let list = VoterList::anew(node(1), 1_700_000_000_000);
-        assert!(list.is_anew() && list.is_sound() && list.toggled(node(2)).is_sound());
-        assert!(!VoterList::first(node(1)).is_anew() && !list.toggled(node(2)).is_anew());
+    fn reset_list_is_valid_for_earlier_builds() {
+        let list = VoterList::reset(node(1), 1_700_000_000_000);
+        assert!(list.is_reset() && list.is_valid() && list.toggled(node(2)).is_valid());
+        assert!(!VoterList::first(node(1)).is_reset() && !list.toggled(node(2)).is_reset());
     }
 }

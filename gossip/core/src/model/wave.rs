@@ -1,7 +1,7 @@
-//! A deploy that a few nodes act on before all others do.
+//! Waves: a deploy that a few nodes apply before all others do.
 //!
-//! While its first wave is on, such a deploy lies in registers of its own: nothing that is in force has changed, so whoever
-//! boots meanwhile comes to the same answer, and a node that does not know these registers goes on as before.
+//! During the first wave the deploy is stored in separate registers, and the registers in force stay unchanged. So a
+//! node that boots meanwhile computes the same result, and a node that does not know these registers is unaffected.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -13,27 +13,27 @@ use crate::hlc::Hlc;
 use crate::id::NodeId;
 use crate::time::Duration;
 
-/// How a deploy is to come into force.
+/// The wave settings of a deploy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Waves {
-    /// How many nodes act on it first.
-    pub first: Share,
-    /// How long all is to be well on these before the others follow.
+    /// The size of the first wave.
+    pub first: WaveSize,
+    /// How long the first wave must stay healthy before the other nodes follow.
     pub wait: Duration,
 }
 
-/// A part of the nodes.
+/// The size of a wave.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Share {
-    /// So many.
+pub enum WaveSize {
+    /// This many nodes.
     Nodes(u32),
-    /// So many in a hundred of those that are alive, and one at least.
+    /// This percentage of the live nodes, and at least one.
     Percent(u32),
 }
 
-impl Share {
-    /// How many nodes that is of so many.
+impl WaveSize {
+    /// The number of nodes in the wave, for a cluster of `all` nodes.
     #[must_use]
     pub fn of(self, all: usize) -> usize {
         let all = u64::try_from(all).unwrap_or(u64::MAX);
@@ -45,41 +45,41 @@ impl Share {
     }
 }
 
-/// The value of a stack's wave: a deploy on which so far only some nodes act.
+/// The value of a stack's wave register: a deploy that only some nodes apply so far.
 ///
-/// It counts while it is newer than the stack's manifest.
+/// It is in effect while it is newer than the stack's manifest.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Wave {
     /// The stamp of the deploy.
     pub deployed: Hlc,
     /// Each service and the stamp of the batch that wrote its staged record.
     pub services: BTreeMap<ServiceName, Hlc>,
-    /// Who acts on it first. The order decides who acts first among them.
+    /// The nodes of the first wave, in the order in which they apply the deploy.
     pub nodes: Vec<NodeId>,
-    /// How long all is to be well there.
+    /// How long these nodes must stay healthy.
     pub wait: Duration,
-    /// How each service goes over to its revision, once all act on it.
+    /// The rollout policy of each service, used once all nodes apply the deploy.
     pub policies: BTreeMap<ServiceName, RolloutPolicy>,
 }
 
-/// What a node of the first wave says of a deploy.
+/// The report of a first-wave node about a deploy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Verdict {
-    /// Of which deploy.
+    /// The stamp of the deploy.
     pub deployed: Hlc,
-    /// How it went.
+    /// The outcome on that node.
     pub outcome: Outcome,
 }
 
-/// How a first wave went on one of its nodes.
+/// The outcome of a first wave on one of its nodes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub enum Outcome {
-    /// For the time that was asked for the agent acted on it, and whatever runs of it there was ready.
+    /// The agent applied the deploy for the requested time, and the deploy's replicas on the node were ready.
     Well,
-    /// The agent was started again while the wave was on.
+    /// The agent restarted during the wave.
     Restarted,
-    /// A handler panicked over it, so its meaning is left out there.
+    /// The deploy made a handler panic, so the node ignores its records.
     LeftOut,
-    /// A replica could not be brought to run there.
+    /// A replica failed to run on the node.
     Refused,
 }

@@ -1,8 +1,8 @@
-//! Which records arrived so recently that they are likely on their way to everybody: a sync leaves them out, a second
-//! copy of them is recognised by its hash alone, and who heard only of the hash is given them.
+//! A cache of records that arrived so recently that they are probably still spreading. Syncs skip these records,
+//! duplicates are recognised by hash alone, and grafts are served from here.
 //!
-//! Two tables take turns: new arrivals go into the younger, and when that is old enough or full, the older is emptied and
-//! becomes the younger. So an arrival is known for one to two turns, and neither looking nor forgetting walks anything.
+//! Two tables rotate. Arrivals go into the young table. When that is full or one period old, the old table is cleared
+//! and the two swap roles. An arrival is thus known for one to two periods, and neither lookup nor expiry needs a scan.
 
 use alloc::vec::Vec;
 use core::mem;
@@ -11,42 +11,42 @@ use crate::contract::LinkId;
 use crate::time::{Duration, Instant};
 use crate::wire::Record;
 
-/// Arrivals of one turn. Beyond it the oldest are forgotten: what a neighbour tells of them later is taken for news,
-/// and its link becomes eager in the middle of the storm. Of 10,000 a second each is known for 1.6 s, longer than a
-/// change takes to reach everybody over slow links.
+/// The most arrivals per table. Beyond that the oldest are forgotten, so a neighbour's late digest looks like news and
+/// makes its link eager during the burst. At 10,000 arrivals a second each is known for 1.6 s, which is longer than a
+/// change takes to reach all nodes over slow links.
 const MAX_FRESH: usize = 16_384;
-/// Arrivals for which a table keeps room while nothing arrives.
+/// The capacity, in arrivals, that an idle table may keep.
 const KEPT: usize = 512;
 
 /// Recent arrivals.
 #[derive(Debug)]
-pub(crate) struct Fresh {
-    turn: Duration,
+pub(crate) struct FreshRecords {
+    period: Duration,
     since: Instant,
     young: Table,
     old: Table,
 }
 
-/// What arrived.
+/// One received record.
 #[derive(Clone, Debug)]
 pub(crate) struct Arrival {
     hash: u64,
     at: Instant,
-    /// The link over which it came first, if it came over one.
+    /// The link that delivered the record first, if any.
     pub(crate) over: Option<LinkId>,
-    /// None if we held something newer: nothing came of it.
+    /// `None` if the record was already superseded when it arrived.
     record: Option<Record>,
 }
 
-/// The arrivals, and where they are by their hashes: open addressing, at most half full. Only ever looked up, never walked, so
-/// that its order is nobody's business.
+/// Arrivals indexed by hash, with open addressing and a load of at most one half. The index is never iterated, so its
+/// order does not matter.
 #[derive(Debug, Default)]
 struct Table {
     slots: Vec<Slot>,
     arrivals: Vec<Arrival>,
 }
 
-/// Part of a hash, which tells most others apart without looking at them, and the arrival's number from 1 on; 0 is free.
+/// A hash tag that rules out most mismatches cheaply, and the arrival's index plus one. Index 0 marks a free slot.
 type Slot = (u16, u16);
 
 fn tag(hash: u64) -> u16 {
@@ -54,7 +54,7 @@ fn tag(hash: u64) -> u16 {
 }
 
 impl Table {
-    /// Where a hash is or would be, and the arrival that is there.
+    /// Returns the slot where the hash is or would go, and the index of its arrival if present.
     fn find(&self, hash: u64) -> (usize, Option<usize>) {
         let mask = self.slots.len() - 1;
         let mut at = usize::try_from(hash & mask as u64).unwrap_or(0);
@@ -104,7 +104,7 @@ impl Table {
         }
     }
 
-    /// Empties it; a table that grew large in a storm is given back.
+    /// Empties the table, and frees its memory if it is oversized after a burst.
     fn clear(&mut self) {
         if self.arrivals.len() * 8 < self.slots.len() {
             *self = Self::default();
@@ -115,29 +115,29 @@ impl Table {
     }
 }
 
-impl Fresh {
-    /// Arrivals are known for at least `turn`.
-    pub(crate) fn new(turn: Duration, now: Instant) -> Self {
-        Self { turn, since: now, young: Table::default(), old: Table::default() }
+impl FreshRecords {
+    /// Creates a cache that keeps arrivals for at least `period`.
+    pub(crate) fn new(period: Duration, now: Instant) -> Self {
+        Self { period, since: now, young: Table::default(), old: Table::default() }
     }
 
-    /// A record arrived that we did not hold.
+    /// Remembers a record that was new to this node.
     pub(crate) fn note(&mut self, now: Instant, record: &Record, over: Option<LinkId>) {
         self.insert(now, Arrival { hash: record.hash(), at: now, over, record: Some(record.clone()) });
     }
 
-    /// A record arrived of which nothing came. It may be taken again.
-    pub(crate) fn note_old(&mut self, now: Instant, hash: u64) {
+    /// Remembers the hash of a record that changed nothing. The record may still be merged if it arrives again.
+    pub(crate) fn note_superseded(&mut self, now: Instant, hash: u64) {
         if self.arrived(hash).is_none() {
             self.insert(now, Arrival { hash, at: now, over: None, record: None });
         }
     }
 
     fn insert(&mut self, now: Instant, arrival: Arrival) {
-        if self.young.arrivals.len() >= MAX_FRESH || self.since + self.turn <= now {
+        if self.young.arrivals.len() >= MAX_FRESH || self.since + self.period <= now {
             mem::swap(&mut self.young, &mut self.old);
             self.young.clear();
-            if self.since + self.turn * 2 <= now {
+            if self.since + self.period * 2 <= now {
                 self.old.clear();
             }
             self.since = now;
@@ -145,9 +145,9 @@ impl Fresh {
         self.young.insert(arrival);
     }
 
-    /// Gives back what a storm needed, once it is over: where nothing else arrives, no turn would.
+    /// Frees the memory of a finished burst. Without new arrivals, no rotation would free it.
     pub(crate) fn expire(&mut self, now: Instant) {
-        if self.since + self.turn * 2 > now {
+        if self.since + self.period * 2 > now {
             return;
         }
         for table in [&mut self.young, &mut self.old] {
@@ -157,22 +157,22 @@ impl Fresh {
         }
     }
 
-    /// The arrival of the record with this hash, if it arrived of late and was new.
+    /// The arrival with this hash, if the record arrived recently and was new.
     pub(crate) fn known(&self, hash: u64) -> Option<&Arrival> {
         self.arrived(hash).filter(|arrival| arrival.record.is_some())
     }
 
-    /// True if a record with this hash arrived of late and was new.
+    /// True if a record with this hash arrived recently and was new.
     pub(crate) fn knows(&self, hash: u64) -> bool {
         self.known(hash).is_some()
     }
 
-    /// True if a record with this hash arrived of late, new or not.
-    pub(crate) fn heard(&self, hash: u64) -> bool {
+    /// True if a record with this hash arrived recently, new or not.
+    pub(crate) fn has_seen(&self, hash: u64) -> bool {
         self.arrived(hash).is_some()
     }
 
-    /// The record with this hash, if it arrived of late.
+    /// The record with this hash, if it arrived recently and was new.
     pub(crate) fn record(&self, hash: u64) -> Option<&Record> {
         self.arrived(hash)?.record.as_ref()
     }
@@ -181,7 +181,7 @@ impl Fresh {
         self.young.get(hash).or_else(|| self.old.get(hash))
     }
 
-    /// True if the record arrived since, so that a link which stood at that moment has been sent it.
+    /// True if the record arrived at or after `since`, so it was pushed on every link that was up by then.
     pub(crate) fn arrived_since(&self, record: &Record, since: Instant) -> bool {
         self.arrived(record.hash()).is_some_and(|held| held.record.is_some() && held.at >= since)
     }
@@ -200,9 +200,9 @@ mod tests {
     }
 
     #[test]
-    fn an_arrival_is_known_for_a_turn_and_forgotten_after_two() {
-        let turn = Duration::from_secs(2);
-        let mut fresh = Fresh::new(turn, Instant::ZERO);
+    fn arrival_is_known_for_one_period_and_forgotten_after_two() {
+        let period = Duration::from_secs(2);
+        let mut fresh = FreshRecords::new(period, Instant::ZERO);
         fresh.note(Instant::from_millis(1_900), &record(1), None);
         fresh.note(Instant::from_millis(2_100), &record(2), None);
         fresh.note(Instant::from_millis(3_800), &record(3), None);
@@ -217,29 +217,29 @@ mod tests {
     }
 
     #[test]
-    fn what_was_old_on_arrival_is_heard_of_and_may_come_again() {
-        let mut fresh = Fresh::new(Duration::from_secs(2), Instant::ZERO);
+    fn superseded_record_is_remembered_by_hash_only() {
+        let mut fresh = FreshRecords::new(Duration::from_secs(2), Instant::ZERO);
         let (new, old) = (record(1), record(2));
         fresh.note(Instant::ZERO, &new, Some(LinkId(5)));
-        fresh.note_old(Instant::ZERO, new.hash());
-        fresh.note_old(Instant::ZERO, old.hash());
+        fresh.note_superseded(Instant::ZERO, new.hash());
+        fresh.note_superseded(Instant::ZERO, old.hash());
         assert_eq!(fresh.record(new.hash()), Some(&new));
         assert_eq!(fresh.known(new.hash()).and_then(|arrival| arrival.over), Some(LinkId(5)));
-        assert!(fresh.heard(old.hash()) && !fresh.knows(old.hash()));
+        assert!(fresh.has_seen(old.hash()) && !fresh.knows(old.hash()));
         assert!(!fresh.arrived_since(&old, Instant::ZERO));
     }
 
     #[test]
-    fn a_storm_is_bounded_and_the_newest_stay_known() {
-        let mut fresh = Fresh::new(Duration::from_secs(2), Instant::ZERO);
-        let (all, turn) = (3 * MAX_FRESH as u64, MAX_FRESH as u64);
+    fn burst_is_bounded_and_newest_arrivals_stay_known() {
+        let mut fresh = FreshRecords::new(Duration::from_secs(2), Instant::ZERO);
+        let (all, per_table) = (3 * MAX_FRESH as u64, MAX_FRESH as u64);
         (0..all).for_each(|n| fresh.note(Instant::from_millis(n / 100), &record(n), None));
         assert!(fresh.young.slots.len() <= 4 * MAX_FRESH && fresh.old.slots.len() <= 4 * MAX_FRESH);
-        assert!((all - turn..all).step_by(7).all(|n| fresh.knows(record(n).hash())));
+        assert!((all - per_table..all).step_by(7).all(|n| fresh.knows(record(n).hash())));
         assert!(!fresh.knows(record(0).hash()));
         fresh.expire(Instant::from_millis(2_000));
         assert!(fresh.knows(record(all - 1).hash()));
         fresh.expire(Instant::from_millis(10_000));
-        assert_eq!((fresh.young.slots.len(), fresh.old.slots.len()), (0, 0), "nothing is kept once it is over");
+        assert_eq!((fresh.young.slots.len(), fresh.old.slots.len()), (0, 0), "memory is freed after the burst");
     }
 }

@@ -1,17 +1,17 @@
-//! Links: their credit, their queues by class, and when to dial again.
+//! Links: their credit, their queues by frame class, and the backoff for redialling.
 //!
-//! Two nodes that dial each other at once get two links. Both ends keep the one to the newer boot, or else the one that the
-//! lower node dialled, or else the younger.
+//! Two nodes that dial each other at once get two links. Both ends keep the same one: the link to the newer generation,
+//! then the link dialled by the lower node id, then the newer link.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec;
 use alloc::vec::Vec;
 
 use crate::contract::{Frame, FrameClass, GossipOutput, GossipOutputs, INITIAL_CREDIT, LinkId};
-use crate::few::Few;
 use crate::hlc::Hlc;
 use crate::id::{Generation, NodeId};
 use crate::limits::{MAX_FRAME, MAX_LINK_QUEUE};
+use crate::small_map::SmallMap;
 use crate::time::{Duration, Instant};
 use crate::wire::Record;
 use crate::wire::message::{Head, with_records};
@@ -19,20 +19,20 @@ use crate::wire::message::{Head, with_records};
 const CLASSES: [FrameClass; 3] = [FrameClass::Control, FrameClass::Push, FrameClass::Sync];
 /// Bytes of a full copy that may wait in a link's queue.
 const COPY_AHEAD: usize = 256 * 1_024;
-/// Where so many frames wait beside a link's queue, no other batch joins them: a sync brings it.
+/// Once this many frames are deferred on a link, further batches are left to a sync.
 const MAX_WAITING: usize = MAX_LINK_QUEUE / MAX_FRAME;
 
-/// What the walk under way over a link has come to so far, whichever end began it.
+/// The progress of the current walk on a link, whichever end started it.
 #[derive(Debug, Default)]
-pub(crate) struct Walked {
-    /// Of how many subtrees it spoke.
-    pub(crate) said: usize,
-    /// Frames of records that it brought.
-    pub(crate) brought: usize,
-    /// It may have had no room for all that it met.
-    pub(crate) cut: bool,
-    /// Walks that the peer began over everything.
-    pub(crate) theirs: usize,
+pub(crate) struct WalkProgress {
+    /// The number of subtrees that the walk's messages covered.
+    pub(crate) subtrees: usize,
+    /// The number of record frames that the walk delivered.
+    pub(crate) record_frames: usize,
+    /// The walk may have hit a size limit.
+    pub(crate) truncated: bool,
+    /// The number of whole-state walks that the peer started.
+    pub(crate) peer_walks: usize,
 }
 
 /// One link.
@@ -41,27 +41,27 @@ pub(crate) struct Link {
     pub(crate) peer: NodeId,
     pub(crate) inbound: bool,
     pub(crate) up: Instant,
-    /// The peer's boot, once it has greeted.
+    /// The peer's generation, once its hello has arrived.
     pub(crate) generation: Option<Generation>,
-    /// The peer said that it had synced.
+    /// The peer's hello reported that it had synced.
     pub(crate) synced: bool,
-    /// The peer said that it holds nothing.
+    /// The peer's hello reported that it has no state.
     pub(crate) empty: bool,
-    /// The greeting of the next version went out.
+    /// The rehearsal frame of the next wire version was sent.
     pub(crate) rehearsed: bool,
-    pub(crate) walked: Walked,
-    /// What remains of a full copy that the peer asked for.
+    pub(crate) progress: WalkProgress,
+    /// The unsent records of a full copy that the peer requested.
     pub(crate) copy: Option<vec::IntoIter<Record>>,
     credit: u64,
     queued: usize,
     queues: [VecDeque<Frame>; 3],
-    /// Batches for which the queue had no room, frame by frame; the last of each asks for the acknowledgement.
+    /// Frames of batches that did not fit in the queue. The last frame of each batch requests the acknowledgement.
     waiting: VecDeque<(Vec<Record>, Option<Hlc>)>,
 }
 
 impl Link {
-    /// Queues a frame. When the queue is full, frames of the highest class go, the newest first, this one included: steps of a
-    /// sync, then fresh records, and greetings and acknowledgements last. A later sync recovers them. What goes is counted.
+    /// Queues a frame. A full queue drops frames, newest first and including this one: sync frames, then pushes, then
+    /// control frames. Drops are counted in `dropped`, and a later sync recovers them.
     fn queue(&mut self, class: FrameClass, frame: Frame, dropped: &mut [u64; 3]) {
         self.queued += frame.bytes().len();
         self.queues[class as usize].push_back(frame);
@@ -72,7 +72,7 @@ impl Link {
             self.queued -= frame.bytes().len();
             dropped[class as usize] += 1;
             if class == FrameClass::Sync {
-                // A full copy with a hole must not look complete: the peer gives it up, and asks for another.
+                // A full copy with a gap must not look complete. The peer times out and requests another.
                 self.copy = None;
             }
         }
@@ -95,7 +95,7 @@ impl Link {
                 out.push(GossipOutput::Frame { link, frame, class });
             }
         }
-        // Last, so that it holds up nothing, and while credit suffices for any frame.
+        // Send deferred batches last, so they delay nothing, and only while the credit covers a maximal frame.
         while self.credit >= MAX_FRAME as u64
             && let Some((records, want)) = self.waiting.pop_front()
         {
@@ -119,15 +119,15 @@ pub(crate) struct Links {
     me: NodeId,
     pause_min: Duration,
     pause_max: Duration,
-    links: Few<LinkId, Link>,
+    links: SmallMap<LinkId, Link>,
     dials: BTreeMap<NodeId, Dial>,
-    /// A frame was queued, or credit came, since everything was last handed out: most calls do neither.
-    stirred: bool,
-    /// A link went since the tree was told.
+    /// A frame was queued or credit arrived since the last pump. Most calls do neither.
+    dirty: bool,
+    /// A link closed since the tree was last updated.
     shrunk: bool,
-    /// A full copy may be under way.
+    /// A full copy may be in progress.
     copying: bool,
-    /// Frames that full queues have cost, by class.
+    /// Frames dropped by full queues, by class.
     pub(crate) dropped: [u64; 3],
 }
 
@@ -137,9 +137,9 @@ impl Links {
             me,
             pause_min,
             pause_max,
-            links: Few::default(),
+            links: SmallMap::default(),
             dials: BTreeMap::new(),
-            stirred: false,
+            dirty: false,
             shrunk: false,
             copying: false,
             dropped: [0; 3],
@@ -158,7 +158,7 @@ impl Links {
             synced: false,
             empty: false,
             rehearsed: false,
-            walked: Walked::default(),
+            progress: WalkProgress::default(),
             copy: None,
             credit: INITIAL_CREDIT,
             queued: 0,
@@ -168,10 +168,10 @@ impl Links {
         self.links.insert(id, link);
     }
 
-    /// A link is gone or a dial failed. Returns the peer if it has no link any more but had one.
+    /// Handles a closed link or a failed dial. Returns true if the peer lost its last link.
     pub(crate) fn down(&mut self, now: Instant, id: Option<LinkId>, peer: NodeId) -> bool {
         let had = match id {
-            Some(id) => self.take_out(id),
+            Some(id) => self.remove(id),
             None => false,
         };
         if had || id.is_none() {
@@ -186,14 +186,14 @@ impl Links {
         had && !self.has(peer)
     }
 
-    fn take_out(&mut self, id: LinkId) -> bool {
+    fn remove(&mut self, id: LinkId) -> bool {
         let was_there = self.links.remove(&id).is_some();
         self.shrunk |= was_there;
         was_there
     }
 
-    /// True if a link went since this was asked last.
-    pub(crate) const fn has_shrunk(&mut self) -> bool {
+    /// True if a link closed since the last call.
+    pub(crate) const fn take_shrunk(&mut self) -> bool {
         core::mem::replace(&mut self.shrunk, false)
     }
 
@@ -202,18 +202,18 @@ impl Links {
         self.dials.entry(peer).or_insert(Dial { next: now, pause, pending: None })
     }
 
-    /// The peer is worth dialling again from `at` on.
-    pub(crate) fn encourage(&mut self, at: Instant, peer: NodeId) {
+    /// Resets the peer's backoff and allows dialling it from `at` on.
+    pub(crate) fn reset_backoff(&mut self, at: Instant, peer: NodeId) {
         let pause = self.pause_min;
         let dial = self.dial(at, peer);
         dial.next = at;
         dial.pause = pause;
     }
 
-    /// The peer may be dialled again at once, if it was not for a while.
-    pub(crate) fn reconsider(&mut self, now: Instant, peer: NodeId) {
+    /// Resets the peer's backoff, if it has one.
+    pub(crate) fn reset_backoff_if_set(&mut self, now: Instant, peer: NodeId) {
         if self.dials.contains_key(&peer) {
-            self.encourage(now, peer);
+            self.reset_backoff(now, peer);
         }
     }
 
@@ -221,13 +221,13 @@ impl Links {
         self.dials.remove(&peer);
     }
 
-    /// True if a link to the peer stands, is being dialled, or may not be dialled yet.
-    pub(crate) fn is_settled(&self, now: Instant, peer: NodeId) -> bool {
-        self.has(peer) || self.is_resting(now, peer)
+    /// True if the peer has a link, is being dialled, or is in backoff.
+    pub(crate) fn is_linked_or_waiting(&self, now: Instant, peer: NodeId) -> bool {
+        self.has(peer) || self.is_waiting(now, peer)
     }
 
-    /// True if the peer is being dialled, or may not be dialled yet.
-    pub(crate) fn is_resting(&self, now: Instant, peer: NodeId) -> bool {
+    /// True if the peer is being dialled or is in backoff.
+    pub(crate) fn is_waiting(&self, now: Instant, peer: NodeId) -> bool {
         self.dials.get(&peer).is_some_and(|dial| dial.next > now || self.is_pending(now, dial))
     }
 
@@ -241,11 +241,11 @@ impl Links {
         out.push(GossipOutput::Dial { peer });
     }
 
-    /// When a peer of these may be dialled that may not be now.
+    /// The earliest time at which the backoff of a wanted peer without a link ends.
     pub(crate) fn next_dial(&self, now: Instant, wanted: impl Fn(NodeId) -> bool) -> Option<Instant> {
         let mut next: Option<Instant> = None;
         for (peer, dial) in self.dials.iter().filter(|(_, dial)| dial.next > now) {
-            // Most come no sooner than what was found, and need not be looked up.
+            // Compare times first, which skips the lookups for most peers.
             if next.is_none_or(|next| dial.next < next) && !self.has(*peer) && wanted(*peer) {
                 next = Some(dial.next);
             }
@@ -253,18 +253,18 @@ impl Links {
         next
     }
 
-    /// Links that stand and that we dialled.
+    /// The number of established links that this node dialled.
     pub(crate) fn dialled(&self) -> usize {
         self.links.values().filter(|link| !link.inbound).count()
     }
 
-    /// Links and dials that we started.
+    /// The number of dialled links plus pending dials.
     pub(crate) fn outgoing(&self, now: Instant) -> usize {
         self.dialled() + self.dials.values().filter(|dial| self.is_pending(now, dial)).count()
     }
 
-    /// Links that stand or may come up at any moment.
-    pub(crate) fn reaching(&self, now: Instant) -> usize {
+    /// The number of all links plus pending dials.
+    pub(crate) fn count_with_pending(&self, now: Instant) -> usize {
         self.links.len() + self.dials.values().filter(|dial| self.is_pending(now, dial)).count()
     }
 
@@ -273,17 +273,17 @@ impl Links {
         self.links.values().map(|link| link.queued).sum()
     }
 
-    /// Queues a frame, if the link stands.
+    /// Queues a frame, if the link exists.
     pub(crate) fn queue(&mut self, id: LinkId, class: FrameClass, frame: Frame) {
         if let Some(link) = self.links.get_mut(&id) {
             link.queue(class, frame, &mut self.dropped);
-            self.stirred = true;
+            self.dirty = true;
         }
     }
 
-    /// Has a batch wait beside the queue of a link that lacks room for all of it: the frame that asks for the
-    /// acknowledgement would be the first to go. False if there is room.
-    pub(crate) fn put_off(&mut self, id: LinkId, frames: &[Vec<Record>], want: Hlc) -> bool {
+    /// Defers a batch if the link's queue lacks room for all of it, because the frame that requests the acknowledgement
+    /// would be dropped first. Returns false if there is room.
+    pub(crate) fn defer_batch(&mut self, id: LinkId, frames: &[Vec<Record>], want: Hlc) -> bool {
         let Some(link) = self.links.get_mut(&id) else { return false };
         if link.queued + frames.len() * MAX_FRAME <= MAX_LINK_QUEUE {
             return false;
@@ -292,12 +292,12 @@ impl Links {
             let last = frames.len() - 1;
             let frames = frames.iter().enumerate();
             link.waiting.extend(frames.map(|(index, records)| (records.clone(), (index == last).then_some(want))));
-            self.stirred = true;
+            self.dirty = true;
         }
         true
     }
 
-    /// Begins a full copy to a peer.
+    /// Starts sending a full copy to a peer.
     pub(crate) fn start_copy(&mut self, id: LinkId, records: Vec<Record>) {
         if let Some(link) = self.links.get_mut(&id) {
             link.copy = Some(records.into_iter());
@@ -310,7 +310,7 @@ impl Links {
         self.copying
     }
 
-    /// Forgets dials that say nothing any more: that they rested long ago.
+    /// Drops the dial state of peers whose backoff ended long ago.
     pub(crate) fn expire(&mut self, now: Instant) {
         let pause = self.pause_max;
         self.dials.retain(|_, dial| {
@@ -327,7 +327,7 @@ impl Links {
         self.links.values().any(|link| link.peer == peer)
     }
 
-    /// To whom links stand.
+    /// The peers that have a link.
     pub(crate) fn peers(&self) -> BTreeSet<NodeId> {
         self.links.values().map(|link| link.peer).collect()
     }
@@ -340,7 +340,7 @@ impl Links {
         self.links.get(&id)
     }
 
-    /// Links whose peer has greeted, in order.
+    /// The links whose peer has sent a hello, ordered by id.
     pub(crate) fn greeted(&self) -> impl Iterator<Item = (LinkId, &Link)> {
         self.links.iter().filter(|(_, link)| link.generation.is_some()).map(|(id, link)| (*id, link))
     }
@@ -349,12 +349,12 @@ impl Links {
         self.links.keys().copied().collect()
     }
 
-    /// The peer greeted. Hangs up what is now one link too many; false if that is this one.
-    pub(crate) fn greet(&mut self, now: Instant, id: LinkId, boot: Generation, out: &mut GossipOutputs) -> bool {
+    /// Records the peer's hello and closes duplicate links to it. Returns false if this link was closed.
+    pub(crate) fn on_hello(&mut self, now: Instant, id: LinkId, boot: Generation, out: &mut GossipOutputs) -> bool {
         let Some(link) = self.links.get_mut(&id) else { return false };
         link.generation = Some(boot);
         let peer = link.peer;
-        self.encourage(now, peer);
+        self.reset_backoff(now, peer);
         let me = self.me;
         let rank = |(id, link): (&LinkId, &Link)| (link.generation, link.inbound == (peer < me), *id);
         let same = self.links.iter().filter(|(_, link)| link.peer == peer && link.generation.is_some());
@@ -363,14 +363,14 @@ impl Links {
             |(other, link): &(&LinkId, &Link)| **other != best && link.peer == peer && link.generation.is_some();
         let extra: Vec<LinkId> = self.links.iter().filter(worse).map(|(id, _)| *id).collect();
         for other in extra {
-            self.take_out(other);
+            self.remove(other);
             out.push(GossipOutput::Hangup { link: other, reason: "another link to this peer stands" });
         }
         best == id
     }
 
-    /// Closes dialled links beyond the wanted number: lazy ones first, so that the tree stays whole, and of these the oldest; neither
-    /// the one to `keep` nor a busy one.
+    /// Closes dialled links in excess of `wanted`. Lazy links close first, so the tree stays intact, and among them the
+    /// oldest. Busy links and the link to `keep` stay open.
     pub(crate) fn trim(
         &mut self,
         keep: NodeId,
@@ -388,15 +388,15 @@ impl Links {
         let idle = |(id, link): &(&LinkId, &Link)| link.peer != keep && !feeds(link) && !busy.contains(&Some(**id));
         let mut idle: Vec<_> = dialled.filter(idle).map(|(id, link)| (!is_lazy(*id), link.up, *id)).collect();
         idle.sort_unstable();
-        // The youngest of them first: they stand last in the table, so that few others move up. There may be thousands.
+        // Remove the newest first: they are last in the table, so few entries shift. There may be thousands.
         for (_, _, id) in idle.into_iter().take(surplus).rev() {
             self.hang_up(id, "more links than are wanted", out);
         }
     }
 
-    /// Closes a link without an answer.
+    /// Closes a link without waiting for a reply.
     pub(crate) fn hang_up(&mut self, id: LinkId, reason: &'static str, out: &mut GossipOutputs) {
-        if self.take_out(id) {
+        if self.remove(id) {
             out.push(GossipOutput::Hangup { link: id, reason });
         }
     }
@@ -411,16 +411,16 @@ impl Links {
     pub(crate) fn credit(&mut self, id: LinkId, bytes: u64) {
         if let Some(link) = self.links.get_mut(&id) {
             link.credit = link.credit.saturating_add(bytes);
-            self.stirred = true;
+            self.dirty = true;
         }
     }
 
-    /// True if a frame was queued, or credit came, since this was asked last: else there is nothing to hand out.
-    pub(crate) const fn has_stirred(&mut self) -> bool {
-        core::mem::replace(&mut self.stirred, false)
+    /// True if a frame was queued or credit arrived since the last call. Otherwise there is nothing to send.
+    pub(crate) const fn take_dirty(&mut self) -> bool {
+        core::mem::replace(&mut self.dirty, false)
     }
 
-    /// Hands the shell what credit allows.
+    /// Passes queued frames to the shell, as far as credit allows.
     pub(crate) fn pump(&mut self, out: &mut GossipOutputs) {
         for (id, link) in self.links.iter_mut() {
             if link.queued > 0 || !link.waiting.is_empty() {
@@ -447,7 +447,7 @@ mod tests {
     }
 
     #[test]
-    fn credit_holds_back_and_control_goes_first() {
+    fn credit_limits_sending_and_control_frames_go_first() {
         let mut links = links(1);
         links.up(Instant::ZERO, LinkId(1), NodeId([2; 16]), true);
         for _ in 0..5 {
@@ -466,52 +466,52 @@ mod tests {
     }
 
     #[test]
-    fn a_full_queue_drops_the_highest_class() {
+    fn full_queue_drops_sync_frames_first() {
         let mut links = links(1);
         links.up(Instant::ZERO, LinkId(1), NodeId([2; 16]), true);
         for _ in 0..100 {
             links.queue(LinkId(1), FrameClass::Sync, vec![0; 100_000].into());
             links.queue(LinkId(1), FrameClass::Control, vec![0; 10].into());
         }
-        let link = links.get(LinkId(1)).expect("it stands");
+        let link = links.get(LinkId(1)).expect("the link exists");
         assert!(link.queued <= MAX_LINK_QUEUE);
         assert_eq!(link.queues[FrameClass::Control as usize].len(), 100);
         let kept = link.queues[FrameClass::Sync as usize].len() as u64;
-        assert_eq!(links.dropped, [0, 0, 100 - kept], "and says so");
+        assert_eq!(links.dropped, [0, 0, 100 - kept], "drops are counted");
     }
 
     #[test]
-    fn a_copy_that_loses_a_part_is_given_up() {
+    fn full_copy_is_aborted_when_a_part_is_dropped() {
         let mut links = links(1);
         links.up(Instant::ZERO, LinkId(1), NodeId([2; 16]), true);
         links.start_copy(LinkId(1), Vec::new());
         links.queue(LinkId(1), FrameClass::Sync, vec![0; 1_000].into());
         assert!(links.any_copy());
         links.queue(LinkId(1), FrameClass::Push, vec![0; MAX_LINK_QUEUE].into());
-        assert!(!links.any_copy(), "the rest must not be sent as if it were whole");
+        assert!(!links.any_copy(), "a copy with a gap must not be completed");
     }
 
     #[test]
-    fn both_ends_keep_the_same_of_two_links() {
+    fn both_ends_keep_the_same_link_after_simultaneous_dials() {
         let (low, high) = (NodeId([1; 16]), NodeId([2; 16]));
         let mut out = GossipOutputs::default();
         let boot = Generation(5);
         let mut at_low = links(1);
         at_low.up(Instant::ZERO, LinkId(1), high, false);
         at_low.up(Instant::ZERO, LinkId(2), high, true);
-        assert!(at_low.greet(Instant::ZERO, LinkId(1), boot, &mut out));
-        assert!(!at_low.greet(Instant::ZERO, LinkId(2), boot, &mut out));
+        assert!(at_low.on_hello(Instant::ZERO, LinkId(1), boot, &mut out));
+        assert!(!at_low.on_hello(Instant::ZERO, LinkId(2), boot, &mut out));
         let mut at_high = links(2);
         at_high.up(Instant::ZERO, LinkId(7), low, false);
         at_high.up(Instant::ZERO, LinkId(8), low, true);
-        assert!(at_high.greet(Instant::ZERO, LinkId(7), boot, &mut out));
-        assert!(at_high.greet(Instant::ZERO, LinkId(8), boot, &mut out));
+        assert!(at_high.on_hello(Instant::ZERO, LinkId(7), boot, &mut out));
+        assert!(at_high.on_hello(Instant::ZERO, LinkId(8), boot, &mut out));
         assert_eq!(at_low.ids(), [LinkId(1)]);
         assert_eq!(at_high.ids(), [LinkId(8)]);
     }
 
     #[test]
-    fn of_too_many_links_the_oldest_go_and_of_these_the_last_in_the_table_first() {
+    fn trim_closes_the_oldest_links_in_reverse_table_order() {
         let mut links = links(1);
         for n in 2..=7 {
             links.up(Instant::from_millis(u64::from(n)), LinkId(u64::from(n)), NodeId([n; 16]), false);
@@ -527,14 +527,14 @@ mod tests {
     }
 
     #[test]
-    fn a_link_to_a_newer_boot_replaces_a_dead_one() {
+    fn link_to_newer_generation_replaces_stale_link() {
         let mut out = GossipOutputs::default();
         let mut links = links(1);
         let peer = NodeId([2; 16]);
         links.up(Instant::ZERO, LinkId(1), peer, false);
-        assert!(links.greet(Instant::ZERO, LinkId(1), Generation(5), &mut out));
+        assert!(links.on_hello(Instant::ZERO, LinkId(1), Generation(5), &mut out));
         links.up(Instant::ZERO, LinkId(2), peer, true);
-        assert!(links.greet(Instant::ZERO, LinkId(2), Generation(6), &mut out));
+        assert!(links.on_hello(Instant::ZERO, LinkId(2), Generation(6), &mut out));
         assert_eq!(links.ids(), [LinkId(2)]);
     }
 }

@@ -1,11 +1,11 @@
-//! How records travel: links with their queues, the tree that they form, riders on packets, and what is fresh.
+//! Record transport: links and their queues, the broadcast tree, riders on packets, and the cache of recent records.
 //!
-//! Fast: a new record goes down the tree at once, and small urgent ones ride on packets to members without a link. Sure:
-//! peers whose roots differ walk (the engine decides when). Here is the machinery; never a merge, never a protocol
-//! decision about members.
+//! For speed, a new record is pushed down the tree at once, and small urgent records are piggybacked on packets to
+//! members without a link. For reliability, peers with different root hashes run a walk, which the engine schedules.
+//! This module neither merges records nor makes membership decisions.
 
 pub(crate) mod fresh;
 pub(crate) mod links;
-pub(crate) mod pace;
+pub(crate) mod rate_limit;
 pub(crate) mod riders;
 pub(crate) mod tree;

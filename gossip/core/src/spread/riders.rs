@@ -1,4 +1,4 @@
-//! Small urgent records that ride on SWIM packets, to members to which no link stands, within a fixed byte rate.
+//! Riders: small urgent records piggybacked on SWIM packets to members without a link, within a fixed byte rate.
 
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
@@ -8,7 +8,7 @@ use crate::limits::{MAX_PACKET, MAX_RIDER};
 use crate::time::{Duration, Instant};
 use crate::wire::{Class, Kind, Record};
 
-/// Records waiting at most; beyond it the least urgent and oldest goes (links and syncs carry it as well).
+/// The most records in each queue. Beyond that the oldest is dropped; links and syncs carry it too.
 const MAX_WAITING: usize = 64;
 
 #[derive(Debug)]
@@ -18,20 +18,20 @@ struct Rider {
     since: Instant,
 }
 
-/// What has waited so long was overtaken by links and syncs.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// A rider expires after this long, because links and syncs have delivered it by then.
+const MAX_AGE: Duration = Duration::from_secs(5);
 
-/// The queue, by urgency.
+/// The waiting riders, one queue per urgency level.
 #[derive(Debug)]
 pub(crate) struct Riders {
     waiting: [VecDeque<Rider>; 2],
     rate: u64,
-    /// What may be sent, in bytes; at most two seconds' worth.
+    /// The bytes that may be sent; at most two seconds' worth.
     budget: u64,
     filled: Instant,
 }
 
-/// What every node should know soon: where work runs and who belongs. Specifications are worth waiting a sync for.
+/// The record's queue (0 is most urgent), if it may ride. Allocations and the roster are urgent; specs can wait.
 fn urgency(record: &Record) -> Option<usize> {
     let id = record.id();
     match (id.class, id.kind) {
@@ -57,27 +57,27 @@ impl Riders {
         self.waiting.iter().all(VecDeque::is_empty)
     }
 
-    /// Writes riders for a packet that has `room` bytes left for them, as `{length, bytes}` each; the freshest first.
-    pub(crate) fn board(&mut self, now: Instant, room: usize, aboard: &mut Vec<u8>) {
+    /// Appends riders as `{length, bytes}`, newest first, up to `room` bytes.
+    pub(crate) fn fill(&mut self, now: Instant, room: usize, buffer: &mut Vec<u8>) {
         let elapsed = u64::try_from(now.since(self.filled).as_millis()).unwrap_or(u64::MAX);
         self.filled = now;
         self.budget = self.budget.saturating_add(elapsed.saturating_mul(self.rate) / 1_000).min(2 * self.rate);
         for queue in &mut self.waiting {
             for _ in 0..queue.len() {
                 let Some(mut rider) = queue.pop_front() else { break };
-                if rider.since + PATIENCE <= now {
+                if rider.since + MAX_AGE <= now {
                     continue;
                 }
                 let size = rider.bytes.len() + 2;
-                if aboard.len() + size > room || self.budget < size as u64 {
+                if buffer.len() + size > room || self.budget < size as u64 {
                     queue.push_front(rider);
                     return;
                 }
                 self.budget -= size as u64;
-                // All that any packet can carry, once.
-                aboard.reserve(MAX_PACKET - aboard.len());
-                aboard.extend_from_slice(&u16::try_from(rider.bytes.len()).unwrap_or(0).to_be_bytes());
-                aboard.extend_from_slice(&rider.bytes);
+                // Reserve a whole packet's worth, so the buffer is allocated once.
+                buffer.reserve(MAX_PACKET - buffer.len());
+                buffer.extend_from_slice(&u16::try_from(rider.bytes.len()).unwrap_or(0).to_be_bytes());
+                buffer.extend_from_slice(&rider.bytes);
                 rider.left -= 1;
                 if rider.left > 0 {
                     queue.push_back(rider);
@@ -95,7 +95,7 @@ mod tests {
     use crate::wire::{RecordId, Stamp};
 
     #[test]
-    fn the_freshest_board_as_far_as_there_is_room() {
+    fn newest_riders_are_sent_first_up_to_the_size_limit() {
         let record = |n: u8| {
             let stamp = Stamp::Sequence { generation: Generation(1), sequence: 1 };
             Record::write(RecordId::header(NodeId([n; 16])), stamp, Hlc(1), Some(&[n; 100]))
@@ -103,12 +103,12 @@ mod tests {
         let mut riders = Riders::new(100_000, Instant::ZERO);
         (0..3).for_each(|n| riders.add(Instant::ZERO, &record(n), 1));
         let room = 2 * (record(0).bytes().len() + 2);
-        let mut aboard = Vec::new();
+        let mut buffer = Vec::new();
         for wanted in [&[2, 1][..], &[0], &[]] {
-            aboard.clear();
-            riders.board(Instant::ZERO, room, &mut aboard);
+            buffer.clear();
+            riders.fill(Instant::ZERO, room, &mut buffer);
             let with_length = |n: &u8| [&[0, 126][..], &record(*n).bytes()[..]].concat();
-            assert_eq!(aboard, wanted.iter().flat_map(with_length).collect::<Vec<u8>>());
+            assert_eq!(buffer, wanted.iter().flat_map(with_length).collect::<Vec<u8>>());
         }
     }
 }

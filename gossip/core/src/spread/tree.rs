@@ -1,100 +1,100 @@
-//! The broadcast tree: which links carry records at once, and which merely tell what was carried (Leitao, Pereira and
-//! Rodrigues, "Epidemic Broadcast Trees", 2007).
+//! The broadcast tree (Leitao, Pereira and Rodrigues, "Epidemic Broadcast Trees", 2007). Eager links carry records at
+//! once, and lazy links carry only their hashes.
 //!
-//! Every link starts eager, save those that are there for writers alone. One that keeps bringing what another eager
-//! link brought first becomes lazy, at both ends: it then carries hashes. A hash whose record does not come in time
-//! makes the link that told it eager again.
+//! Every link starts eager, except links dialled only for acknowledgements. A link that keeps delivering duplicates of
+//! another eager link's records becomes lazy at both ends. If a hash arrives and its record does not follow in time,
+//! the link that sent the hash becomes eager again.
 //!
-//! The tree is shared by all writers, where the paper has one root: what is superfluous for one writer's record may be the
-//! only way for the next one's. So a link is judged by its share of duplicates among many records, one link at a time, and
-//! the judgement starts anew after each change. A link that joins two halves brings none, hence always stays.
+//! The paper's tree has one root, but here all writers share the tree. A link that is redundant for one writer may be
+//! the only path for another. So a link is judged by its fraction of duplicates over many records, one link at a time,
+//! and the counts reset after each change. A link that joins two halves delivers no duplicates and stays eager.
 //!
-//! **Invariant**: a node with links has an eager one. Never a record here, never a frame, and never the only way for a
-//! record: every table is bounded, and what falls out of it a sync finds.
+//! **Invariant**: a node with links has an eager one. This module handles only hashes, not records or frames. Its
+//! tables are bounded, and a sync repairs whatever they drop.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use crate::contract::LinkId;
-use crate::few::Few;
+use crate::small_map::SmallMap;
 use crate::time::{Duration, Instant};
 
-/// How long hashes are collected for a digest, by the two ends of a link: the patient one mostly hears first what it would
-/// have told.
-const TELL: [Duration; 2] = [Duration::from_millis(50), Duration::from_millis(150)];
-/// Hashes that make a digest at once.
+/// How long each end of a link collects hashes for a digest. The slower end usually receives the same hashes first and
+/// need not send them.
+const DIGEST_DELAY: [Duration; 2] = [Duration::from_millis(50), Duration::from_millis(150)];
+/// A digest with this many hashes is sent at once.
 const MAX_DIGEST: usize = 256;
-/// Hashes for which a digest has room from the first on; most have no more.
+/// The initial capacity of a digest, which is enough for most.
 const DIGEST_ROOM: usize = 16;
-/// Hashes that are told and not here, at most.
+/// The most hashes tracked whose records have not arrived.
 const MAX_MISSING: usize = 1_024;
-/// Links to ask for a hash, at most.
-const MAX_TELLERS: usize = 4;
-/// After a change, what is under way by the old edges is no evidence.
+/// The most links remembered as sources for one hash.
+const MAX_SOURCES: usize = 4;
+/// No link is pruned for this long after a change, because records in flight took the previous paths.
 const SETTLE: Duration = Duration::from_millis(250);
-/// Duplicates that are evidence.
-const EVIDENCE: u32 = 8;
-/// One record in so many must be a duplicate. On a long loop each link brings few, and stays, as a spare.
-const SHARE: u32 = 2;
-/// Records after which older evidence counts half.
+/// The fewest duplicates that justify pruning a link.
+const MIN_DUPLICATES: u32 = 8;
+/// Pruning needs more than one duplicate in this many records. Links on a long cycle see fewer and stay as spares.
+const DUPLICATE_RATIO: u32 = 2;
+/// After this many records, the counts are halved.
 const WINDOW: u32 = 128;
 
-/// What is to be said over a link.
+/// A tree message to send on a link.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Word {
-    /// Records with these hashes came of late.
+pub(crate) enum TreeMessage {
+    /// Records with these hashes arrived recently.
     Digest(Vec<u64>),
-    /// Send these, and what comes from now on.
+    /// Requests these records and makes the link eager.
     Graft(Vec<u64>),
 }
 
 #[derive(Debug)]
 struct Edge {
     lazy: bool,
-    patience: Duration,
+    digest_delay: Duration,
     duplicates: u32,
-    /// In order.
-    untold: Vec<u64>,
-    /// When to tell that.
-    tell_at: Instant,
+    /// The hashes for the next digest, sorted.
+    digest: Vec<u64>,
+    /// When the next digest is due.
+    digest_at: Instant,
 }
 
-/// A record of which we heard only the hash.
+/// A record whose hash has arrived but whose content has not.
 #[derive(Debug)]
 struct Missing {
     due: Instant,
-    tellers: Vec<LinkId>,
+    sources: Vec<LinkId>,
 }
 
-/// The edges at one node.
+/// One node's edges of the tree.
 #[derive(Debug)]
 pub(crate) struct Tree {
-    edges: Few<LinkId, Edge>,
+    edges: SmallMap<LinkId, Edge>,
     missing: BTreeMap<u64, Missing>,
-    /// First copies that came over links, since the last change.
+    /// The number of new records that arrived over links since the last change.
     firsts: u32,
     changed: Option<Instant>,
-    /// Not later than the next thing to do.
+    /// A lower bound for the time of the next digest or graft.
     due: Instant,
 }
 
 impl Default for Tree {
     fn default() -> Self {
-        Self { edges: Few::default(), missing: BTreeMap::new(), firsts: 0, changed: None, due: Instant::MAX }
+        Self { edges: SmallMap::default(), missing: BTreeMap::new(), firsts: 0, changed: None, due: Instant::MAX }
     }
 }
 
 impl Tree {
-    /// A link is up; of its two ends one is `patient`.
+    /// Adds an eager link. Exactly one end sets `patient`, which selects the longer digest delay.
     pub(crate) fn up(&mut self, link: LinkId, patient: bool) {
-        let patience = TELL[usize::from(patient)];
-        let edge = Edge { lazy: false, patience, duplicates: 0, untold: Vec::new(), tell_at: Instant::MAX };
+        let digest_delay = DIGEST_DELAY[usize::from(patient)];
+        let edge = Edge { lazy: false, digest_delay, duplicates: 0, digest: Vec::new(), digest_at: Instant::MAX };
         self.edges.insert(link, edge);
     }
 
-    /// Forgets links that are gone. If no eager one is left, returns the one that is now, to be told so.
-    pub(crate) fn keep(&mut self, stands: impl Fn(LinkId) -> bool) -> Option<LinkId> {
-        self.edges.retain(|link| stands(*link));
+    /// Drops closed links. If no eager link is left, makes one eager and returns it, so its peer can be notified.
+    pub(crate) fn retain_links(&mut self, is_up: impl Fn(LinkId) -> bool) -> Option<LinkId> {
+        self.edges.retain(|link| is_up(*link));
         if self.has_eager() {
             return None;
         }
@@ -103,7 +103,7 @@ impl Tree {
         Some(*link)
     }
 
-    /// True if something is pushed to anybody at once.
+    /// True if any link is eager.
     pub(crate) fn has_eager(&self) -> bool {
         self.edges.values().any(|edge| !edge.lazy)
     }
@@ -112,8 +112,8 @@ impl Tree {
         self.edges.get(&link).is_some_and(|edge| edge.lazy)
     }
 
-    /// A record came that we did not hold.
-    pub(crate) fn first(&mut self, hash: u64, over: Option<LinkId>) {
+    /// Counts a record that was new to this node.
+    pub(crate) fn count_new(&mut self, hash: u64, over: Option<LinkId>) {
         self.missing.remove(&hash);
         if over.is_none() {
             return;
@@ -125,8 +125,8 @@ impl Tree {
         }
     }
 
-    /// A record came again, over another link than the first time. True if that link is to be lazy: tell its other end.
-    pub(crate) fn again(&mut self, now: Instant, over: LinkId, first: LinkId) -> bool {
+    /// Counts a duplicate on `over`. Returns true if that link became lazy; the caller must notify its peer.
+    pub(crate) fn count_duplicate(&mut self, now: Instant, over: LinkId, first: LinkId) -> bool {
         if self.edges.get(&first).is_none_or(|edge| edge.lazy) {
             return false;
         }
@@ -135,59 +135,59 @@ impl Tree {
         let Some(edge) = self.edges.get_mut(&over) else { return false };
         edge.duplicates = edge.duplicates.saturating_add(1);
         let count = edge.duplicates;
-        let superfluous = count >= EVIDENCE.max(most) && count.saturating_mul(SHARE) > self.firsts;
-        if superfluous && settled {
+        let redundant = count >= MIN_DUPLICATES.max(most) && count.saturating_mul(DUPLICATE_RATIO) > self.firsts;
+        if redundant && settled {
             edge.lazy = true;
-            self.judge_anew(now);
+            self.reset_counts(now);
         }
-        superfluous && settled
+        redundant && settled
     }
 
-    fn judge_anew(&mut self, now: Instant) {
+    fn reset_counts(&mut self, now: Instant) {
         self.changed = Some(now);
         self.firsts = 0;
         self.edges.iter_mut().for_each(|(_, edge)| edge.duplicates = 0);
     }
 
-    /// One of its ends finds a link superfluous. False if it is our last eager one, which stays so.
-    pub(crate) fn pruned(&mut self, now: Instant, link: LinkId) -> bool {
+    /// Makes a link lazy at either end's request. Returns false if it is the last eager link, which stays eager.
+    pub(crate) fn make_lazy(&mut self, now: Instant, link: LinkId) -> bool {
         let others = self.edges.iter().any(|(id, edge)| *id != link && !edge.lazy);
         if let Some(edge) = self.edges.get_mut(&link) {
             edge.lazy = others;
-            self.judge_anew(now);
+            self.reset_counts(now);
         }
         others
     }
 
-    /// The other end wants the link eager.
-    pub(crate) fn grafted(&mut self, now: Instant, link: LinkId) {
+    /// Makes a link eager.
+    pub(crate) fn make_eager(&mut self, now: Instant, link: LinkId) {
         if let Some(edge) = self.edges.get_mut(&link).filter(|edge| edge.lazy) {
             edge.lazy = false;
-            self.judge_anew(now);
+            self.reset_counts(now);
         }
     }
 
-    /// Has a lazy link told that records with these hashes came.
-    pub(crate) fn tell(&mut self, now: Instant, link: LinkId, hashes: impl IntoIterator<Item = u64>) {
+    /// Adds hashes to a lazy link's next digest.
+    pub(crate) fn queue_digest(&mut self, now: Instant, link: LinkId, hashes: impl IntoIterator<Item = u64>) {
         let Some(edge) = self.edges.get_mut(&link) else { return };
         for hash in hashes {
-            if edge.untold.is_empty() {
-                edge.untold.reserve(DIGEST_ROOM);
+            if edge.digest.is_empty() {
+                edge.digest.reserve(DIGEST_ROOM);
             }
-            if let Err(at) = edge.untold.binary_search(&hash) {
-                edge.untold.insert(at, hash);
+            if let Err(at) = edge.digest.binary_search(&hash) {
+                edge.digest.insert(at, hash);
             }
         }
-        if !edge.untold.is_empty() {
-            let is_full = edge.untold.len() >= MAX_DIGEST;
-            edge.tell_at = if is_full { now } else { edge.tell_at.min(now + edge.patience) };
-            self.due = self.due.min(edge.tell_at);
+        if !edge.digest.is_empty() {
+            let is_full = edge.digest.len() >= MAX_DIGEST;
+            edge.digest_at = if is_full { now } else { edge.digest_at.min(now + edge.digest_delay) };
+            self.due = self.due.min(edge.digest_at);
         }
     }
 
-    /// The other end of a link holds records with these hashes; true beside those that we hold as well. What is not here
-    /// within `wait` is asked for.
-    pub(crate) fn told(
+    /// Handles a peer's digest. Each hash comes with a flag that is true if this node has the record. Records that are
+    /// still missing after `wait` are requested.
+    pub(crate) fn on_digest(
         &mut self,
         now: Instant,
         wait: Duration,
@@ -197,15 +197,15 @@ impl Tree {
         let Some(edge) = self.edges.get_mut(&link) else { return };
         let (due, mut lacking) = (now + wait, false);
         for (hash, here) in hashes {
-            if let Ok(at) = edge.untold.binary_search(&hash) {
-                edge.untold.remove(at);
+            if let Ok(at) = edge.digest.binary_search(&hash) {
+                edge.digest.remove(at);
             }
             if here || (self.missing.len() >= MAX_MISSING && !self.missing.contains_key(&hash)) {
                 continue;
             }
-            let missing = self.missing.entry(hash).or_insert(Missing { due, tellers: Vec::new() });
-            if missing.tellers.len() < MAX_TELLERS && !missing.tellers.contains(&link) {
-                missing.tellers.push(link);
+            let missing = self.missing.entry(hash).or_insert(Missing { due, sources: Vec::new() });
+            if missing.sources.len() < MAX_SOURCES && !missing.sources.contains(&link) {
+                missing.sources.push(link);
             }
             lacking = true;
         }
@@ -214,50 +214,50 @@ impl Tree {
         }
     }
 
-    /// When there may be something to do; never, if nothing is left.
+    /// The earliest time at which work may be due; `Instant::MAX` if there is none.
     pub(crate) const fn next_deadline(&self) -> Instant {
         self.due
     }
 
-    /// Says what is due: digests, and grafts of what did not come. What is asked for is waited for again, `wait` long.
-    pub(crate) fn tick(&mut self, now: Instant, wait: Duration, mut say: impl FnMut(LinkId, Word)) {
+    /// Sends due digests, and grafts for overdue records. A requested record gets another `wait` to arrive.
+    pub(crate) fn tick(&mut self, now: Instant, wait: Duration, mut send: impl FnMut(LinkId, TreeMessage)) {
         if self.due > now {
             return;
         }
-        for (link, edge) in self.edges.iter_mut().filter(|(_, edge)| edge.tell_at <= now) {
-            edge.tell_at = Instant::MAX;
-            // If the other end has told all of it meanwhile, there is room for the next ones already.
-            if !edge.untold.is_empty() {
-                say(*link, Word::Digest(core::mem::take(&mut edge.untold)));
+        for (link, edge) in self.edges.iter_mut().filter(|(_, edge)| edge.digest_at <= now) {
+            edge.digest_at = Instant::MAX;
+            // The peer may have announced all these hashes meanwhile. The empty buffer is then reused.
+            if !edge.digest.is_empty() {
+                send(*link, TreeMessage::Digest(core::mem::take(&mut edge.digest)));
             }
         }
-        let asked = self.ask(now, wait);
-        for link in asked.keys() {
-            self.grafted(now, *link);
+        let requests = self.pick_sources(now, wait);
+        for link in requests.keys() {
+            self.make_eager(now, *link);
         }
-        asked.into_iter().for_each(|(link, hashes)| say(link, Word::Graft(hashes)));
-        let tells = self.edges.values().map(|edge| edge.tell_at);
-        self.due = tells.chain(self.missing.values().map(|missing| missing.due)).fold(Instant::MAX, Instant::min);
+        requests.into_iter().for_each(|(link, hashes)| send(link, TreeMessage::Graft(hashes)));
+        let digests = self.edges.values().map(|edge| edge.digest_at);
+        self.due = digests.chain(self.missing.values().map(|missing| missing.due)).fold(Instant::MAX, Instant::min);
     }
 
-    /// Whom to ask for what is overdue: as few links as possible, each hash of one after the other.
-    fn ask(&mut self, now: Instant, wait: Duration) -> BTreeMap<LinkId, Vec<u64>> {
-        let mut asked: BTreeMap<LinkId, Vec<u64>> = BTreeMap::new();
+    /// Assigns overdue hashes to as few links as possible. Each hash tries its source links one after another.
+    fn pick_sources(&mut self, now: Instant, wait: Duration) -> BTreeMap<LinkId, Vec<u64>> {
+        let mut requests: BTreeMap<LinkId, Vec<u64>> = BTreeMap::new();
         let edges = &self.edges;
         self.missing.retain(|hash, missing| {
             if missing.due > now {
                 return true;
             }
-            missing.tellers.retain(|link| edges.contains_key(link));
-            let known = missing.tellers.iter().position(|link| asked.contains_key(link)).unwrap_or(0);
-            if missing.tellers.is_empty() {
+            missing.sources.retain(|link| edges.contains_key(link));
+            let known = missing.sources.iter().position(|link| requests.contains_key(link)).unwrap_or(0);
+            if missing.sources.is_empty() {
                 return false;
             }
-            asked.entry(missing.tellers.remove(known)).or_default().push(*hash);
+            requests.entry(missing.sources.remove(known)).or_default().push(*hash);
             missing.due = now + wait;
             true
         });
-        asked
+        requests
     }
 }
 
@@ -277,24 +277,24 @@ mod tests {
         tree
     }
 
-    fn tick(tree: &mut Tree, now: Instant) -> Vec<(LinkId, Word)> {
-        let mut words = Vec::new();
-        tree.tick(now, WAIT, |link, word| words.push((link, word)));
-        words
+    fn tick(tree: &mut Tree, now: Instant) -> Vec<(LinkId, TreeMessage)> {
+        let mut messages = Vec::new();
+        tree.tick(now, WAIT, |link, message| messages.push((link, message)));
+        messages
     }
 
-    /// Records that come over link 1 first and then over those; the links that are to be lazy, in order.
+    /// Delivers `count` records over link 1, then duplicates over `then`. Returns the pruned links in order.
     fn flood(tree: &mut Tree, now: Instant, count: u64, then: &[u64]) -> Vec<u64> {
         let mut pruned = Vec::new();
         for hash in 0..count {
-            tree.first(hash, Some(LinkId(1)));
-            pruned.extend(then.iter().copied().filter(|link| tree.again(now, LinkId(*link), LinkId(1))));
+            tree.count_new(hash, Some(LinkId(1)));
+            pruned.extend(then.iter().copied().filter(|link| tree.count_duplicate(now, LinkId(*link), LinkId(1))));
         }
         pruned
     }
 
     #[test]
-    fn superfluous_links_go_one_at_a_time_and_the_useful_one_stays() {
+    fn redundant_links_are_pruned_one_at_a_time() {
         let mut tree = tree(3);
         assert_eq!(flood(&mut tree, at(1_000), 7, &[2, 3]), [0; 0]);
         assert_eq!(flood(&mut tree, at(1_000), 100, &[2, 3]), [2]);
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_with_few_duplicates_stays() {
+    fn link_with_few_duplicates_stays_eager() {
         let mut tree = tree(2);
         for round in 0..500 {
             let now = at(1_000 + round);
@@ -315,69 +315,72 @@ mod tests {
     }
 
     #[test]
-    fn what_a_lazy_link_brought_is_no_evidence() {
+    fn duplicates_of_a_lazy_links_records_do_not_prune() {
         let mut tree = tree(3);
-        assert!(tree.pruned(at(0), LinkId(1)));
+        assert!(tree.make_lazy(at(0), LinkId(1)));
         assert_eq!(flood(&mut tree, at(1_000), 100, &[2, 3]), [0; 0]);
     }
 
     #[test]
-    fn the_last_eager_link_is_kept_and_a_lost_one_replaced() {
+    fn last_eager_link_is_kept_and_replaced_when_it_closes() {
         let mut tree = tree(3);
-        assert!(tree.pruned(at(0), LinkId(1)));
-        assert!(tree.pruned(at(0), LinkId(2)));
-        assert!(!tree.pruned(at(0), LinkId(3)));
+        assert!(tree.make_lazy(at(0), LinkId(1)));
+        assert!(tree.make_lazy(at(0), LinkId(2)));
+        assert!(!tree.make_lazy(at(0), LinkId(3)));
         assert!(!tree.is_lazy(LinkId(3)));
-        assert_eq!(tree.keep(|_| true), None);
-        assert_eq!(tree.keep(|link| link != LinkId(3)), Some(LinkId(1)));
+        assert_eq!(tree.retain_links(|_| true), None);
+        assert_eq!(tree.retain_links(|link| link != LinkId(3)), Some(LinkId(1)));
         assert!(!tree.is_lazy(LinkId(1)) && tree.is_lazy(LinkId(2)));
-        assert_eq!(tree.keep(|_| false), None);
+        assert_eq!(tree.retain_links(|_| false), None);
     }
 
     #[test]
-    fn a_digest_collects_and_leaves_out_what_the_other_end_told() {
+    fn digest_batches_hashes_and_omits_those_the_peer_announced() {
         let mut tree = tree(1);
-        (1..=3).for_each(|hash| tree.tell(at(hash), LinkId(1), [hash]));
-        tree.told(at(40), WAIT, LinkId(1), [(2, true)]);
+        (1..=3).for_each(|hash| tree.queue_digest(at(hash), LinkId(1), [hash]));
+        tree.on_digest(at(40), WAIT, LinkId(1), [(2, true)]);
         assert_eq!(tree.next_deadline(), at(51));
         assert_eq!(tick(&mut tree, at(50)), []);
-        assert_eq!(tick(&mut tree, at(51)), [(LinkId(1), Word::Digest(alloc::vec![1, 3]))]);
+        assert_eq!(tick(&mut tree, at(51)), [(LinkId(1), TreeMessage::Digest(alloc::vec![1, 3]))]);
         assert_eq!(tree.next_deadline(), Instant::MAX);
-        tree.tell(at(200), LinkId(1), 0..256);
-        assert_eq!(tree.next_deadline(), at(200), "a full one waits no longer");
+        tree.queue_digest(at(200), LinkId(1), 0..256);
+        assert_eq!(tree.next_deadline(), at(200), "a full digest is due at once");
     }
 
     #[test]
-    fn what_does_not_come_is_asked_for_from_one_after_the_other() {
+    fn missing_record_is_requested_from_each_source_in_turn() {
         let mut tree = tree(4);
-        (2..=4).for_each(|link| assert!(tree.pruned(at(0), LinkId(link))));
+        (2..=4).for_each(|link| assert!(tree.make_lazy(at(0), LinkId(link))));
         for (link, hash) in [(2, 7), (3, 7), (3, 8), (4, 9), (4, 10)] {
-            tree.told(at(1_000), WAIT, LinkId(link), [(hash, hash == 10)]);
+            tree.on_digest(at(1_000), WAIT, LinkId(link), [(hash, hash == 10)]);
         }
-        tree.first(9, Some(LinkId(1)));
+        tree.count_new(9, Some(LinkId(1)));
         assert_eq!(tick(&mut tree, at(1_199)), []);
         let grafts = tick(&mut tree, at(1_200));
-        assert_eq!(grafts, [(LinkId(2), Word::Graft(alloc::vec![7])), (LinkId(3), Word::Graft(alloc::vec![8]))]);
+        assert_eq!(
+            grafts,
+            [(LinkId(2), TreeMessage::Graft(alloc::vec![7])), (LinkId(3), TreeMessage::Graft(alloc::vec![8]))]
+        );
         assert!(!tree.is_lazy(LinkId(2)) && !tree.is_lazy(LinkId(3)) && tree.is_lazy(LinkId(4)));
-        assert_eq!(tick(&mut tree, at(1_400)), [(LinkId(3), Word::Graft(alloc::vec![7]))]);
+        assert_eq!(tick(&mut tree, at(1_400)), [(LinkId(3), TreeMessage::Graft(alloc::vec![7]))]);
         assert_eq!(tick(&mut tree, at(1_600)), []);
-        assert_eq!(tree.next_deadline(), Instant::MAX, "nobody is left to ask");
+        assert_eq!(tree.next_deadline(), Instant::MAX, "no source is left");
     }
 
     #[test]
-    fn whom_nobody_can_ask_is_passed_over() {
+    fn closed_link_is_skipped_when_requesting_a_record() {
         let mut tree = tree(3);
-        tree.told(at(0), WAIT, LinkId(2), [(7, false)]);
-        tree.told(at(0), WAIT, LinkId(3), [(7, false)]);
-        assert_eq!(tree.keep(|link| link != LinkId(2)), None);
-        assert_eq!(tick(&mut tree, at(200)), [(LinkId(3), Word::Graft(alloc::vec![7]))]);
+        tree.on_digest(at(0), WAIT, LinkId(2), [(7, false)]);
+        tree.on_digest(at(0), WAIT, LinkId(3), [(7, false)]);
+        assert_eq!(tree.retain_links(|link| link != LinkId(2)), None);
+        assert_eq!(tick(&mut tree, at(200)), [(LinkId(3), TreeMessage::Graft(alloc::vec![7]))]);
     }
 
     #[test]
     fn tables_are_bounded() {
         let mut tree = tree(9);
-        (1..=9).for_each(|link| tree.told(at(0), WAIT, LinkId(link), (0..100_000).map(|hash| (hash, false))));
+        (1..=9).for_each(|link| tree.on_digest(at(0), WAIT, LinkId(link), (0..100_000).map(|hash| (hash, false))));
         assert_eq!(tree.missing.len(), MAX_MISSING);
-        assert!(tree.missing.values().all(|missing| missing.tellers.len() == MAX_TELLERS));
+        assert!(tree.missing.values().all(|missing| missing.sources.len() == MAX_SOURCES));
     }
 }

@@ -1,12 +1,15 @@
-//! Actual state: the node named in the key is the only writer; the highest (generation, sequence) wins.
+//! Merges actual state. The node named in the key is the only writer, and the highest (generation, sequence) wins.
 //!
-//! **Voiding.** The records of a node's older generations are void once the first publication of a newer one is complete
-//! here: its header, and each allocation that the header says it adopted, at that generation or a later one. Until then
-//! the old claims stand. The floor (the newest complete generation) must be a function of what is held, or two nodes that
-//! heard of boots in different order would differ for good. So a header register keeps the newest header of *each*
-//! generation from the floor upwards: they are the evidence, and anti-entropy carries it.
+//! **Voiding.** The records of a node's older generations become void once the first publication of a newer generation
+//! is complete here. It is complete when the state has the header and every allocation that the header lists as
+//! adopted, at that generation or a later one. Until then the old claims stay valid.
 //!
-//! Two records with one marker can only come from a faulty writer; the greater bytes stay, so that even then all agree.
+//! The *floor* is the newest complete generation. It must be a function of the stored records, or two nodes that heard
+//! of boots in a different order would differ permanently. So a header register keeps the newest header of *each*
+//! generation from the floor upwards, and anti-entropy spreads these headers as evidence.
+//!
+//! Only a faulty writer gives two records the same generation and sequence. The record with the greater bytes wins, so
+//! nodes agree even then.
 
 use alloc::borrow::Cow;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -21,10 +24,10 @@ use crate::canary::{Bug, planted};
 use crate::id::{Generation, NodeId};
 use crate::limits::MAX_SIBLINGS;
 use crate::model::AllocId;
-use crate::paged::Paged;
+use crate::paged::PagedMap;
 use crate::wire::{Kind, Record};
 
-/// Orders a writer's records; the bytes make it total.
+/// Orders a writer's records. The bytes make the order total.
 type Marker = (Generation, u64, Arc<[u8]>);
 
 fn marker(record: &Record) -> Marker {
@@ -32,7 +35,7 @@ fn marker(record: &Record) -> Marker {
     (generation, sequence, bytes.clone())
 }
 
-/// The marker, borrowed.
+/// A record's [`Marker`] with borrowed bytes.
 fn order(record: &Record) -> (Generation, u64, &Arc<[u8]>) {
     let (generation, sequence) = record.sequence().unwrap_or_default();
     let generation = if planted(Bug::OlderBootWins) { Generation::default() } else { generation };
@@ -44,7 +47,7 @@ pub(super) fn generation(record: &Record) -> Generation {
     record.sequence().unwrap_or_default().0
 }
 
-/// What a register holds after one more record; `None` if that is what it held before.
+/// Merges a record into a register. Returns the register's new records, or `None` if they are unchanged.
 pub(super) fn merge<'a>(held: &[Record], record: &'a Record) -> Option<Cow<'a, [Record]>> {
     let evidence = record.id().kind == Kind::HEADER;
     let rival = held.iter().find(|r| !evidence || generation(r) == generation(record));
@@ -80,40 +83,40 @@ pub(super) fn winner(siblings: &[Record]) -> Option<&Record> {
     siblings.iter().max_by_key(|r| order(r)).filter(|r| r.payload().is_some())
 }
 
-/// What is known of one writer's boots.
+/// The known generations of one writer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct Writer {
-    /// The newest boot of which anything was seen.
+    /// The newest generation seen in any record.
     newest: Generation,
-    /// The newest boot whose first publication is complete; records of older ones are void.
+    /// The newest generation whose first publication is complete. Records of older generations are void.
     floor: Generation,
 }
 
 impl Writer {
-    /// True for a record of a voided boot.
+    /// True if the record belongs to a voided generation.
     pub(super) fn voids(self, record: &Record) -> bool {
         generation(record) < self.floor
     }
 }
 
-/// A boot whose header is here while adopted allocations are not.
+/// A boot whose header has arrived while some of its adopted allocations have not.
 #[derive(Clone, Debug)]
-struct Waiting {
+struct IncompleteBoot {
     generation: Generation,
     missing: BTreeSet<AllocId>,
 }
 
-/// All writers.
+/// The known generations of all writers.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Writers {
-    known: Paged<NodeId, Writer>,
-    /// Of few: what their newest boots still owe.
-    waiting: BTreeMap<NodeId, Vec<Waiting>>,
+    known: PagedMap<NodeId, Writer>,
+    /// The boots whose first publication is incomplete, by node. Few nodes have any.
+    waiting: BTreeMap<NodeId, Vec<IncompleteBoot>>,
 }
 
 impl Writers {
-    /// Notes that a boot exists.
-    pub(super) fn seen(&mut self, node: NodeId, generation: Generation) {
+    /// Records that a node has had this generation.
+    pub(super) fn observe(&mut self, node: NodeId, generation: Generation) {
         if self.newest(node).is_some_and(|newest| newest >= generation) {
             return;
         }
@@ -125,21 +128,21 @@ impl Writers {
         self.known.get(&node).map(|w| w.newest)
     }
 
-    /// What is known of the one who alone writes where a record belongs.
+    /// The known generations of the record's writer, for a one-writer record.
     pub(super) fn of(&self, record: &Record) -> Option<Writer> {
         self.known.get(&record.id().writer()?).copied()
     }
 
-    /// A writer departed: nothing that it wrote is held any more.
+    /// Forgets a departed writer. The state has none of its records any more.
     pub(super) fn forget(&mut self, node: NodeId) {
         self.known.remove(&node);
         self.waiting.remove(&node);
     }
 
-    /// Takes note of a record that is merged, and of its boot. `known` is what was known of its writer until now,
-    /// `held` tells of an allocation's newest boot. Returns the new floor if this record completes a first publication,
-    /// and there can be something below it.
-    pub(super) fn merged(
+    /// Updates a writer's generations for a merged record. `known` is the writer's previous entry, and `held` returns
+    /// the newest stored generation of an allocation. Returns the new floor if the record completes a first publication
+    /// and older records may exist.
+    pub(super) fn track(
         &mut self,
         node: NodeId,
         record: &Record,
@@ -147,18 +150,18 @@ impl Writers {
         held: impl Fn(AllocId) -> Option<Generation>,
     ) -> Option<Generation> {
         let before = known.unwrap_or_default();
-        let complete = self.completed(node, record, before.floor, held);
+        let complete = self.track_publication(node, record, before.floor, held);
         let newest = before.newest.max(generation(record));
         let now = Writer { newest, floor: complete.unwrap_or(before.floor) };
         if known != Some(now) {
             self.known.insert(node, now);
         }
-        // Of whom nothing was seen before, nothing older is held.
+        // A writer that was unknown until now has no older records here.
         complete.filter(|_| known.is_some())
     }
 
-    /// The boot whose first publication a record completes.
-    fn completed(
+    /// Tracks a first publication. Returns its generation if this record completes it.
+    fn track_publication(
         &mut self,
         node: NodeId,
         record: &Record,
@@ -167,12 +170,12 @@ impl Writers {
     ) -> Option<Generation> {
         let at = generation(record);
         if record.id().kind == Kind::HEADER && at > floor {
-            // Once for each boot: nothing of the header is kept for it.
-            let header = record.header_at_a_glance()?;
+            // This happens once per boot, so the decoded header is not cached.
+            let header = record.peek_header()?;
             let missing = header.adopted.iter().copied().filter(|id| held(*id) < Some(at)).collect();
             let waiting = self.waiting.entry(node).or_default();
             waiting.retain(|w| w.generation != at);
-            waiting.push(Waiting { generation: at, missing });
+            waiting.push(IncompleteBoot { generation: at, missing });
         }
         let waiting = self.waiting.get_mut(&node)?;
         if let Some(id) = record.id().alloc_id() {

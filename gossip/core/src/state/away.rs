@@ -1,10 +1,10 @@
-//! Who has been away for too long: each node counts how long it was itself running while another was down, and says
-//! whom it has missed for the whole term.
+//! Decides which nodes have been down for so long that the cluster forgets them.
 //!
-//! A node is forgotten once more than half of the roster has counted the whole term. So a cluster that is switched off
-//! forgets nobody, since nobody runs to count; nor does a part that is cut off, since it is no majority.
+//! Each node counts how long it has itself been running while another node was down, and reports the nodes that it has
+//! missed for the whole term. A node is forgotten once more than half of the roster reports it. So a cluster that is
+//! switched off forgets no node, because none is counting. A minority partition forgets none either.
 //!
-//! Never: a clock. The engine counts; here is only what the counts mean.
+//! The engine does the counting. This module only evaluates the counts.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -18,26 +18,27 @@ use crate::wire::{Class, Kind, Record, RecordId};
 
 /// The payload of a node's away record.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Away {
-    /// Nodes that are down, in order, and for how many seconds of the author's running time at least.
+pub struct AwayReport {
+    /// The nodes that are down, in order, each with a lower bound of its downtime in seconds of the author's running
+    /// time.
     pub nodes: Vec<(NodeId, u64)>,
 }
 
-/// The register of a node's counts.
+/// The id of a node's away register.
 pub(crate) fn away_id(node: NodeId) -> RecordId {
     RecordId::new(Class::OneWriter, Kind::AWAY, &node.0)
 }
 
 impl State {
-    /// What a node has counted, as it last said.
-    pub(crate) fn away(&self, node: NodeId) -> Away {
+    /// The downtimes that a node last reported.
+    pub(crate) fn away(&self, node: NodeId) -> AwayReport {
         self.value(&away_id(node)).and_then(Record::read_as).unwrap_or_default()
     }
 
-    /// The nodes that more than half of the roster has missed for so long, in order.
+    /// The nodes that more than half of the roster has missed for at least `term`, in order.
     #[must_use]
     pub fn overdue(&self, term: Duration) -> Vec<NodeId> {
-        // Mostly nobody misses anybody.
+        // Usually no node is missing.
         if self.of_kind(Class::OneWriter, Kind::AWAY).next().is_none() {
             return Vec::new();
         }

@@ -1,11 +1,11 @@
-//! What the state lets go of, so that its size follows what exists: tombstones of settled hours, and all that departed nodes
-//! said. When it may is decided in [`hours`].
+//! Garbage collection. It drops the tombstones of settled hours and the records of departed nodes, so that the state's
+//! size follows what exists. [`hours`] decides when a tombstone may be dropped.
 //!
-//! **Departed nodes.** A removal is kept for good and wins over everything: the admission and the records of that node are
-//! void from then on. A forgotten node's admission is a tombstone. Its own records are void while that is held, which is a
-//! year: so long its key alone admits it again.
+//! **Departed nodes.** A removal is kept forever and beats everything: it voids the node's admission and its records. A
+//! forgotten node's admission becomes a tombstone, which is kept for a year. During that year the node's records are
+//! void, and its key alone is enough to admit it again.
 //!
-//! Never: a record dropped that somebody may still have to be told of.
+//! A record is never dropped while another node may still need it.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -17,15 +17,15 @@ use crate::id::NodeId;
 use crate::time::Instant;
 use crate::wire::{Class, Kind, Record, RecordId};
 
-/// Hours for which a forgotten node can come back by its key.
+/// For this many hours a forgotten node can rejoin with its key alone.
 const FORGOTTEN_KEPT: u64 = 365 * 24;
 
-/// What was let go of.
+/// The result of a garbage collection.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Collected {
-    /// Every register that holds less than before.
+    /// The registers that lost records.
     pub ids: Vec<RecordId>,
-    /// What to do on disk.
+    /// The disk operations to carry out.
     pub persist: Vec<PersistOp>,
 }
 
@@ -37,21 +37,21 @@ impl State {
             let kept = if record.id().kind == Kind::ROSTER { FORGOTTEN_KEPT } else { 0 };
             record.payload().is_none() && record.hlc().hour() + kept < below
         };
-        // What has a value has no tombstone, except beside concurrent writes.
+        // A register with a value has no tombstone, unless it has concurrent writes.
         let may_hold_one = |record: &&Record| record.payload().is_none() || record.id().class == Class::ManyWriters;
         let classes = [Class::ManyWriters, Class::OneWriter, Class::GrowOnly];
         let held = classes.into_iter().flat_map(|class| self.class(class)).filter(may_hold_one);
         let ids = held.map(|record| record.id().clone()).collect();
-        self.let_go(ids, is_old)
+        self.drop_records(ids, is_old)
     }
 
-    /// Drops those records of these registers that are to go.
-    fn let_go(&mut self, ids: Vec<RecordId>, goes: impl Fn(&Record) -> bool) -> Collected {
+    /// Drops the records of these registers that satisfy the predicate.
+    fn drop_records(&mut self, ids: Vec<RecordId>, should_drop: impl Fn(&Record) -> bool) -> Collected {
         let mut collected = Collected::default();
         for id in ids {
             let held = self.siblings(&id);
-            if held.iter().any(&goes) {
-                let rest: Vec<Record> = held.iter().filter(|record| !goes(record)).cloned().collect();
+            if held.iter().any(&should_drop) {
+                let rest: Vec<Record> = held.iter().filter(|record| !should_drop(record)).cloned().collect();
                 self.replace(&id, id.hash(), &rest, &mut collected.persist);
                 if let Some(node) = id.roster_node().filter(|_| id.kind == Kind::ROSTER) {
                     self.departed.remove(&node);
@@ -63,9 +63,14 @@ impl State {
         collected
     }
 
-    /// True if a record shows that this node was left behind: what it holds may have been deleted since, and the deletion
-    /// forgotten. Either it was forgotten itself; or it made a publication that its disk does not remember; or hours are
-    /// settled that it never published, save before it was admitted. What a first copy brings is no such news.
+    /// True if the record shows that this node was left behind. Its records may then have been deleted elsewhere, and
+    /// the tombstones collected. There are three signs:
+    ///
+    /// - The cluster has forgotten this node.
+    /// - An earlier boot of this node made a publication that its disk does not remember.
+    /// - Hours after this node's admission have settled, although it never published them.
+    ///
+    /// Records that arrive during a first copy never count.
     #[must_use]
     pub fn is_left_behind_by(&self, record: &Record) -> bool {
         if self.copying {
@@ -89,56 +94,59 @@ impl State {
         }
     }
 
-    /// Of what leaves nobody behind, true for the settled fact if it tells of hours that are news to this node and that
-    /// it never closed: they ended before it was admitted, and whom it copied from did not know of them. (One that
-    /// settled at the very moment of the copy looks the same.)
-    pub(crate) fn has_old_copy_by(&self, record: &Record) -> bool {
+    /// True if the record shows that this node's first copy was stale. Call it only if [`Self::is_left_behind_by`] is
+    /// false.
+    ///
+    /// The record is then a settled fact with hours that this node neither knew as settled nor closed. They ended
+    /// before its admission, and the node that it copied from did not know of them. An hour that settled at the moment
+    /// of the copy looks the same.
+    pub(crate) fn reveals_stale_copy(&self, record: &Record) -> bool {
         let known = || self.ledger.closed().max(self.ledger.settled());
         record.is_settled_fact() && !self.copying && record.hlc().hour() > known()
     }
 
-    /// Notes if a publication takes the place of one that its author should have remembered.
+    /// Keeps the stored publication as a proof if `record` comes from a later boot that does not remember it.
     pub(super) fn compare_boots(&mut self, held: Option<Record>, record: &Record) {
         let Some(held) = held.filter(|_| record.id().class == Class::OneWriter) else { return };
-        if actual::generation(&held) < actual::generation(record) && hours::is_forgetful(&held, record) {
+        if actual::generation(&held) < actual::generation(record) && hours::has_forgotten(&held, record) {
             self.proofs.push(held);
         }
     }
 
-    /// Publications that later boots of their authors do not remember, since the last call: their disks are old, and they
-    /// ought to be told.
+    /// Takes the publications that later boots of their authors do not remember. These authors have stale disks and
+    /// must be notified.
     pub(crate) fn take_proofs(&mut self) -> Vec<Record> {
         core::mem::take(&mut self.proofs)
     }
 
-    /// Nodes that were forgotten and can come back by their keys, in order.
+    /// The forgotten nodes that can rejoin with their keys, in order.
     pub fn forgotten_nodes(&self) -> impl Iterator<Item = NodeId> {
         let admissions = self.class(Class::GrowOnly).filter(|record| record.id().kind == Kind::ROSTER);
         admissions.filter(|record| record.payload().is_none()).filter_map(|record| record.id().roster_node())
     }
 
-    /// The tombstone of a node's admission, if it was forgotten and can come back by its key.
+    /// The tombstone of a node's admission, if the node is forgotten and can rejoin with its key.
     #[must_use]
     pub fn forgotten(&self, node: NodeId) -> Option<&Record> {
         self.siblings(&RecordId::roster(node)).last().filter(|record| record.payload().is_none())
     }
 
-    /// What says that others are gone, removed or forgotten, in order of node.
+    /// The removal or admission tombstone of each other departed node, in order of node id.
     pub(crate) fn departures(&self) -> impl Iterator<Item = &Record> {
         self.departed
             .iter()
             .filter_map(move |node| self.siblings(&RecordId::removal(*node)).last().or_else(|| self.forgotten(*node)))
     }
 
-    /// True for an admission that a removal overrules.
-    pub(super) fn is_overruled(&self, record: &Record) -> bool {
+    /// True if the record is the admission of a removed node.
+    pub(super) fn is_admission_of_removed_node(&self, record: &Record) -> bool {
         let id = record.id();
         let is_admission = id.class == Class::GrowOnly && id.kind == Kind::ROSTER;
         is_admission && id.roster_node().is_some_and(|node| self.is_removed(node))
     }
 
-    /// True for an admission so old that its tombstone may be gone.
-    pub(super) fn is_ancient(&self, record: &Record) -> bool {
+    /// True if the record is an admission so old that its tombstone may have been collected.
+    pub(super) fn is_expired_admission(&self, record: &Record) -> bool {
         record.id().kind == Kind::ROSTER && record.hlc().hour() + FORGOTTEN_KEPT < self.ledger.settled()
     }
 
@@ -146,7 +154,7 @@ impl State {
         !self.siblings(&RecordId::removal(node)).is_empty()
     }
 
-    /// Admissions and removals changed: who departed, and what goes with it.
+    /// Updates the departed nodes after an admission or removal changed, and drops the records of a node that departed.
     pub(super) fn follow_roster(&mut self, id: &RecordId, ids: &mut Vec<RecordId>, persist: &mut Vec<PersistOp>) {
         let Some(node) = id.roster_node() else { return };
         self.roster_changed();
@@ -155,7 +163,7 @@ impl State {
             self.departed.remove(&node);
             return;
         }
-        // What this node says of itself stays until its agent has ended.
+        // This node keeps its own records until its agent exits.
         if node == self.me.node || !self.departed.insert(node) && !is_removed {
             return;
         }
@@ -176,10 +184,12 @@ impl State {
         }
     }
 
-    /// Drops what the disk had kept and a full copy did not confirm: who belonged when this node was last here, and what it
-    /// wrote itself in hours that were settled without it. It may have been deleted since, and the deletion forgotten. So
-    /// may all that an earlier copy left which had broken off.
-    pub(crate) fn keep_confirmed(&mut self, copied: &BTreeSet<u64>, was_owed: bool) -> Collected {
+    /// Drops records from the disk that a full copy did not confirm. They may have been deleted since, and the
+    /// tombstones collected.
+    ///
+    /// This covers old admissions, and the node's own writes in hours that settled without it. If an earlier copy was
+    /// interrupted (`was_owed`), it covers all many-writer records of settled hours.
+    pub(crate) fn drop_unconfirmed(&mut self, copied: &BTreeSet<u64>, was_owed: bool) -> Collected {
         let (me, settled, news) = (self.me.node, self.ledger.settled(), self.ledger.settled_by_copy());
         let is_stale = |record: &Record| {
             let (id, hour) = (record.id(), record.hlc().hour());
@@ -193,7 +203,7 @@ impl State {
         };
         let held = [Class::ManyWriters, Class::GrowOnly].into_iter().flat_map(|class| self.class(class));
         let ids = held.map(|record| record.id().clone()).collect();
-        self.let_go(ids, is_stale)
+        self.drop_records(ids, is_stale)
     }
 
     /// The first stamp that is not settled.

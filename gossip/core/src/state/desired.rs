@@ -1,12 +1,12 @@
-//! Desired state: a multi-value register per key, each of whose records has its own causal context.
+//! Merges desired state. Each key is a multi-value register, and each record carries its own causal context.
 //!
-//! The law: a record goes when another comes whose author had seen it, so that what stays is the set of maximal records of
-//! all that ever reached the register, in any order of arrival. These are dotted version vectors (Preguiça, Baquero et al.,
-//! 2010): a record is one dot, and a context says which dots are under it. The register is rebuilt from its records for
-//! each merge, as the records (bytes that nobody encodes again) are the only state there is.
+//! A record supersedes the records that its author had seen. So a register keeps the maximal records of all that ever
+//! reached it, in any order of arrival. These are dotted version vectors (Preguiça, Baquero et al., 2010): a record is
+//! one dot, and its context lists the dots that it covers. Each merge rebuilds the register from its records, because
+//! their unmodified bytes are the only state.
 //!
-//! All agree even on what a faulty writer sent, whose contexts may contradict each other: a record gives way only to one
-//! that is greater by (HLC, author, bytes), so that no circle of records drives each other out for ever.
+//! Nodes agree even if a faulty writer sends contexts that contradict each other. A record yields only to one that is
+//! greater by (HLC, author, bytes), so records cannot supersede each other in a cycle.
 
 use alloc::vec::Vec;
 
@@ -17,17 +17,17 @@ use crate::canary::{Bug, planted};
 use crate::hlc::Hlc;
 use crate::id::Actor;
 use crate::limits::MAX_SIBLINGS;
-use crate::model::Asker;
+use crate::model::Requester;
 use crate::wire::{Context, Record, Stamp};
 
-/// What a record's author had seen of its register, the record included, in order of actor; and below which hour it had seen
-/// everything.
+/// Returns a record's causal context: the dots that its author had seen (its own included, sorted by actor), and the
+/// hour below which the author had seen everything.
 fn seen(record: &Record) -> (&[(Actor, u64)], u64) {
     record.context().map_or((&[], 0), |context| (&context.seen, context.below))
 }
 
-/// True if a record makes another one go: its author had seen it, or they bear one stamp (which only a faulty writer gives
-/// twice) and this has the greater bytes.
+/// True if `newer` supersedes `older`: its author had seen `older`, or both have the same stamp and `newer` has the
+/// greater bytes. Only a faulty writer uses a stamp twice.
 fn supersedes(newer: &Record, older: &Record) -> bool {
     if newer.author() == older.author() && newer.hlc() == older.hlc() {
         return newer.bytes() > older.bytes();
@@ -40,9 +40,10 @@ fn supersedes(newer: &Record, older: &Record) -> bool {
     newer.hlc() > older.hlc() && (older.hlc().hour() < below || older.author().is_some_and(names))
 }
 
-/// What a register holds after one more record; `None` if that is what it held before.
+/// Merges a record into a register. Returns the register's new records, or `None` if they are unchanged.
 ///
-/// Beyond [`MAX_SIBLINGS`] the lowest of ([is a value, HLC, author, bytes](rank)) are dropped, the same ones on every node.
+/// Beyond [`MAX_SIBLINGS`], the records of lowest [`rank`] (has a value, HLC, author, bytes) are dropped. Every node
+/// drops the same ones.
 pub(super) fn merge(held: &[Record], record: &Record) -> Option<Vec<Record>> {
     if planted(Bug::ArrivalDecides) {
         return (held != core::slice::from_ref(record)).then(|| Vec::from([record.clone()]));
@@ -61,7 +62,7 @@ pub(super) fn merge(held: &[Record], record: &Record) -> Option<Vec<Record>> {
     (records != held).then_some(records)
 }
 
-/// The register's value: of the siblings that are no tombstones, the greatest by (HLC, author, bytes).
+/// The register's value: the greatest sibling by (HLC, author, bytes) that is not a tombstone.
 pub(super) fn winner(siblings: &[Record]) -> Option<&Record> {
     siblings
         .iter()
@@ -73,11 +74,11 @@ fn rank(record: &Record) -> (bool, Hlc, Option<Actor>, &[u8]) {
     (record.payload().is_some(), record.hlc(), record.author(), record.bytes())
 }
 
-/// The stamp of a new record that supersedes all of these. Hours below `settled` are not named dot by dot: without this a
-/// register's context would grow with every boot of every node that ever wrote there.
+/// Builds the stamp of a new record that supersedes all the given records. Dots in hours below `settled` are not
+/// listed. Otherwise a register's context would grow with every boot of every node that ever wrote to it.
 pub(super) fn stamp<'a>(
     author: Actor,
-    asker: Asker,
+    asker: Requester,
     hlc: Hlc,
     superseded: impl Iterator<Item = &'a Record>,
     settled: u64,

@@ -1,28 +1,30 @@
-//! Collection by causal stability: when a tombstone may be forgotten.
+//! Decides by causal stability when a tombstone may be garbage collected.
 //!
-//! Many-writer records are digested by the hour of their HLC. A node publishes the digests of its unsettled hours, and
-//! **never again stamps inside an hour whose digest it published**. An hour is settled once every rostered node has
-//! published the same digest of it under the same roster. Then every author's records of that hour are in all digests, so
-//! all nodes held the same tombstones, and no node can bring back what they deleted; a record stamped in a settled hour
-//! that a node does not hold is refused.
+//! Each node keeps a digest of the many-writer records of each hour, by HLC. It publishes the digests of its unsettled
+//! hours in one record, its *publication*. **A node never stamps a record in an hour whose digest it has published.**
+//! An hour is *settled* once every node of the roster has published the same digest for it under the same roster. All
+//! digests then include every author's records of that hour. So all nodes had the same tombstones, and none can bring a
+//! deleted record back. A node refuses a record of a settled hour that it does not have already.
 //!
-//! *Under the same roster*: whoever settles an hour must know everybody whom any publisher knew. A publication counts
-//! for a node that had the roster under which it was made when it heard of it, just before, or at a look since. So
-//! those who went and cannot publish again do not hold everything up each time that somebody else arrives, and hours
-//! settle in a flock where somebody always comes or goes.
+//! **The same roster.** The node that settles an hour must know every node that any publisher knew. So a publication
+//! counts for a node only if that node had the publisher's roster: when the publication arrived, just before, or at a
+//! later check. It need not be the current roster. Otherwise each join would block settling while a node is down and
+//! cannot publish again, and a cluster with constant churn would never settle.
 //!
-//! Settled hours form a prefix of time, so one number says it all: hours *below* it are settled. It is itself a replicated
-//! fact that is nobody's opinion: its bytes depend on the number alone, and its stamp is the number, so the highest wins.
+//! Settled hours are a prefix of time, so one number describes them: all hours *below* it are settled. This number is a
+//! replicated fact without an author. Its bytes depend only on the number, and its stamp is the number, so the highest
+//! wins.
 //!
-//! Digests count tombstones (an hour must not settle while somebody lacks one), unlike P1's hash.
+//! Unlike the hash of promise P1, digests include tombstones: an hour must not settle while a node lacks one.
 //!
-//! What one writer ended is dropped by the same measure and is not digested: it goes with its writer's boot, at other times on
-//! other nodes, and digests that changed by it would never agree with those of nodes that went before. Should somebody bring
-//! back what was ended, its writer, who is the only one that can know, ends it once more.
+//! One-writer tombstones are collected by the same settled hours, but digests leave them out. They also vanish with
+//! their writer's boot, at different times on different nodes, so digests with them would never match those of nodes
+//! that went down earlier. If a node brings a deleted one-writer record back, only its writer can know that, and
+//! deletes it again.
 //!
-//! **Left behind.** No hour settles without a node's own publication of it. So a node that hears of a settled hour which it
-//! never published, as far as its disk remembers, has an old disk, or was forgotten meanwhile: what it holds may have been
-//! deleted since, and the deletion forgotten. It drops all that and copies everything anew.
+//! **Left behind.** No hour settles without every node's own publication of it. So if a node hears of a settled hour
+//! that its disk does not remember publishing, its disk is stale or the cluster has forgotten it. Its records may have
+//! been deleted since, and the tombstones collected. The node drops them and copies the whole state again.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -38,31 +40,32 @@ use crate::limits::MAX_RECORD;
 use crate::time::{Instant, Wall};
 use crate::wire::{Class, Kind, Record, RecordId, Stamp, codec};
 
-/// How long tombstones of settled hours are kept, for records still on their way.
+/// How long tombstones of settled hours are kept, to cover records that are still in flight.
 pub(super) const GRACE: Duration = Duration::from_secs(600);
-/// Once more hours with records are open, a publication reaches further once a day alone, and is not made anew for each
-/// change in between, save for what comes late: while somebody is away nothing settles. A guess: two days.
+/// No hour settles while a node is down, so publications grow. With more than this many open hours that have records, a
+/// publication is extended only once a day. In between, only a late record causes a new one. A guess: two days.
 const SHORT_LIST: usize = 48;
-/// Hours with records that a publication reaches over at most: more than pass until somebody who is away is forgotten.
+/// Most hours with records that a publication extends over. This is longer than it takes to forget a node that is down.
 const MAX_HOURS: usize = 1_024;
-/// It lists more where others write in hours that were empty when their end was published, but no more than so many.
+/// The hard limit on listed hours. The list exceeds [`MAX_HOURS`] if other nodes write into hours that were empty when
+/// they were published.
 const MAX_LISTED: usize = 8 * MAX_HOURS;
 const _: () = assert!(MAX_LISTED * 14 + 1_024 < MAX_RECORD);
 
 const HOUR_MS: u64 = 3_600_000;
 
-/// The payload of a node's hours record.
+/// A publication: the payload of a node's hours record.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Hours {
-    /// The hash of the roster under which these count.
+    /// The hash of the author's roster.
     pub roster: u64,
-    /// Hours below this one its author had published when its boot began, as far as its disk remembered.
+    /// The author had published all hours below this one when its boot began, according to its disk.
     pub remembers: u64,
     /// The first hour listed; those before it are settled.
     pub from: u64,
-    /// The first hour not listed. The author stamps nothing before it any more.
+    /// The first hour not listed. The author stamps no further record before it.
     pub below: u64,
-    /// Hour and digest, ascending; an hour in between that is not here has no records.
+    /// Pairs of hour and digest, ascending. Hours without records are omitted.
     pub digests: Vec<(u64, u64)>,
 }
 
@@ -73,17 +76,17 @@ pub struct Settled {
     pub below: u64,
 }
 
-/// The register of a node's hours.
+/// The id of a node's hours register.
 pub(super) fn hours_id(node: NodeId) -> RecordId {
     RecordId::new(Class::OneWriter, Kind::HOURS, &node.0)
 }
 
-/// The register of the settled fact.
+/// The id of the settled fact's register.
 pub(super) fn settled_id() -> RecordId {
     RecordId::new(Class::GrowOnly, Kind::SETTLED, &[])
 }
 
-/// The record which says that all hours below this one are settled: the same bytes whoever writes it.
+/// Builds the fact that all hours below `below` are settled. Every node builds the same bytes.
 pub(super) fn settled_record(below: u64) -> Record {
     let nobody = Actor { node: NodeId([0; 16]), generation: Generation(0) };
     let payload = codec::encode(&Settled { below });
@@ -100,37 +103,37 @@ pub(super) fn roster_hash(roster: impl Iterator<Item = NodeId>) -> u64 {
     roster.fold(0, |sum, node| mix(sum, crate::hash::hash64(&node.0)))
 }
 
-/// What this node knows of hours.
+/// The node's digests, and the hours that it has published or knows as settled.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Ledger {
-    /// Sum of the record hashes of each unsettled hour.
+    /// The sum of the record hashes of each unsettled hour.
     digests: BTreeMap<u64, u64>,
-    /// Hours below are settled.
+    /// Hours below this one are settled.
     settled: u64,
-    /// That, when the full copy of this boot began.
+    /// The value of `settled` when this boot's full copy began.
     settled_before: u64,
-    /// Hours below are published, hence closed to our stamps.
+    /// Hours below this one are published, so this node stamps no record in them.
     published: u64,
-    /// That, as the disk had it when this boot began, or as the first copy told.
+    /// The value of `published` after the restore from disk, or after the first copy.
     remembers: u64,
-    /// What was last published in this boot.
+    /// The last publication of this boot.
     last: Option<Hours>,
-    /// A record may have come into an hour that was published without it.
+    /// True if a record may have arrived in an hour that was published without it.
     late: bool,
-    /// The settled hour that was last scheduled for collection, and those not yet due.
+    /// The last value of `settled` that was scheduled for collection. `due` lists the collections that are pending.
     noted: u64,
     due: Vec<(Instant, u64)>,
 }
 
 impl Ledger {
-    /// A record came into the state.
+    /// Adds a record that entered the state to its hour's digest.
     pub(super) fn add(&mut self, record: &Record) {
         let is_published = (self.settled..self.published).contains(&record.hlc().hour());
         self.late |= is_published && record.id().class == Class::ManyWriters;
         self.change(record, u64::wrapping_add);
     }
 
-    /// A record went out of the state.
+    /// Removes a record that left the state from its hour's digest.
     pub(super) fn remove(&mut self, record: &Record) {
         self.change(record, u64::wrapping_sub);
     }
@@ -153,48 +156,48 @@ impl Ledger {
         hlc.hour() < self.settled
     }
 
-    /// Hours below have been published and are closed to our stamps for good.
+    /// The first hour that is not published. This node never stamps a record in an earlier hour.
     pub(super) const fn closed(&self) -> u64 {
         self.published
     }
 
-    /// A full copy begins.
+    /// Notes the start of a full copy.
     pub(super) fn begin_copy(&mut self) {
         self.settled_before = self.settled;
     }
 
-    /// The hours that are settled as the full copy tells, and were not as far as the disk knew.
+    /// The hours that are settled according to the full copy, but were not according to the disk.
     pub(super) const fn settled_by_copy(&self) -> Range<u64> {
         self.settled_before..self.settled
     }
 
-    /// What is published by now is what this boot began with. It may lack what came since.
+    /// Takes the hours published so far as this boot's starting point. Their publication may lack later records.
     pub(super) fn begin(&mut self) {
         self.remembers = self.published;
         self.late = self.published > self.settled;
     }
 
-    /// True for a publication of an earlier boot of ours that the disk did not remember.
+    /// True if a publication of an earlier boot of this node reaches beyond what the disk remembered.
     pub(super) fn is_unremembered(&self, record: &Record) -> bool {
         read(record).is_some_and(|hours| hours.below > self.remembers)
     }
 
-    /// True if our last publication may lack a record that came since. Others may lack it too: nothing settles by it.
+    /// True if the last publication may lack a late record. Other nodes may lack it too, so this node settles no hour.
     pub(super) const fn is_outdated(&self) -> bool {
         self.late
     }
 
-    /// Hours below are settled.
+    /// The first hour that is not settled.
     pub(super) const fn settled(&self) -> u64 {
         self.settled
     }
 
-    /// The lowest stamp that this node may still hand out.
+    /// The lowest stamp that this node may still issue.
     pub(super) fn floor(&self) -> Hlc {
         start_of(self.settled.max(self.published))
     }
 
-    /// Takes note of the settled fact.
+    /// Applies the settled fact.
     pub(super) fn settle(&mut self, record: &Record) {
         let Some(Settled { below }) = record.read_as() else { return };
         if below > self.settled {
@@ -203,37 +206,38 @@ impl Ledger {
         }
     }
 
-    /// Takes note of what this node itself published, in this boot or an earlier one.
-    pub(super) fn published(&mut self, record: &Record) {
+    /// Applies a publication of this node, from this boot or an earlier one.
+    pub(super) fn apply_own_publication(&mut self, record: &Record) {
         let Some(hours) = read(record) else { return };
-        // Some builds published less than they had before.
+        // Some builds published fewer hours than they had before.
         self.published = self.published.max(hours.below).max(hours.remembers);
     }
 
-    /// Forgets what the holder of these records published: they are in other hands now.
+    /// Forgets the previous owner's publications, after the state was cloned for another node or boot.
     pub(super) fn forget_own(&mut self) {
         (self.published, self.remembers, self.last) = (0, 0, None);
     }
 
-    /// What to publish now, if it differs from what was. Hours from `open` on stay open. The hours listed are closed to
-    /// our stamps from here on, whatever becomes of the record.
+    /// Builds the next publication, or returns `None` if there is nothing new. Hours from `open` on stay open. The
+    /// published hours are closed to this node's stamps from here on, even if the record is lost.
     pub(super) fn publish(&mut self, roster: u64, open: u64) -> Option<Hours> {
         let from = self.settled;
         let mut digests: Vec<(u64, u64)> = self.digests.range(..open).map(|(h, d)| (*h, *d)).collect();
         let below = digests.get(SHORT_LIST).map_or(open, |(hour, _)| (*hour).max(open - open % 24));
         let below = digests.get(MAX_HOURS).map_or(below, |(hour, _)| below.min(*hour));
-        // Never less than before: whoever holds the earlier publication would take a later boot's disk for an old one.
+        // Never publish fewer hours than before: a peer with the earlier publication would take a later boot's disk for
+        // stale.
         let below = below.max(self.published);
         digests.retain(|(hour, _)| *hour < below);
         let listed = digests.len();
         let hours = Hours { roster, remembers: self.remembers, from, below, digests };
-        // Even if there are too many to list: else none of them would ever settle.
+        // Clear the flag even if there are too many hours to list. Otherwise none of them would ever settle.
         let is_late = core::mem::take(&mut self.late);
-        let is_told = |last: &Hours| {
+        let is_published = |last: &Hours| {
             let reaches_as_far = (last.from, last.below) == (from, below);
             !is_late && (*last == hours || listed > SHORT_LIST && reaches_as_far)
         };
-        if below <= from || listed > MAX_LISTED || self.last.as_ref().is_some_and(is_told) {
+        if below <= from || listed > MAX_LISTED || self.last.as_ref().is_some_and(is_published) {
             return None;
         }
         self.published = below;
@@ -241,13 +245,13 @@ impl Ledger {
         Some(hours)
     }
 
-    /// True if a publication lists hours that are not settled. One that does not holds up all others.
-    pub(super) const fn is_beyond(&self, hours: &Hours) -> bool {
+    /// True if a publication lists unsettled hours. A publication that lists none blocks settling.
+    pub(super) const fn has_unsettled_hours(&self, hours: &Hours) -> bool {
         hours.below > self.settled
     }
 
-    /// The first hour that cannot be settled by these publications, if it is beyond what is settled.
-    pub(super) fn agreed(&self, published: &[Hours]) -> Option<u64> {
+    /// The first hour on which these publications do not all agree. `None` unless that settles at least one more hour.
+    pub(super) fn find_agreed_hour(&self, published: &[Hours]) -> Option<u64> {
         let fits = |h: &Hours| h.from <= self.settled;
         let reference = published.first()?;
         if !published.iter().all(fits) {
@@ -263,7 +267,7 @@ impl Ledger {
         Some(differs.unwrap_or(common)).filter(|below| *below > self.settled)
     }
 
-    /// The hour below which tombstones may be dropped now, if a new one is due.
+    /// The hour below which tombstones may be dropped, if a collection is due.
     pub(super) fn collectable(&mut self, now: Instant) -> Option<u64> {
         if self.settled > self.noted {
             self.noted = self.settled;
@@ -279,13 +283,13 @@ fn read(record: &Record) -> Option<Hours> {
     record.read_as()
 }
 
-/// True if a publication of a later boot shows that its author no longer knew of an earlier one: its disk is old.
-pub(super) fn is_forgetful(earlier: &Record, later: &Record) -> bool {
+/// True if a later boot's publication shows that its author had lost an earlier publication, so its disk is stale.
+pub(super) fn has_forgotten(earlier: &Record, later: &Record) -> bool {
     let (Some(earlier), Some(later)) = (read(earlier), read(later)) else { return false };
     earlier.below > later.remembers
 }
 
-/// The first hour for which two publications say different things.
+/// The first hour whose digest differs between two publications.
 fn first_difference(a: &BTreeMap<u64, u64>, b: &BTreeMap<u64, u64>) -> Option<u64> {
     a.keys().chain(b.keys()).copied().filter(|hour| a.get(hour) != b.get(hour)).min()
 }

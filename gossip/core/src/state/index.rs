@@ -1,12 +1,12 @@
-//! The order of registers: entries that are told apart by a number of their own, nearly always, so that a search does not
-//! go through every record that it passes.
+//! The index of registers, in order of id. Each entry caches a prefix of its id as an integer. That decides nearly all
+//! comparisons, so a search does not load every record that it passes.
 
 use core::borrow::Borrow;
 use core::cmp::Ordering;
 
 use crate::wire::{Record, RecordId};
 
-/// The visible record of a register (or a tombstone where there is no value), ordered by the register's id.
+/// The visible record of a register, or a tombstone if it has no value. Entries are ordered by the register's id.
 #[derive(Clone, Debug)]
 pub(super) struct Entry {
     start: u64,
@@ -19,20 +19,21 @@ impl Entry {
     }
 }
 
-/// Class, kind and the first five bytes of the key as a number: where two of these differ, the ids do, in the same order.
+/// Packs class, kind and the first five key bytes into an integer. Where two such prefixes differ, they order like the
+/// ids.
 fn start_of(id: &RecordId) -> u64 {
     let key = id.key.iter().copied().chain(core::iter::repeat(0)).take(5);
     let start = (id.class as u64) << 16 | u64::from(id.kind.0);
     key.fold(start, |start, byte| start << 8 | u64::from(byte))
 }
 
-/// What entries are ordered and looked up by.
-pub(super) trait Place {
+/// The sort key of the index. Both stored entries and lookups implement it.
+pub(super) trait IndexKey {
     fn start(&self) -> u64;
     fn id(&self) -> &RecordId;
 }
 
-impl Place for Entry {
+impl IndexKey for Entry {
     fn start(&self) -> u64 {
         self.start
     }
@@ -42,19 +43,19 @@ impl Place for Entry {
     }
 }
 
-/// A register that is looked for.
-pub(super) struct Wanted<'a> {
+/// The key of a lookup in the index.
+pub(super) struct Lookup<'a> {
     start: u64,
     id: &'a RecordId,
 }
 
-impl<'a> Wanted<'a> {
+impl<'a> Lookup<'a> {
     pub(super) fn new(id: &'a RecordId) -> Self {
         Self { start: start_of(id), id }
     }
 }
 
-impl Place for Wanted<'_> {
+impl IndexKey for Lookup<'_> {
     fn start(&self) -> u64 {
         self.start
     }
@@ -64,26 +65,26 @@ impl Place for Wanted<'_> {
     }
 }
 
-impl<'a> Borrow<dyn Place + 'a> for Entry {
-    fn borrow(&self) -> &(dyn Place + 'a) {
+impl<'a> Borrow<dyn IndexKey + 'a> for Entry {
+    fn borrow(&self) -> &(dyn IndexKey + 'a) {
         self
     }
 }
 
-/// `a <= b`. Searches ask this of many entries in a row, and an id need seldom be looked at for it.
-fn is_at_most(a: &(impl Place + ?Sized), b: &(impl Place + ?Sized)) -> bool {
+/// `a <= b`. Searches call this for many entries in a row, and it rarely has to load an id.
+fn is_at_most(a: &(impl IndexKey + ?Sized), b: &(impl IndexKey + ?Sized)) -> bool {
     a.start() < b.start() || a.start() == b.start() && a.id() <= b.id()
 }
 
-impl PartialEq for dyn Place + '_ {
+impl PartialEq for dyn IndexKey + '_ {
     fn eq(&self, other: &Self) -> bool {
         self.cmp(other).is_eq()
     }
 }
 
-impl Eq for dyn Place + '_ {}
+impl Eq for dyn IndexKey + '_ {}
 
-impl PartialOrd for dyn Place + '_ {
+impl PartialOrd for dyn IndexKey + '_ {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
@@ -93,7 +94,7 @@ impl PartialOrd for dyn Place + '_ {
     }
 }
 
-impl Ord for dyn Place + '_ {
+impl Ord for dyn IndexKey + '_ {
     fn cmp(&self, other: &Self) -> Ordering {
         self.start().cmp(&other.start()).then_with(|| self.id().cmp(other.id()))
     }
@@ -131,7 +132,7 @@ mod tests {
     use crate::wire::{Class, Kind};
 
     #[test]
-    fn places_are_in_the_order_of_ids() {
+    fn index_keys_sort_like_record_ids() {
         let keys: [&[u8]; 7] = [b"", b"\0", b"a", b"a\0", b"abcde", b"abcdef", b"\xff\xff\xff\xff\xff\xff"];
         let classes = [Class::ManyWriters, Class::OneWriter, Class::GrowOnly];
         let kinds = [Kind(0), Kind(1), Kind(256), Kind(u16::MAX)];
@@ -139,7 +140,7 @@ mod tests {
         let ids: Vec<RecordId> =
             ids.flat_map(|(class, kind)| keys.iter().map(move |key| RecordId::new(class, kind, key))).collect();
         for (a, b) in ids.iter().flat_map(|a| ids.iter().map(move |b| (a, b))) {
-            let (one, other): (&dyn Place, &dyn Place) = (&Wanted::new(a), &Wanted::new(b));
+            let (one, other): (&dyn IndexKey, &dyn IndexKey) = (&Lookup::new(a), &Lookup::new(b));
             assert_eq!((one.cmp(other), one <= other), (a.cmp(b), a <= b), "{a:?} {b:?}");
         }
     }

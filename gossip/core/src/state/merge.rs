@@ -1,4 +1,5 @@
-//! What a merge touches: the register, the disk, the clock, the voided records of an older boot or a departed node, the hours.
+//! Merges a record and applies the side effects: disk writes, the clock, the hour digests, and voiding the records of
+//! older boots and departed nodes.
 
 use alloc::borrow::Cow;
 use alloc::collections::BTreeMap;
@@ -15,43 +16,43 @@ use crate::id::{Generation, NodeId};
 use crate::time::Wall;
 use crate::wire::{Class, Kind, Record, RecordId};
 
-/// What became of a record.
+/// The result of a merge.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Merge {
     /// The register changed.
     Changed {
-        /// Every register whose visible value may have changed: the record's own first, then voided ones.
+        /// The registers whose visible value may have changed: first the record's own, then those that were voided.
         ids: Vec<RecordId>,
-        /// What to do on disk.
+        /// The disk operations to carry out.
         persist: Vec<PersistOp>,
     },
-    /// Nothing new: it is held, or something that supersedes it is.
+    /// The state already has the record, or one that supersedes it.
     Known,
-    /// Not accepted; the state is untouched.
+    /// The record was refused, and the state is unchanged.
     Refused(MergeRefusal),
 }
 
-/// Why a record is not accepted. Peers in order send such records now and then, when they know less than we do.
+/// Why a record is refused. Correct peers also send such records occasionally, when their state is behind.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MergeRefusal {
-    /// Its writer has booted since, and the newer boot's first publication is complete here; or it no longer belongs.
+    /// A newer boot of the writer has completed its first publication here, or the writer has left the cluster.
     Voided,
-    /// Stamped in a settled hour and not held: it was deleted, and the deletion may be forgotten already.
+    /// The record is from a settled hour and not in the state. So it was deleted, and its tombstone may be collected.
     Settled,
 }
 
 impl fmt::Display for MergeRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Voided => "the record is of an earlier boot of its writer, or of a node that no longer belongs",
-            Self::Settled => "the record is stamped in a settled hour, and was deleted since",
+            Self::Voided => "the record is from an earlier boot of its writer, or from a node that left the cluster",
+            Self::Settled => "the record is from a settled hour and has since been deleted",
         })
     }
 }
 
 impl State {
-    /// Takes a record from the disk, at boot: nothing to persist, nobody to tell, and no bound on the clock until it is told
-    /// the time.
+    /// Loads a record from disk at boot. It causes no disk write and no notification. The clock follows its stamp
+    /// without a bound, until it is given the wall time.
     pub fn restore(&mut self, record: Record) {
         self.clock = Clock::starting_after(self.clock.last().max(record.hlc()));
         let forgotten = planted(Bug::BootForgetsDesired) && record.id().class == Class::ManyWriters;
@@ -60,31 +61,31 @@ impl State {
         if self.is_voided(&record, writer) || forgotten || unknown {
             return;
         }
-        // Most of a disk: the only record of its register, of which nothing is to be said to anybody.
+        // The usual case: the record is the only one of its register, so no merge is needed.
         let is_first = record.id().class != Class::ManyWriters && self.trie.at(record.position()).is_empty();
-        if is_first && self.put_only(&record) {
+        if is_first && self.put_single(&record) {
             let floor = self.follow_writer(&record, writer);
             self.follow(&record, floor, &mut Vec::new(), &mut Vec::new());
         } else {
-            let _changed = self.admit(record, writer, Settledness::Ignore);
+            let _changed = self.admit(record, writer, OnSettledHour::Ignore);
         }
     }
 
-    /// Takes a record, from a peer or our own after it became durable. Any order of arrival leads to the same state.
+    /// Merges a record from a peer, or an own record once it is durable. Any order of arrival gives the same state.
     pub fn merge(&mut self, record: Record, wall: Wall) -> Merge {
-        // First, whatever becomes of it: what is staged keeps its hour open.
+        // Unstage first, even if the record is refused: a staged record keeps its hour open.
         let own = self.unstage(&record);
         let writer = self.writers.of(&record);
         if self.is_voided(&record, writer) {
             return Merge::Refused(MergeRefusal::Voided);
         }
         let hlc = record.hlc();
-        let settled = if own || self.copying { Settledness::Ignore } else { Settledness::Refuse };
-        // In a copy they come among those who belong: the next look is soon enough.
+        let settled = if own || self.copying { OnSettledHour::Ignore } else { OnSettledHour::Refuse };
+        // During a copy, publications arrive interleaved with the roster. The next `settle` checks them.
         let publisher = record.id().writer().filter(|_| record.id().kind == Kind::HOURS && !self.copying);
         let merge = self.admit(record, writer, settled);
         if let Some(node) = publisher.filter(|_| matches!(merge, Merge::Changed { .. })) {
-            self.vouch(node);
+            self.accept_publication(node);
         }
         if !matches!(merge, Merge::Refused(_)) {
             self.clock.observe(hlc, wall);
@@ -92,38 +93,40 @@ impl State {
         merge
     }
 
-    /// The full copy that follows a boot or a join begins: what it brings may be stamped in settled hours.
+    /// Starts the full copy that follows a boot or a join. It may bring records of settled hours.
     pub fn begin_first_copy(&mut self) {
         self.copying = true;
         self.ledger.begin_copy();
     }
 
-    /// The full copy is complete, or there was nobody to copy from.
+    /// Ends the full copy. Also call this if there was no node to copy from.
     pub fn end_first_copy(&mut self) {
         self.copying = false;
         self.ledger.begin();
     }
 
-    /// Everything that the disk held has been restored.
+    /// Ends the restore, once all records on disk are loaded.
     pub fn end_restore(&mut self) {
         self.ledger.begin();
     }
 
-    /// True if what is held took the place of this record, or makes it void.
-    pub(crate) fn has_overtaken(&self, record: &Record) -> bool {
-        let held = self.beside(record);
+    /// True if the state has superseded or voided this record.
+    pub(crate) fn has_superseded(&self, record: &Record) -> bool {
+        let held = self.siblings_of(record);
         !held.contains(record) && (!held.is_empty() || self.is_voided(record, self.writers.of(record)))
     }
 
-    /// True for what a writer said in an earlier boot, and for all that a departed node said. The hours that a node closed
-    /// stay closed whichever boot closed them, until it says more.
+    /// True for a record of a voided boot or of a departed node. An older boot's publication is not void: the hours
+    /// that it closed stay closed, so it is kept until a newer one replaces it.
     fn is_voided(&self, record: &Record, writer: Option<Writer>) -> bool {
         let id = record.id();
         let by_boot = id.kind != Kind::HOURS && writer.is_some_and(|writer| writer.voids(record));
-        by_boot || id.writer().is_some_and(|node| self.departed.contains(&node)) || self.is_overruled(record)
+        by_boot
+            || id.writer().is_some_and(|node| self.departed.contains(&node))
+            || self.is_admission_of_removed_node(record)
     }
 
-    fn admit(&mut self, record: Record, writer: Option<Writer>, settled: Settledness) -> Merge {
+    fn admit(&mut self, record: Record, writer: Option<Writer>, settled: OnSettledHour) -> Merge {
         let id = record.id().clone();
         let position = record.position();
         let held = self.trie.register(position, &id);
@@ -136,12 +139,12 @@ impl State {
         };
         let Some(mut merged) = merged else { return Merge::Known };
         let is_over = match id.class {
-            // The end of something that is held here is news, whenever it was.
+            // A tombstone for a stored record is always accepted, however old it is.
             Class::OneWriter => record.payload().is_none() && held.is_empty(),
             Class::ManyWriters => true,
-            Class::GrowOnly => self.is_ancient(&record),
+            Class::GrowOnly => self.is_expired_admission(&record),
         };
-        if matches!(settled, Settledness::Refuse) && is_over && self.ledger.is_settled(record.hlc()) {
+        if matches!(settled, OnSettledHour::Refuse) && is_over && self.ledger.is_settled(record.hlc()) {
             return Merge::Refused(MergeRefusal::Settled);
         }
         let before = held.first().filter(|_| id.kind == Kind::HOURS).cloned();
@@ -150,7 +153,7 @@ impl State {
         if let Some(floor) = floor
             && merged.iter().any(|record| is_void(record, floor))
         {
-            // The header of the boot before goes with the boot, and need not be put beside this one first.
+            // The previous boot's header is void, so drop it before the register is stored.
             merged.to_mut().retain(|record| !is_void(record, floor));
         }
         let mut persist = Vec::with_capacity(1);
@@ -160,7 +163,7 @@ impl State {
         Merge::Changed { ids, persist }
     }
 
-    /// What a record means for its writer, if that is one alone: what it wrote before the boot returned is void now.
+    /// Tracks the writer of a one-writer record. Returns the new floor if the writer's older boots have become void.
     fn follow_writer(&mut self, record: &Record, writer: Option<Writer>) -> Option<Generation> {
         let node = record.id().writer()?;
         if node == self.me.node {
@@ -170,10 +173,10 @@ impl State {
             let siblings = self.trie.siblings(&RecordId::allocation(node, alloc));
             siblings.iter().map(actual::generation).max()
         };
-        self.writers.merged(node, record, writer, newest)
+        self.writers.track(node, record, writer, newest)
     }
 
-    /// What else a record means beyond its own register.
+    /// Applies the effects of a record outside its own register.
     fn follow(
         &mut self,
         record: &Record,
@@ -183,7 +186,7 @@ impl State {
     ) {
         let id = record.id();
         if let Some(node) = id.writer() {
-            // The boot that wrote it was noted with it.
+            // `follow_writer` has already noted the writer's generation.
             if let Some(floor) = floor {
                 self.void(node, floor, ids, persist);
             }
@@ -192,18 +195,19 @@ impl State {
         if record.is_settled_fact() {
             return self.ledger.settle(record);
         }
-        if record.is_of_roster() {
+        if record.is_roster_fact() {
             self.follow_roster(id, ids, persist);
         }
         if let Some(author) = record.author() {
-            self.writers.seen(author.node, author.generation);
+            self.writers.observe(author.node, author.generation);
         }
     }
 
-    /// What we once published binds us, whichever boot it was; of this boot's records the next one is the next.
+    /// Applies one of this node's own records. A publication from any boot closes its hours. A record of this boot
+    /// advances the sequence number.
     pub(super) fn follow_own(&mut self, record: &Record) {
         if record.id().kind == Kind::HOURS {
-            self.ledger.published(record);
+            self.ledger.apply_own_publication(record);
         }
         if let Some((generation, sequence)) = record.sequence()
             && generation == self.me.generation
@@ -212,10 +216,10 @@ impl State {
         }
     }
 
-    /// Drops the records of a writer's boots before this one.
+    /// Drops a writer's records from generations below `floor`.
     fn void(&mut self, node: NodeId, floor: Generation, ids: &mut Vec<RecordId>, persist: &mut Vec<PersistOp>) {
         for visible in self.written_by(node) {
-            let (id, held) = (visible.id(), self.beside(&visible));
+            let (id, held) = (visible.id(), self.siblings_of(&visible));
             if held.iter().any(|record| is_void(record, floor)) {
                 let rest: Vec<Record> = held.iter().filter(|record| !is_void(record, floor)).cloned().collect();
                 self.replace(id, visible.position(), &rest, persist);
@@ -226,12 +230,13 @@ impl State {
         }
     }
 
-    /// Changes a register, and notes what that means on disk: a slot holds the last of its records in canonical order.
+    /// Replaces the records of a register and appends the disk operations. A disk slot holds the last of its records in
+    /// canonical order.
     pub(super) fn replace(&mut self, id: &RecordId, position: u64, records: &[Record], persist: &mut Vec<PersistOp>) {
         if id.class != Class::ManyWriters {
-            // All that such a register holds lies in one slot.
+            // All records of such a register share one slot.
             let held = match records {
-                [record] if self.put_only(record) => None,
+                [record] if self.put_single(record) => None,
                 _ => self.put(id, position, records).pop(),
             };
             match records.last() {
@@ -257,15 +262,15 @@ impl State {
     }
 }
 
-/// True for what goes with the boots of its writer before this one.
+/// True if the record belongs to a generation below `floor` and is dropped with it.
 fn is_void(record: &Record, floor: Generation) -> bool {
     record.id().kind != Kind::HOURS && actual::generation(record) < floor && !planted(Bug::VoidedKept)
 }
 
-/// What to do with a record of a settled hour that is not held.
+/// How to treat a record of a settled hour that is not in the state.
 #[derive(Clone, Copy)]
-enum Settledness {
-    /// Take it: the disk's, a first copy's, or our own, which no settled digest can have missed.
+enum OnSettledHour {
+    /// Accept it. It comes from the disk or a first copy, or is an own write, which no settled digest can have missed.
     Ignore,
     /// Refuse it.
     Refuse,

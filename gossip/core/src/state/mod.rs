@@ -1,19 +1,26 @@
-//! The replicated state of one node: records in, the same answer on every node out.
+//! The replicated state of one node. Nodes that have merged the same records have the same state.
 //!
-//! Reading order: [`trie`] (where records lie), `index` (their order by register), `desired`, `actual`, `facts` (how records
-//! of one register merge, one file a class), `merge` (what a merge touches besides), `stage` (how a node writes), [`hours`]
-//! (when tombstones may go), `collect` (what goes), `away` (who is
-//! forgotten), [`walk`] (how two states find their difference).
+//! Reading order:
 //!
-//! **Canonical order.** The records of a register are sorted by (HLC, author, bytes), registers by (class, kind, key), and
-//! places in the trie by the hash of the register's id. Nothing here depends on the order in which records arrived: a
-//! state is a function of the set of records that reached it (save for what was collected, and beyond
-//! [`MAX_SIBLINGS`](crate::limits::MAX_SIBLINGS) concurrent writes of one key, where anti-entropy settles it).
+//! - [`trie`] stores the records, and `index` orders them by register.
+//! - `desired`, `actual` and `facts` merge the records of one register, one file per class.
+//! - `merge` handles the side effects of a merge.
+//! - `stage` creates the node's own records.
+//! - [`hours`] decides when tombstones may be dropped, and `collect` drops them.
+//! - `away` decides which nodes are forgotten.
+//! - [`walk`] finds the difference between two states.
 //!
-//! **Writing is staging.** [`State::stage_desired`] and its like make records and remember that they exist; they enter the
-//! state by [`State::merge`] like anybody's, once they are on disk. So nothing that is not durable is ever seen.
+//! **Canonical order.** The records of a register are sorted by (HLC, author, bytes), and registers by (class, kind,
+//! key). A register's position in the trie is the hash of its id. The state depends only on the set of records that
+//! arrived, not on their order. There are two exceptions: garbage-collected records, and more than
+//! [`MAX_SIBLINGS`](crate::limits::MAX_SIBLINGS) concurrent writes of one key, which anti-entropy reconciles.
 //!
-//! Never: a clock, a message, a peer; a record encoded again; a merge that time can block.
+//! **Writes are staged.** [`State::stage_desired`] and the other `stage_` methods create records and remember them.
+//! Once they are on disk, they enter the state through [`State::merge`], like records from peers. So only durable
+//! records are ever visible.
+//!
+//! This module knows nothing of real clocks, messages or peers. It never re-encodes a record, and clock skew never
+//! blocks a merge.
 
 mod actual;
 pub(crate) mod away;
@@ -32,16 +39,16 @@ use alloc::vec::Vec;
 use core::cmp::Ordering;
 use core::fmt;
 
-pub use away::Away;
+pub use away::AwayReport;
 pub use collect::Collected;
 pub(crate) use facts::supersedes;
-use index::{Entry, Place, Wanted};
+use index::{Entry, IndexKey, Lookup};
 pub use merge::{Merge, MergeRefusal};
 pub use trie::Trie;
 
 use crate::hlc::{Clock, Hlc};
 use crate::id::{Actor, Generation, NodeId};
-use crate::paged::Paged;
+use crate::paged::PagedMap;
 use crate::wire::{Class, Kind, Record, RecordId};
 
 /// The canonical order of records: by register, then by (HLC, author, bytes).
@@ -50,28 +57,28 @@ fn canonical(a: &Record, b: &Record) -> Ordering {
     a.id().cmp(b.id()).then_with(|| order(a).cmp(&order(b))).then_with(|| a.bytes().cmp(b.bytes()))
 }
 
-/// All replicated records, and the node's own pen.
+/// All replicated records, and the clock and counters with which the node writes its own.
 #[derive(Clone)]
 pub struct State {
     me: Actor,
     clock: Clock,
-    /// The position of our last one-writer record in this boot.
+    /// The sequence number of this boot's last one-writer record.
     sequence: u64,
     trie: Trie,
-    /// One entry a register, in order; sixteen bytes each, as entries share the trie's records.
-    index: Paged<Entry, ()>,
-    /// Own desired records that are not in the state yet.
+    /// One entry per register, in order. An entry takes sixteen bytes, because it shares its record with the trie.
+    index: PagedMap<Entry, ()>,
+    /// The node's own staged records that are not in the state yet.
     staged: BTreeMap<RecordId, Vec<Record>>,
     writers: actual::Writers,
     ledger: hours::Ledger,
     copying: bool,
-    /// Who was removed or forgotten: their own records are void.
+    /// Nodes that were removed or forgotten. Their one-writer records are void.
     departed: BTreeSet<NodeId>,
-    /// Publications made under a roster that was ours when they came, or at a look since, by their hashes.
-    vouched: Paged<NodeId, u64>,
-    /// The hashes of our roster, if somebody asked since it changed, and of the last one before.
+    /// The hash of each node's publication, if this node had the publication's roster on arrival or at a later check.
+    vouched: PagedMap<NodeId, u64>,
+    /// The hashes of the current roster (computed on demand) and of the previous one.
     rosters: [Option<u64>; 2],
-    /// Publications that a later boot of their author did not remember; for the engine to pass on.
+    /// Publications that a later boot of their author did not remember. The engine sends them to that author.
     proofs: Vec<Record>,
 }
 
@@ -80,69 +87,70 @@ impl State {
     #[must_use]
     pub fn new(me: Actor) -> Self {
         let mut writers = actual::Writers::default();
-        writers.seen(me.node, me.generation);
+        writers.observe(me.node, me.generation);
         Self {
             me,
             clock: Clock::default(),
             sequence: 0,
             trie: Trie::new(),
-            index: Paged::new(),
+            index: PagedMap::new(),
             staged: BTreeMap::new(),
             writers,
             ledger: hours::Ledger::default(),
             copying: false,
             departed: BTreeSet::new(),
-            vouched: Paged::new(),
+            vouched: PagedMap::new(),
             rosters: [None; 2],
             proofs: Vec::new(),
         }
     }
 
-    /// The same records in the hands of another node or boot, as if it had restored each of them. What is staged here does
-    /// not go along.
+    /// Clones the state for another node or boot, as if that one had restored every record from disk. Staged records
+    /// are not copied.
     #[must_use]
     pub fn held_by(&self, me: Actor) -> Self {
         let mut state = self.clone();
         (state.me, state.sequence, state.copying) = (me, 0, false);
         state.staged.clear();
         state.ledger.forget_own();
-        state.writers.seen(me.node, me.generation);
+        state.writers.observe(me.node, me.generation);
         for visible in state.written_by(me.node) {
-            let own = state.beside(&visible).to_vec();
+            let own = state.siblings_of(&visible).to_vec();
             own.iter().for_each(|record| state.follow_own(record));
         }
         state.ledger.begin();
         state
     }
 
-    /// Who writes here.
+    /// The node and boot that own this state.
     #[must_use]
     pub fn me(&self) -> Actor {
         self.me
     }
 
-    /// The value of a register: of concurrent ones the greatest by (HLC, author); an update beats a concurrent deletion.
+    /// The value of a register. Among concurrent values the greatest by (HLC, author) wins, and an update beats a
+    /// concurrent deletion.
     #[must_use]
     pub fn value(&self, id: &RecordId) -> Option<&Record> {
         self.index
-            .get_key_value(&Wanted::new(id) as &dyn Place)
+            .get_key_value(&Lookup::new(id) as &dyn IndexKey)
             .map(|(entry, ())| &entry.record)
             .filter(|r| r.payload().is_some())
     }
 
-    /// Everything that a register holds, tombstones included, in canonical order. More than one record in a many-writer
-    /// register is a conflict only if their payloads differ (see [`State::conflicts`]).
+    /// All records of a register, including tombstones, in canonical order. Several records in a many-writer register
+    /// are a conflict only if their payloads differ (see [`State::conflicts`]).
     #[must_use]
     pub fn siblings(&self, id: &RecordId) -> &[Record] {
         self.trie.siblings(id)
     }
 
-    /// Everything that the register of a record holds.
-    fn beside(&self, record: &Record) -> &[Record] {
+    /// All records in the register that `record` belongs to.
+    fn siblings_of(&self, record: &Record) -> &[Record] {
         self.trie.register(record.position(), record.id())
     }
 
-    /// Registers whose concurrent values differ: the one in force, and all of them.
+    /// The registers whose concurrent values differ, each as the winning record and all siblings.
     pub fn conflicts(&self) -> impl Iterator<Item = (&Record, &[Record])> {
         self.class(Class::ManyWriters).filter(|r| r.payload().is_some()).filter_map(|winner| {
             let siblings = self.siblings(winner.id());
@@ -172,16 +180,16 @@ impl State {
     }
 
     fn starting_at(&self, id: &RecordId) -> impl Iterator<Item = &Record> + use<'_> {
-        self.index.from(&Wanted::new(id) as &dyn Place).map(|(entry, ())| &entry.record)
+        self.index.from(&Lookup::new(id) as &dyn IndexKey).map(|(entry, ())| &entry.record)
     }
 
-    /// The newest boot of a node of which this state has seen anything.
+    /// The newest generation of a node that this state has seen.
     #[must_use]
     pub fn generation_of(&self, node: NodeId) -> Option<Generation> {
         self.writers.newest(node)
     }
 
-    /// The nodes that the roster admits and nobody removed, in order.
+    /// The nodes that are admitted and not removed, in order.
     pub fn rostered(&self) -> impl Iterator<Item = NodeId> {
         let node = |id: &RecordId| id.key.first_chunk::<16>().map(|key| NodeId(*key));
         let removed: BTreeSet<NodeId> =
@@ -190,50 +198,51 @@ impl State {
         admitted.filter(move |node| !removed.contains(node))
     }
 
-    /// The canonical hash of the state (promise P1): equal exactly if the live records are. Tombstones contribute nothing.
+    /// The canonical hash of the state (promise P1). Two states have the same hash exactly if they have the same live
+    /// records. Tombstones do not count.
     #[must_use]
     pub fn root(&self) -> u64 {
         self.trie.sums().live
     }
 
-    /// The hash that tells peers whether to walk. It counts tombstones: a deletion that only some nodes know is invisible
-    /// in [`State::root`], and must reach all of them before its hour can settle.
+    /// The hash that peers compare to decide whether to walk. It includes tombstones: [`State::root`] does not show a
+    /// deletion that only some nodes know, but the deletion must reach all nodes before its hour can settle.
     #[must_use]
     pub fn sync_root(&self) -> u64 {
         self.trie.sums().full
     }
 
-    /// Registers held, those without a value included.
+    /// The number of registers, including those without a value.
     #[must_use]
     pub fn len(&self) -> usize {
         self.index.len()
     }
 
-    /// True if nothing is held.
+    /// True if the state has no registers.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.index.is_empty()
     }
 
-    /// Everything as it is now, for readers; it costs one reference count and never changes.
+    /// An immutable snapshot of all records. It costs one reference count.
     #[must_use]
     pub fn snapshot(&self) -> Trie {
         self.trie.clone()
     }
 
-    /// The last stamp handed out or seen.
+    /// The last stamp issued or observed.
     #[must_use]
     pub fn clock(&self) -> Hlc {
         self.clock.last()
     }
 
-    /// Puts what a register now holds in place of what it held, and returns the latter.
+    /// Replaces the records of a register and returns the previous ones.
     fn put(&mut self, id: &RecordId, position: u64, records: &[Record]) -> Vec<Record> {
-        let (old, mut lie): (Vec<Record>, Vec<Record>) =
+        let (old, mut leaf): (Vec<Record>, Vec<Record>) =
             self.trie.at(position).iter().cloned().partition(|r| r.id() == id);
-        lie.extend_from_slice(records);
-        lie.sort_unstable_by(canonical);
-        self.trie.set(position, &lie);
+        leaf.extend_from_slice(records);
+        leaf.sort_unstable_by(canonical);
+        self.trie.set(position, &leaf);
         old.iter().filter(|r| !records.contains(r)).for_each(|r| self.ledger.remove(r));
         records.iter().filter(|r| !old.contains(r)).for_each(|r| self.ledger.add(r));
         let winner = match id.class {
@@ -243,14 +252,14 @@ impl State {
         };
         match winner.or_else(|| records.last()) {
             Some(record) => self.index.insert(Entry::new(record.clone()), ()),
-            None => self.index.remove(&Wanted::new(id) as &dyn Place),
+            None => self.index.remove(&Lookup::new(id) as &dyn IndexKey),
         };
         old
     }
 
-    /// The usual case of [`State::put`]: a register without siblings gets a record in place of the one it has, if any, and
-    /// shares its position with nobody. All such records lie in one slot on disk. False if this is not that case.
-    fn put_only(&mut self, record: &Record) -> bool {
+    /// The fast path of [`State::put`], for a register that has at most one record and is alone at its position. All
+    /// records of such a register share one slot on disk. Returns false, without a change, in any other case.
+    fn put_single(&mut self, record: &Record) -> bool {
         match self.trie.at(record.position()) {
             [] => {}
             [held] if held.id() == record.id() => self.ledger.remove(held),
@@ -262,7 +271,7 @@ impl State {
         true
     }
 
-    /// What is visible of all of a writer's registers, tombstones included, in order.
+    /// The visible record of each of a node's one-writer registers, including tombstones, in order.
     fn written_by(&self, node: NodeId) -> Vec<Record> {
         let mut records = Vec::new();
         let mut start = RecordId::new(Class::OneWriter, Kind(0), &node.0);
@@ -271,7 +280,7 @@ impl State {
             while let Some(own) = rest.next_if(|r| r.id().kind == start.kind && r.id().writer() == Some(node)) {
                 records.push(own.clone());
             }
-            // Behind its own lies another writer's of this kind, or the first of the next kind that anybody wrote.
+            // The next entry is another writer's record of this kind, or the first record of the next kind in use.
             let next = rest.peek().map(|r| r.id()).filter(|id| id.class == Class::OneWriter);
             let (Some(next), Some(above)) = (next, start.kind.0.checked_add(1)) else { return records };
             start.kind = next.kind.max(Kind(above));

@@ -1,8 +1,8 @@
-//! How a node writes: records are made here, and enter the state by `merge` once they are on disk.
+//! Creates the node's own records. They enter the state through `merge` once they are on disk.
 //!
-//! Two writes of one key may be staged before the first is durable. The second still supersedes the first, since what is
-//! staged counts as seen; so who takes parts of the old value over starts from [`State::upcoming`]. No stamp ever lies
-//! in an hour that was published or settled.
+//! A second write of a key may be staged before the first is durable. It still supersedes the first, because staged
+//! records count as seen. So a caller that edits the old value must start from [`State::upcoming`]. No stamp ever lies
+//! in a published or settled hour.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -12,23 +12,23 @@ use super::{State, desired};
 use crate::canary::{Bug, planted};
 use crate::hlc::Hlc;
 use crate::id::NodeId;
-use crate::model::Asker;
+use crate::model::Requester;
 use crate::time::Wall;
 use crate::wire::{Class, Kind, Record, RecordId, Stamp, codec};
 
 impl State {
-    /// Makes the records of a batch: one stamp for all, later than all that they supersede. `None` deletes. Of several writes
-    /// of one key the last counts.
+    /// Stages a batch of writes. All get the same stamp, which is later than every record that they supersede. `None`
+    /// deletes. If the batch writes a key several times, the last write wins.
     pub fn stage_desired(
         &mut self,
         wall: Wall,
-        asker: &Asker,
+        asker: &Requester,
         writes: &[(RecordId, Option<Vec<u8>>)],
     ) -> (Hlc, Vec<Record>) {
         let writes: BTreeMap<&RecordId, Option<&[u8]>> =
             writes.iter().map(|(id, payload)| (id, payload.as_deref())).collect();
         let hlc = self.tick_past(wall, writes.keys().copied());
-        // Who still copies has not seen what is settled: what it writes must not take the place of that.
+        // A node that is still copying has not seen all settled records, so its write must not supersede them.
         let settled = if self.copying { 0 } else { self.ledger.settled() };
         let mut records = Vec::with_capacity(writes.len());
         for (id, payload) in writes {
@@ -42,7 +42,8 @@ impl State {
         (hlc, records)
     }
 
-    /// What a register of many writers holds once all that is staged is on disk: the next write supersedes all of it.
+    /// The records that a many-writer register will have once all staged records are on disk. The next write supersedes
+    /// all of them.
     #[must_use]
     pub fn upcoming(&self, id: &RecordId) -> Vec<Record> {
         let staged = self.staged.get(id).map(Vec::as_slice).unwrap_or_default();
@@ -50,13 +51,13 @@ impl State {
         staged.iter().fold(self.siblings(id).to_vec(), land)
     }
 
-    /// The value that it has then.
+    /// The value that a many-writer register will have once all staged records are on disk.
     #[must_use]
     pub fn upcoming_value(&self, id: &RecordId) -> Option<Record> {
         desired::winner(&self.upcoming(id)).cloned()
     }
 
-    /// Makes a record of our own actual state. `None` says that it is over.
+    /// Stages a record of this node's actual state. `None` deletes.
     pub fn stage_actual(&mut self, wall: Wall, id: RecordId, payload: Option<&[u8]>) -> Record {
         debug_assert_eq!(id.writer(), Some(self.me.node), "a node writes its own actual state only");
         let hlc = self.tick(wall);
@@ -65,12 +66,12 @@ impl State {
         Record::write(id, stamp, hlc, payload)
     }
 
-    /// Makes a fact.
+    /// Stages a fact.
     pub fn stage_fact(&mut self, wall: Wall, id: RecordId, payload: &[u8]) -> Record {
         self.stage_grow_only(wall, id, Some(payload))
     }
 
-    /// Makes the tombstone of a node's admission: it is forgotten.
+    /// Stages the tombstone of a node's admission, which makes the cluster forget the node.
     pub fn stage_forgetting(&mut self, wall: Wall, node: NodeId) -> Record {
         self.stage_grow_only(wall, RecordId::roster(node), None)
     }
@@ -82,10 +83,10 @@ impl State {
         record
     }
 
-    /// Makes our publication of the digests of the hours that are over, if it differs from the last one. From here on
-    /// nothing is stamped in these hours, whatever becomes of the record.
+    /// Stages a publication of the digests of past hours, if it differs from the last one. From here on the node stamps
+    /// no record in these hours, even if the publication is lost.
     ///
-    /// Hours from the first that holds a staged record on stay open: a digest must not miss what is on its way to disk.
+    /// The hour of the earliest staged record and all later hours stay open: a digest must not miss a pending write.
     pub fn publish_hours(&mut self, wall: Wall) -> Option<Record> {
         if self.copying {
             return None;
@@ -97,7 +98,7 @@ impl State {
         Some(self.stage_actual(wall, hours::hours_id(self.me.node), Some(&payload)))
     }
 
-    /// Makes the fact that more hours are settled, if every rostered node published the same digests for them.
+    /// Builds a new settled fact if every node of the roster has published the same digests for further hours.
     #[must_use]
     pub fn settle(&mut self) -> Option<Record> {
         if self.copying || self.ledger.is_outdated() {
@@ -110,17 +111,19 @@ impl State {
         for node in gone {
             self.vouched.remove(&node);
         }
-        let said = self.of_kind(Class::OneWriter, Kind::HOURS);
-        let said = said.filter_map(|(id, record)| Some((id.writer().filter(|node| *id.key == node.0)?, record)));
-        // Most were vouched for as they came. What is left was made under a roster that had not reached us then.
-        let news = said.filter(|(node, record)| self.vouched.get(node) != Some(&record.hash()));
+        let publications = self.of_kind(Class::OneWriter, Kind::HOURS);
+        let publications =
+            publications.filter_map(|(id, record)| Some((id.writer().filter(|node| *id.key == node.0)?, record)));
+        // Most publications were accepted on arrival. The others were made under a roster that had not reached this
+        // node yet.
+        let news = publications.filter(|(node, record)| self.vouched.get(node) != Some(&record.hash()));
         let is_vouched =
             |(node, record): &(NodeId, &Record)| nodes.binary_search(node).is_ok() && is_made_under(record, rosters);
         let news: Vec<(NodeId, u64)> = news.filter(is_vouched).map(|(node, record)| (node, record.hash())).collect();
         for (node, hash) in news {
             self.vouched.insert(node, hash);
         }
-        // Our own first: it says most often that no hour is over yet.
+        // Check the own publication first: it is the most likely to show that no further hour has ended.
         let is_own = |node: &NodeId| *node == self.me.node;
         let own = nodes.iter().copied().filter(is_own);
         let all = own
@@ -128,16 +131,16 @@ impl State {
             .take(if planted(Bug::HourSettledEarly) { 1 } else { usize::MAX });
         let published = all.map(|node| {
             let record = self.value(&hours::hours_id(node))?;
-            let hours = record.read_as::<Hours>().filter(|hours| self.ledger.is_beyond(hours))?;
+            let hours = record.read_as::<Hours>().filter(|hours| self.ledger.has_unsettled_hours(hours))?;
             (self.vouched.get(&node) == Some(&record.hash())).then_some(hours)
         });
         let published: Vec<Hours> = published.collect::<Option<_>>()?;
-        let below = self.ledger.agreed(&published)?;
+        let below = self.ledger.find_agreed_hour(&published)?;
         Some(hours::settled_record(below))
     }
 
-    /// A node's publication came. It counts if we know everybody whom its author knew.
-    pub(super) fn vouch(&mut self, node: NodeId) {
+    /// Accepts a node's new publication for settling, if this node knows every node that its author knew.
+    pub(super) fn accept_publication(&mut self, node: NodeId) {
         let rosters = self.rosters();
         let held = self.value(&hours::hours_id(node)).filter(|record| is_made_under(record, rosters));
         if let Some(hash) = held.map(Record::hash) {
@@ -145,7 +148,8 @@ impl State {
         }
     }
 
-    /// The hashes of the roster and of the one before: a publication may have been on its way while the roster changed.
+    /// The hashes of the current and the previous roster. The roster may have changed while a publication was in
+    /// flight.
     fn rosters(&mut self) -> [Option<u64>; 2] {
         let [now, before] = self.rosters;
         let now = now.unwrap_or_else(|| hours::roster_hash(self.rostered()));
@@ -153,24 +157,24 @@ impl State {
         self.rosters
     }
 
-    /// It is this late: what a wrong clock stamped far ahead of that leads later stamps no longer. No hour opens again.
-    pub(crate) fn keep_time(&mut self, wall: Wall) {
-        self.clock.keep_time(wall.max(self.ledger.floor().wall()));
+    /// Resets the clock if a wrong wall clock has pushed it far ahead of `wall`. This never reopens a closed hour.
+    pub(crate) fn correct_clock(&mut self, wall: Wall) {
+        self.clock.reset_if_far_ahead(wall.max(self.ledger.floor().wall()));
     }
 
     fn tick(&mut self, wall: Wall) -> Hlc {
         self.clock.tick_at_least(wall, self.ledger.floor())
     }
 
-    /// The next stamp, later than all that these registers hold, however far ahead that was stamped.
+    /// Issues a stamp later than all records of these registers, however far in the future they are stamped.
     fn tick_past<'a>(&mut self, wall: Wall, ids: impl Iterator<Item = &'a RecordId>) -> Hlc {
         let staged = |id: &RecordId| self.staged.get(id).map(Vec::as_slice).unwrap_or_default();
         let seen = ids.flat_map(|id| self.siblings(id).iter().chain(staged(id))).map(Record::hlc).max();
         let next = self.tick(wall);
-        seen.filter(|seen| *seen >= next).map_or(next, |seen| self.clock.pass(seen))
+        seen.filter(|seen| *seen >= next).map_or(next, |seen| self.clock.stamp_after(seen))
     }
 
-    /// Forgets that a record is staged; true if it was.
+    /// Removes a record from the staged ones. Returns true if it was staged.
     pub(super) fn unstage(&mut self, record: &Record) -> bool {
         let Some(staged) = self.staged.get_mut(record.id()) else { return false };
         let before = staged.len();

@@ -1,5 +1,5 @@
 mod collect;
-mod liars;
+mod faulty_writers;
 mod removed;
 
 use alloc::sync::Arc;
@@ -16,7 +16,7 @@ use super::*;
 use crate::contract::PersistOp;
 use crate::id::Generation;
 use crate::limits::MAX_SIBLINGS;
-use crate::model::{AllocId, Asker, NodeHeader, NodeName, Platform, Resources};
+use crate::model::{AllocId, NodeHeader, NodeName, Platform, Requester, Resources};
 use crate::time::{Instant, Wall};
 use crate::wire::{Context, Stamp, codec};
 
@@ -50,7 +50,7 @@ fn header(adopted: &[u64]) -> Vec<u8> {
 
 /// Stages one desired write and makes it durable.
 fn write(state: &mut State, wall: Wall, id: RecordId, payload: Option<&[u8]>) -> Record {
-    let (_, records) = state.stage_desired(wall, &Asker::default(), &[(id, payload.map(Vec::from))]);
+    let (_, records) = state.stage_desired(wall, &Requester::default(), &[(id, payload.map(Vec::from))]);
     let record = records.into_iter().next().unwrap();
     assert!(matches!(state.merge(record.clone(), wall), Merge::Changed { .. }));
     record
@@ -70,7 +70,7 @@ fn merge_all<'a>(state: &mut State, records: impl IntoIterator<Item = &'a Record
     }
 }
 
-/// Everything that is derived beside the trie, recomputed the slow way.
+/// Recomputes the index and the digests from the trie and compares them with the state's own.
 fn check_derived(state: &State) {
     let mut slow: BTreeMap<RecordId, Vec<Record>> = BTreeMap::new();
     for record in state.snapshot().records() {
@@ -160,23 +160,23 @@ fn history(steps: &[Step]) -> Vec<Record> {
     log
 }
 
-/// What is left of a log when some records never left their dead authors.
+/// Drops some records from a log, as if their authors had crashed before sending them.
 fn survivors(log: Vec<Record>, lost: &[u8]) -> Vec<Record> {
     log.into_iter().zip(lost.iter().cycle()).filter(|(_, lost)| **lost > 0).map(|(record, _)| record).collect()
 }
 
-/// Walks from one state to the other until nothing is said any more. Returns metadata bytes and records sent.
-fn converse(a: &mut State, b: &mut State, budget: usize) -> (usize, usize) {
+/// Runs a walk between two states to its end. Returns the bytes of walk messages and the number of records sent.
+fn run_walk(a: &mut State, b: &mut State, budget: usize) -> (usize, usize) {
     let (mut metadata, mut pushed) = (0, 0);
-    let mut talk = vec![(true, walk::start(a))];
-    while let Some((to_b, message)) = talk.pop() {
+    let mut queue = vec![(true, walk::start(a))];
+    while let Some((to_b, message)) = queue.pop() {
         let bytes = codec::encode(&message);
         metadata += bytes.len();
         let message: Walk = codec::decode(&bytes).unwrap();
         let reply = walk::step(if to_b { b } else { a }, &message, budget, &|_| false);
         pushed += reply.push.len();
         merge_all(if to_b { a } else { b }, &reply.push);
-        talk.extend(reply.messages.into_iter().map(|m| (!to_b, m)));
+        queue.extend(reply.messages.into_iter().map(|m| (!to_b, m)));
     }
     (metadata, pushed)
 }
@@ -188,7 +188,7 @@ proptest! {
     })]
 
     #[test]
-    fn any_order_any_repetition_one_state(
+    fn merge_is_independent_of_order_and_repetition(
         steps in prop::collection::vec(step(), 0..80),
         lost in prop::collection::vec(0_u8..4, 200),
         orders in prop::collection::vec(any::<prop::sample::Index>(), 160),
@@ -217,7 +217,7 @@ proptest! {
     }
 
     #[test]
-    fn states_join_like_sets(steps in prop::collection::vec(step(), 0..80), sides in prop::collection::vec(0_u8..4, 200)) {
+    fn walk_converges_to_union_of_both_states(steps in prop::collection::vec(step(), 0..80), sides in prop::collection::vec(0_u8..4, 200)) {
         let log = survivors(history(&steps), &sides);
         let (mut a, mut b, mut whole) = (State::new(actor(7, 1)), State::new(actor(8, 1)), State::new(actor(9, 1)));
         for (record, side) in log.iter().zip(sides.iter().filter(|side| **side > 0).cycle()) {
@@ -231,7 +231,7 @@ proptest! {
         merge_all(&mut whole, &log);
         let mut rounds = 0;
         while a.sync_root() != b.sync_root() {
-            converse(&mut a, &mut b, usize::MAX);
+            run_walk(&mut a, &mut b, usize::MAX);
             rounds += 1;
             prop_assert!(rounds <= 3, "the walk does not end");
         }
@@ -241,7 +241,7 @@ proptest! {
     }
 
     #[test]
-    fn the_disk_restores_the_state(steps in prop::collection::vec(step(), 0..80)) {
+    fn restore_from_disk_reproduces_state(steps in prop::collection::vec(step(), 0..80)) {
         let mut disk: BTreeMap<Vec<u8>, Arc<[u8]>> = BTreeMap::new();
         let mut state = State::new(actor(9, 1));
         for record in history(&steps) {
@@ -249,33 +249,33 @@ proptest! {
                 for op in persist {
                     match op {
                         PersistOp::Put { slot, bytes } => drop(disk.insert(slot, bytes)),
-                        PersistOp::Delete { slot } => prop_assert!(disk.remove(&slot).is_some(), "deletes what is not there"),
+                        PersistOp::Delete { slot } => prop_assert!(disk.remove(&slot).is_some(), "deleted slot is missing"),
                     }
                 }
             }
         }
         let mut again = State::new(actor(9, 2));
         disk.values().for_each(|bytes| again.restore(Record::read(bytes).unwrap()));
-        // Evidence of boots that never completed shares one slot; all else is there.
+        // The headers of incomplete boots share one disk slot, so only the other records are compared.
         let several = |r: &Record| r.id().kind == Kind::HEADER && state.siblings(r.id()).len() > 1;
         let whole: Vec<Record> = contents(&state).into_iter().filter(|r| !several(r)).collect();
         let restored: Vec<Record> = contents(&again).into_iter().filter(|r| !several(r)).collect();
         prop_assert_eq!(restored, whole);
         prop_assert!(again.clock() >= state.snapshot().records().map(Record::hlc).max().unwrap_or_default());
-        // In other hands it is what those hands would have restored.
+        // A clone for another actor equals the state that this actor would have restored.
         for me in [actor(1, 1), actor(2, 3), actor(9, 2)] {
-            let (mut other, mut handed) = (State::new(me), again.held_by(me));
+            let (mut other, mut cloned) = (State::new(me), again.held_by(me));
             again.snapshot().records().for_each(|record| other.restore(record.clone()));
-            prop_assert_eq!(contents(&handed), contents(&other));
-            prop_assert_eq!(handed.generation_of(me.node), other.generation_of(me.node));
-            prop_assert_eq!(handed.publish_hours(NOW), other.publish_hours(NOW));
+            prop_assert_eq!(contents(&cloned), contents(&other));
+            prop_assert_eq!(cloned.generation_of(me.node), other.generation_of(me.node));
+            prop_assert_eq!(cloned.publish_hours(NOW), other.publish_hours(NOW));
             let id = RecordId::header(me.node);
-            prop_assert_eq!(handed.stage_actual(NOW, id.clone(), None), other.stage_actual(NOW, id, None));
+            prop_assert_eq!(cloned.stage_actual(NOW, id.clone(), None), other.stage_actual(NOW, id, None));
         }
     }
 
     #[test]
-    fn any_bytes_of_a_walk_are_answered_in_bounds(
+    fn reply_to_arbitrary_walk_message_is_bounded(
         keys in prop::collection::vec(0_u8..255, 0..60),
         prefix: u64, depth: u8, leaves in prop::collection::vec((any::<[u8; 8]>(), any::<[u8; 8]>()), 0..20),
     ) {
@@ -289,7 +289,7 @@ proptest! {
 }
 
 #[test]
-fn ten_differences_in_a_hundred_thousand_cost_little() {
+fn walk_finds_ten_differences_in_100_000_records_within_8_kib() {
     let mut a = State::new(actor(1, 1));
     for n in 0..100_000_u32 {
         let id = RecordId::allocation(node(1), AllocId(u64::from(n)));
@@ -303,25 +303,25 @@ fn ten_differences_in_a_hundred_thousand_cost_little() {
         let record = side.stage_actual(NOW, id, (n % 3 != 0).then_some(b"changed".as_slice()));
         merge_all(side, [&record]);
     }
-    let (metadata, pushed) = converse(&mut a, &mut b, usize::MAX);
+    let (metadata, pushed) = run_walk(&mut a, &mut b, usize::MAX);
     assert_eq!((a.root(), a.sync_root()), (b.root(), b.sync_root()));
     assert!(metadata <= 8_192, "{metadata} bytes");
     assert!(pushed <= 20, "{pushed} records for 10 differences");
 }
 
 #[test]
-fn a_walk_keeps_its_budget_and_leaves_fresh_records_out() {
+fn walk_respects_budget_and_skips_fresh_records() {
     let (mut a, mut b) = (State::new(actor(1, 1)), State::new(actor(2, 1)));
     for n in 0..200 {
         write(&mut a, NOW, key(n), Some(&[0; 100]));
     }
     let mut rounds = 0;
     while a.root() != b.root() {
-        let (_, pushed) = converse(&mut a, &mut b, 2_000);
-        assert!(pushed > 0 && rounds < 100, "every walk gets on");
+        let (_, pushed) = run_walk(&mut a, &mut b, 2_000);
+        assert!(pushed > 0 && rounds < 100, "every walk makes progress");
         rounds += 1;
     }
-    assert!(rounds > 1, "the budget bites");
+    assert!(rounds > 1, "the budget forces several walks");
     let fresh = write(&mut a, NOW, key(201), Some(b"new"));
     let reply = walk::step(&b, &walk::start(&a), 2_000, &|_| false);
     for message in reply.messages {
@@ -330,15 +330,15 @@ fn a_walk_keeps_its_budget_and_leaves_fresh_records_out() {
 }
 
 #[test]
-fn a_staged_write_is_unseen_and_yet_superseded_by_the_next() {
+fn staged_write_is_invisible_but_superseded_by_next_write() {
     let mut state = State::new(actor(1, 1));
     let (first_hlc, first) =
-        state.stage_desired(NOW, &Asker::default(), &[(key(1), Some(vec![1])), (key(2), Some(vec![1]))]);
+        state.stage_desired(NOW, &Requester::default(), &[(key(1), Some(vec![1])), (key(2), Some(vec![1]))]);
     let (second_hlc, second) =
-        state.stage_desired(NOW, &Asker::default(), &[(key(1), Some(vec![2])), (key(1), Some(vec![3]))]);
+        state.stage_desired(NOW, &Requester::default(), &[(key(1), Some(vec![2])), (key(1), Some(vec![3]))]);
     assert!(second_hlc > first_hlc && state.is_empty());
-    assert_eq!((first.len(), second.len()), (2, 1), "one record a key, the last write of a batch counts");
-    assert_eq!(state.upcoming(&key(1)), second, "who writes next can start from it");
+    assert_eq!((first.len(), second.len()), (2, 1), "one record per key; the last write of a batch wins");
+    assert_eq!(state.upcoming(&key(1)), second, "the next writer sees the staged record");
     merge_all(&mut state, second.iter().chain(&first));
     assert_eq!(state.siblings(&key(1)).len(), 1);
     assert_eq!(payload(&state, &key(1)), Some(vec![3]));
@@ -347,7 +347,7 @@ fn a_staged_write_is_unseen_and_yet_superseded_by_the_next() {
 }
 
 #[test]
-fn an_update_beats_a_concurrent_delete_and_a_later_delete_beats_it() {
+fn update_beats_concurrent_delete_but_not_later_delete() {
     let (mut a, mut b) = (State::new(actor(1, 1)), State::new(actor(2, 1)));
     let base = write(&mut a, NOW, key(1), Some(b"base"));
     merge_all(&mut b, [&base]);
@@ -361,12 +361,12 @@ fn an_update_beats_a_concurrent_delete_and_a_later_delete_beats_it() {
     let gone = write(&mut b, NOW, key(1), None);
     merge_all(&mut a, [&gone, &update]);
     assert_eq!((a.value(&key(1)), a.siblings(&key(1))), (None, [gone].as_slice()));
-    assert_eq!(a.root(), 0, "a tombstone is nothing to P1");
+    assert_eq!(a.root(), 0, "tombstones do not count in the P1 hash");
     assert_ne!(a.sync_root(), 0);
 }
 
 #[test]
-fn equal_siblings_are_no_conflict() {
+fn equal_siblings_are_not_a_conflict() {
     let mut reader = State::new(actor(9, 1));
     for n in 0..3 {
         let record = write(&mut State::new(actor(n, 1)), NOW, key(1), Some(b"same"));
@@ -377,7 +377,7 @@ fn equal_siblings_are_no_conflict() {
 }
 
 #[test]
-fn too_many_siblings_are_cut_the_same_way_everywhere() {
+fn excess_siblings_are_dropped_independently_of_order() {
     let mut records: Vec<Record> = (0..40_u8)
         .map(|n| {
             let wall = Wall(NOW.0 + u64::from(n) * 7 % 40);
@@ -392,14 +392,14 @@ fn too_many_siblings_are_cut_the_same_way_everywhere() {
         merge_all(&mut state, &records);
         let siblings = state.siblings(&key(1)).to_vec();
         assert_eq!(siblings.len(), MAX_SIBLINGS);
-        assert!(siblings.iter().all(|r| r.payload().is_some()), "deletions go first");
+        assert!(siblings.iter().all(|r| r.payload().is_some()), "tombstones are dropped first");
         assert_eq!(kept.get_or_insert_with(|| siblings.clone()), &siblings);
         check_derived(&state);
     }
 }
 
 #[test]
-fn a_new_boot_voids_the_old_only_once_it_is_complete() {
+fn new_boot_voids_old_records_only_after_complete_publication() {
     let me = node(1);
     let alloc = |n| RecordId::allocation(me, AllocId(n));
     let mut old = State::new(actor(1, 1));
@@ -415,7 +415,7 @@ fn a_new_boot_voids_the_old_only_once_it_is_complete() {
     merge_all(&mut peer, &records);
     merge_all(&mut peer, &publication[..2]);
     assert_eq!(peer.generation_of(me), Some(Generation(2)));
-    assert_eq!(payload(&peer, &alloc(3)), Some(b"old".to_vec()), "the old claim stands until then");
+    assert_eq!(payload(&peer, &alloc(3)), Some(b"old".to_vec()), "the old claim is still valid");
     let Merge::Changed { ids, persist } = peer.merge(publication[2].clone(), NOW) else { panic!("nothing changed") };
     assert_eq!(ids.first(), Some(&alloc(2)));
     assert!(ids.contains(&alloc(3)) && ids.contains(&RecordId::header(me)) && !ids.contains(&alloc(1)));
@@ -432,7 +432,7 @@ fn a_new_boot_voids_the_old_only_once_it_is_complete() {
 }
 
 #[test]
-fn a_boot_that_completed_counts_even_where_a_newer_one_did_not() {
+fn complete_boot_voids_old_records_despite_incomplete_newer_boot() {
     let me = node(1);
     let alloc = |n| RecordId::allocation(me, AllocId(n));
     let (mut first, mut second, mut third) =
@@ -453,9 +453,8 @@ fn a_boot_that_completed_counts_even_where_a_newer_one_did_not() {
     }
 }
 
-/// Nodes 1..=n, rostered, with one state each.
 #[test]
-fn of_kind_and_of_writer_are_in_order_and_exact() {
+fn of_kind_and_of_writer_return_matching_values_in_order() {
     let mut state = State::new(actor(2, 1));
     for n in [3, 1, 2] {
         write(&mut state, NOW, key(n), Some(&[n]));

@@ -1,15 +1,16 @@
-//! The store: a persistent hash trie of fan-out 16 over shared immutable nodes. Map, anti-entropy index and snapshot in one.
+//! The record store: a persistent hash trie of fan-out 16 with shared, immutable nodes. It serves as map, anti-entropy
+//! index and snapshot.
 //!
-//! A record lies at the hash of its register's id; what lies at one position is a leaf. Where a subtree has few leaves they
-//! stand in one twig, in order, as a node for each would take more memory than what it holds. A branch's hash is the wrapping
-//! sum of its leaves' hashes: equal content gives equal hashes whatever the history, and whatever the twigs.
-//! Cloning is one reference count; a change copies only the path that a snapshot still shares.
+//! A record's *position* is the hash of its register's id. The records at one position form a *leaf*; registers whose
+//! hashes collide in all 64 bits share one. A subtree with few leaves is stored as one sorted list, a *twig*, because a
+//! node per leaf would take more memory than the records. A subtree's hash is the wrapping sum of its leaves' hashes.
+//! So equal content has equal hashes, regardless of history and of the division into twigs.
 //!
-//! Two sums are kept. `live` leaves tombstones out and is what promise P1 compares; `full` counts them and is what a walk
-//! compares, since a deletion that only some nodes know is a difference that must be repaired.
+//! A clone costs one reference count. A change copies only the path that a snapshot still shares. The depth is bounded,
+//! whatever positions an adversary chooses.
 //!
-//! Never: an adversary's input as a position without a bound on depth. Registers whose ids collide in all 64 bits share a
-//! leaf.
+//! The trie keeps two sums. `live` excludes tombstones, and promise P1 compares it. `full` includes them, and a walk
+//! compares it, because a deletion that only some nodes know must be repaired too.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -22,19 +23,19 @@ use crate::wire::{Record, RecordId};
 pub const FAN_OUT: usize = 16;
 /// Depth at which a prefix is a whole position.
 pub const MAX_DEPTH: u8 = 16;
-/// Leaves of a twig at most. A guess: the more, the less memory for each, and the more is copied where a snapshot shares it.
+/// Most leaves in a twig. A guess: larger twigs need less memory per leaf, but cost more to copy when shared.
 const TWIG: u32 = 32;
-// The 16 positions of the deepest prefix fit into one, so that no whole position is ever divided.
+// The 16 positions under the deepest prefix fit into one twig, so a full position is never split.
 const _: () = assert!(TWIG as usize >= FAN_OUT);
 
 /// The hashes and sizes of a subtree.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Sums {
-    /// Hash of the live records: P1's.
+    /// The hash of the live records, for promise P1.
     pub live: u64,
-    /// Hash of all records, tombstones included: the walk's.
+    /// The hash of all records including tombstones, for the walk.
     pub full: u64,
-    /// Positions taken (registers, save where ids collide).
+    /// The number of occupied positions. It equals the number of registers unless ids collide.
     pub count: u32,
 }
 
@@ -71,11 +72,11 @@ struct Branch {
 #[derive(Clone, Debug, Default)]
 struct Twig {
     sums: Sums,
-    /// By position; those of one position in canonical order.
+    /// Sorted by position, and in canonical order within a position.
     records: Vec<Record>,
 }
 
-/// The hash of what lies at one position; records in canonical order.
+/// Computes the sums of one leaf. The records must be in canonical order.
 fn leaf_sums(records: &[Record]) -> Sums {
     let fold = |sum: u64, record: &Record| mix(sum, record.hash());
     Sums {
@@ -85,13 +86,13 @@ fn leaf_sums(records: &[Record]) -> Sums {
     }
 }
 
-/// The leaves among records by position.
+/// Splits records that are sorted by position into leaves.
 fn leaves(records: &[Record]) -> impl Iterator<Item = &[Record]> {
     records.chunk_by(|a, b| a.position() == b.position())
 }
 
-/// Where those under a prefix are among the records of a twig, which itself lies at `twig_depth`. Positions are hashes,
-/// so that the place is guessed and only a few are looked at around it: each record lies elsewhere in memory.
+/// Finds the range of records under a prefix in a twig at `twig_depth`. Positions are uniform hashes, so it
+/// interpolates the index and scans only a few neighbours. Each record that it reads is a likely cache miss.
 fn range(records: &[Record], twig_depth: u8, prefix: u64, depth: u8) -> Range<usize> {
     let (first, last) = (prefix & mask(depth), prefix | !mask(depth));
     let within = u128::from(first & !mask(twig_depth)) << (4 * twig_depth);
@@ -114,7 +115,7 @@ const fn mask(depth: u8) -> u64 {
     if depth == 0 { 0 } else { u64::MAX << (64 - 4 * depth as u32) }
 }
 
-/// The prefix of a child; `None` where no deeper prefix exists or the prefix has bits below its depth.
+/// The prefix of a child. `None` if there is no deeper prefix, or if the prefix has bits set below its depth.
 #[must_use]
 pub const fn child_prefix(prefix: u64, depth: u8, child: u8) -> Option<u64> {
     if depth >= MAX_DEPTH || prefix & !mask(depth) != 0 || child > 15 {
@@ -130,7 +131,7 @@ impl Default for Node {
 }
 
 impl Node {
-    /// All that lies under a prefix of this depth, by position.
+    /// Builds the subtree at this depth from records that are sorted by position.
     fn of(records: &[Record], depth: u8) -> Self {
         let sums = leaves(records).map(leaf_sums).fold(Sums::default(), Sums::plus);
         if sums.count <= TWIG {
@@ -152,8 +153,8 @@ impl Node {
         }
     }
 
-    /// Puts records at a position; by how much that changed the sums. Twigs that grow too large become branches, and
-    /// these twigs again once they are half as large.
+    /// Replaces the records at a position and returns the change of the sums. A twig that grows too large becomes a
+    /// branch, and a branch that shrinks to half that size becomes a twig.
     fn set(&mut self, depth: u8, position: u64, records: &[Record]) -> Sums {
         let (change, all): (Sums, Vec<Record>) = match self {
             Self::Branch(branch) => {
@@ -163,7 +164,7 @@ impl Node {
                     return change;
                 }
                 let children = branch.children.iter().flatten();
-                let all = children.flat_map(|child| Under::Subtree(child).records()).flatten();
+                let all = children.flat_map(|child| Content::Subtree(child).records()).flatten();
                 (change, all.cloned().collect())
             }
             Self::Twig(twig) => {
@@ -205,53 +206,53 @@ impl Twig {
     }
 }
 
-/// What lies under a prefix: a whole subtree, or some of a twig's records.
-enum Under<'a> {
+/// The content under a prefix: a whole subtree, or a part of a twig's records.
+enum Content<'a> {
     Subtree(&'a Node),
     Records(&'a [Record]),
 }
 
-impl<'a> Under<'a> {
-    /// All records by position, in pieces that hold leaves whole.
+impl<'a> Content<'a> {
+    /// All records in order of position, in slices that never split a leaf.
     fn records(self) -> impl Iterator<Item = &'a [Record]> {
         let mut stack = Vec::from([self]);
         core::iter::from_fn(move || {
             loop {
                 match stack.pop()? {
-                    Under::Subtree(Node::Branch(branch)) => {
-                        stack.extend(branch.children.iter().rev().flatten().map(Under::Subtree))
+                    Content::Subtree(Node::Branch(branch)) => {
+                        stack.extend(branch.children.iter().rev().flatten().map(Content::Subtree))
                     }
-                    Under::Subtree(Node::Twig(twig)) => return Some(&*twig.records),
-                    Under::Records(records) => return Some(records),
+                    Content::Subtree(Node::Twig(twig)) => return Some(&*twig.records),
+                    Content::Records(records) => return Some(records),
                 }
             }
         })
     }
 }
 
-/// The trie. Cheap to clone; a clone never changes.
+/// The trie. It is cheap to clone, and later changes do not affect a clone.
 #[derive(Clone, Debug, Default)]
 pub struct Trie {
     root: Node,
 }
 
 impl Trie {
-    /// An empty one.
+    /// An empty trie.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Puts exactly these records, in canonical order and all of this position, in place of what lies there.
+    /// Replaces the records at a position. The new records must all have this position and be in canonical order.
     pub(super) fn set(&mut self, position: u64, records: &[Record]) {
-        debug_assert!(records.iter().all(|r| r.position() == position), "a record lies where its id says");
+        debug_assert!(records.iter().all(|r| r.position() == position), "a record has another position");
         if records.is_empty() && self.at(position).is_empty() {
             return;
         }
         self.root.set(0, position, records);
     }
 
-    /// Hashes and size of everything.
+    /// The hashes and size of the whole trie.
     #[must_use]
     pub fn sums(&self) -> Sums {
         self.root.sums()
@@ -261,9 +262,9 @@ impl Trie {
     #[must_use]
     pub fn at(&self, position: u64) -> &[Record] {
         match self.find(position, MAX_DEPTH) {
-            Under::Records(records) => records,
-            Under::Subtree(Node::Twig(twig)) => &twig.records,
-            Under::Subtree(Node::Branch(_)) => &[],
+            Content::Records(records) => records,
+            Content::Subtree(Node::Twig(twig)) => &twig.records,
+            Content::Subtree(Node::Branch(_)) => &[],
         }
     }
 
@@ -273,7 +274,7 @@ impl Trie {
         self.register(id.hash(), id)
     }
 
-    /// The records of a register of which the position is known, in canonical order.
+    /// The records of a register whose position is already known, in canonical order.
     pub(super) fn register(&self, position: u64, id: &RecordId) -> &[Record] {
         let records = self.at(position);
         if let [record] = records
@@ -286,51 +287,51 @@ impl Trie {
         records.get(start..end).unwrap_or_default()
     }
 
-    /// Everything under a prefix.
-    fn find(&self, prefix: u64, depth: u8) -> Under<'_> {
+    /// Finds the content under a prefix.
+    fn find(&self, prefix: u64, depth: u8) -> Content<'_> {
         let depth = depth.min(MAX_DEPTH);
         let mut node = &self.root;
         for level in 0..depth {
             node = match node {
                 Node::Twig(twig) => {
                     let records = twig.records.get(range(&twig.records, level, prefix, depth));
-                    return Under::Records(records.unwrap_or_default());
+                    return Content::Records(records.unwrap_or_default());
                 }
                 Node::Branch(branch) => match &branch.children[nibble(prefix, level)] {
                     Some(child) => child,
-                    None => return Under::Records(&[]),
+                    None => return Content::Records(&[]),
                 },
             };
         }
-        Under::Subtree(node)
+        Content::Subtree(node)
     }
 
-    /// Hashes and size of what lies under a prefix.
+    /// The hashes and size of the subtree under a prefix.
     #[must_use]
     pub fn sums_at(&self, prefix: u64, depth: u8) -> Sums {
         match self.find(prefix, depth) {
-            Under::Subtree(node) => node.sums(),
-            Under::Records(records) => leaves(records).map(leaf_sums).fold(Sums::default(), Sums::plus),
+            Content::Subtree(node) => node.sums(),
+            Content::Records(records) => leaves(records).map(leaf_sums).fold(Sums::default(), Sums::plus),
         }
     }
 
-    /// The walk's hash of what lies under a prefix; 0 where nothing does.
+    /// The `full` hash of the subtree under a prefix; 0 if it is empty.
     #[must_use]
     pub fn hash_at(&self, prefix: u64, depth: u8) -> u64 {
         self.sums_at(prefix, depth).full
     }
 
-    /// Positions taken under a prefix.
+    /// The number of occupied positions under a prefix.
     #[must_use]
     pub fn count_at(&self, prefix: u64, depth: u8) -> usize {
         self.sums_at(prefix, depth).count as usize
     }
 
-    /// The walk's hashes of the 16 children of a prefix.
+    /// The `full` hashes of the 16 children of a prefix.
     #[must_use]
     pub fn children_hashes(&self, prefix: u64, depth: u8) -> [u64; FAN_OUT] {
         let mut hashes = [0_u64; FAN_OUT];
-        if let Under::Subtree(Node::Branch(branch)) = self.find(prefix, depth) {
+        if let Content::Subtree(Node::Branch(branch)) = self.find(prefix, depth) {
             for (child, slot) in branch.children.iter().zip(&mut hashes) {
                 *slot = child.as_ref().map_or(0, |node| node.sums().full);
             }
@@ -344,7 +345,7 @@ impl Trie {
         hashes
     }
 
-    /// The leaves under a prefix by position: where, the walk's hash, the records in canonical order.
+    /// The leaves under a prefix in order, each as (position, `full` hash, records in canonical order).
     pub fn leaves(&self, prefix: u64, depth: u8) -> impl Iterator<Item = (u64, u64, &[Record])> {
         let all = self.find(prefix, depth).records().flat_map(leaves);
         all.filter_map(|records| Some((records.first()?.position(), leaf_sums(records).full, records)))
@@ -374,7 +375,7 @@ mod tests {
         Record::write(id, stamp, Hlc(u64::from(version)), live.then_some(b"x".as_slice()))
     }
 
-    /// Every node as large as it may be and every sum right, checked from the leaves up.
+    /// Checks the size bounds and sums of every node, from the leaves up.
     fn check(node: &Node, depth: u8) -> Sums {
         let sums = match node {
             Node::Branch(branch) => {
@@ -393,7 +394,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_history_equals_a_rebuild(steps in proptest::collection::vec((0_u16..150, 0_u8..4, any::<bool>(), 0_u8..4), 0..400)) {
+        fn trie_after_any_history_equals_rebuilt_trie(steps in proptest::collection::vec((0_u16..150, 0_u8..4, any::<bool>(), 0_u8..4), 0..400)) {
             let (mut trie, mut oracle, mut snapshots) = (Trie::new(), BTreeMap::new(), Vec::new());
             for (key, version, live, keep) in steps {
                 let record = record(key, version, live);
@@ -432,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn it_grows_into_branches_and_is_one_twig_again_when_little_is_left() {
+    fn twig_splits_on_growth_and_collapses_on_shrinking() {
         let all: Vec<Record> = (0..1_000).map(|key| record(key, 1, true)).collect();
         let mut trie = Trie::new();
         for record in &all {
@@ -445,12 +446,12 @@ mod tests {
             assert_eq!(check(&trie.root, 0).count as usize, held);
         }
         assert!(matches!(trie.root, Node::Twig(_)) && matches!(full.root, Node::Branch(_)));
-        assert_eq!(check(&full.root, 0).count, 1_000, "what was copied before stays as it was");
+        assert_eq!(check(&full.root, 0).count, 1_000, "an earlier clone is unchanged");
     }
 
-    /// What a peer's walk asks for need not be a prefix at all.
+    /// A peer's walk may request any depth, even an invalid one.
     #[test]
-    fn beyond_a_whole_position_lies_nothing() {
+    fn full_position_has_no_children() {
         let mut trie = Trie::new();
         let record = record(1, 1, true);
         trie.set(record.position(), core::slice::from_ref(&record));
@@ -478,7 +479,7 @@ mod tests {
     }
 
     #[test]
-    fn tombstones_are_walked_but_not_counted_in_p1() {
+    fn tombstone_counts_in_full_hash_but_not_in_live_hash() {
         let mut trie = Trie::new();
         let gone = record(1, 1, false);
         trie.set(gone.position(), &[gone]);

@@ -1,12 +1,14 @@
-//! The anti-entropy walk: two states find what one has and the other lacks, at a cost proportional to the difference.
+//! The anti-entropy walk. Two nodes find the records in which their states differ, at a cost proportional to the
+//! difference.
 //!
-//! Both sides are pure and keep nothing between messages. One sends the hashes of its 16 topmost subtrees; the other
-//! answers each that differs with the 16 hashes one level below, until so few leaves are left that listing them is
-//! cheaper. From a list, the receiver pushes what the sender lacks and asks for what it lacks itself. Where the two hold
-//! different records of one register, both push: merging settles it.
+//! Both sides are stateless between messages. One sends the hashes of its 16 top subtrees. For each subtree that
+//! differs, the other replies with the 16 hashes one level below, until so few leaves remain that listing them is
+//! cheaper. The receiver of a list pushes the records that the sender lacks and requests those that it lacks itself. If
+//! the two have different records in one register, both push, and the merge resolves it.
 //!
-//! Never: trust in a peer's numbers. A prefix that cannot be is skipped; an answer is bounded by its budget and by
-//! [`MAX_SUBTREES`]. What was cut off is always the same, so that who began the walk goes on with its [parts](Part).
+//! The walk does not trust a peer's numbers. It skips invalid prefixes, and bounds a reply by its budget and by
+//! [`MAX_SUBTREES`]. A truncated walk always omits the same subtrees, so the initiator continues with smaller
+//! [parts](Part).
 
 use alloc::vec::Vec;
 
@@ -16,16 +18,16 @@ use super::State;
 use super::trie::{FAN_OUT, MAX_DEPTH, Trie, child_prefix};
 use crate::wire::Record;
 
-/// Subtrees with at most so many leaves are listed. Guess: a list costs 16 bytes a leaf, a level costs 128 bytes.
+/// Subtrees with at most this many leaves are listed. A guess: a list costs 16 bytes per leaf, a level 128 bytes.
 pub const LIST_AT_MOST: usize = 16;
-/// Subtrees that one answer descends into.
+/// Most subtrees that one reply descends into.
 pub const MAX_SUBTREES: usize = 256;
-/// Leaves that one message lists or wants.
+/// Most leaves that one message lists or requests.
 pub const MAX_LISTED: usize = 4_096;
-/// The depth of the smallest [parts](Part): 256 of them.
+/// The depth of the smallest [parts](Part). There are 256 of them.
 const SMALLEST: u8 = 2;
 
-/// The hashes of the 16 children of a prefix. Fixed width: a varint of a hash is longer than the hash.
+/// The hashes of the 16 children of a prefix. They have a fixed width, because a varint of a hash would be longer.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Subtree {
     prefix: u64,
@@ -39,22 +41,22 @@ type Leaf = ([u8; 8], [u8; 8]);
 /// One message of a walk.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Walk {
-    /// The sender's hashes of these subtrees; compare.
+    /// The sender's hashes of these subtrees, for the receiver to compare.
     Hashes(Vec<Subtree>),
     /// All of the sender's leaves under a prefix.
     Leaves {
         /// The prefix.
         prefix: u64,
-        /// How many of its nibbles count.
+        /// The length of the prefix in nibbles.
         depth: u8,
-        /// Position and hash of each.
+        /// The position and hash of each leaf.
         leaves: Vec<Leaf>,
     },
-    /// The sender wants what lies at these positions.
+    /// The sender requests the records at these positions.
     Want(Vec<[u8; 8]>),
 }
 
-/// A part of all positions, over which a walk can go: those that begin alike.
+/// A range of positions that a walk can cover: all positions with a common prefix.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Part {
     prefix: u64,
@@ -65,45 +67,44 @@ impl Part {
     /// All positions.
     pub const ALL: Self = Self { prefix: 0, depth: 0 };
 
-    /// What to walk over one by one after a walk over this was cut; nothing where a part is small enough already.
-    pub fn divided(self) -> impl Iterator<Item = Self> {
+    /// Splits this part into the smaller parts to walk after its walk was truncated. A smallest part yields none.
+    pub fn split(self) -> impl Iterator<Item = Self> {
         let depth = self.depth + 1;
         let below = (0..16).filter_map(move |child| child_prefix(self.prefix, self.depth, child));
         below.map(move |prefix| Self { prefix, depth }).filter(|part| part.depth <= SMALLEST)
     }
 }
 
-/// The answer to a message.
+/// The reply to a walk message.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct WalkReply {
-    /// What to say.
+    /// The messages to send back.
     pub messages: Vec<Walk>,
-    /// Records that the peer lacks, to be sent as records are.
+    /// Records that the peer lacks. The caller sends them in ordinary record frames.
     pub push: Vec<Record>,
 }
 
-/// The first message of a walk over everything.
+/// The first message of a walk over the whole state.
 #[must_use]
 pub fn start(state: &State) -> Walk {
-    start_over(state, Part::ALL)
+    start_part(state, Part::ALL)
 }
 
 /// The first message of a walk over a part.
 #[must_use]
-pub fn start_over(state: &State, part: Part) -> Walk {
+pub fn start_part(state: &State, part: Part) -> Walk {
     Walk::Hashes(Vec::from([subtree(&state.trie, part.prefix, part.depth)]))
 }
 
-/// True for the first step of a walk over everything.
+/// True for the first step of a walk over the whole state.
 #[must_use]
 pub fn is_start(step: &[Walk]) -> bool {
     matches!(step, [Walk::Hashes(subtrees)] if subtrees.iter().any(|subtree| subtree.depth == 0))
 }
 
-/// Of how many subtrees a step speaks, by their hashes or leaf by leaf. With [`MAX_SUBTREES`] it may have left some
-/// out.
+/// Counts the subtrees that a step covers, by hashes or by leaf lists. A step with [`MAX_SUBTREES`] may be truncated.
 #[must_use]
-pub fn extent(step: &[Walk]) -> usize {
+pub fn count_subtrees(step: &[Walk]) -> usize {
     let subtrees = |message: &Walk| match message {
         Walk::Hashes(subtrees) => subtrees.len(),
         Walk::Leaves { .. } => 1,
@@ -112,11 +113,17 @@ pub fn extent(step: &[Walk]) -> usize {
     step.iter().map(subtrees).sum()
 }
 
-/// The answer to a peer's message. `budget` bounds the bytes of pushed records; records that are `fresh` are left out, as
-/// they are likely on their way to the peer already.
+/// Computes the reply to a peer's message. `budget` bounds the bytes of pushed records. Records that are `fresh` are
+/// not pushed, because they are probably in flight to the peer already.
 pub fn step(state: &State, peer: &Walk, budget: usize, fresh: &dyn Fn(&Record) -> bool) -> WalkReply {
-    let mut answer =
-        Answer { trie: &state.trie, budget, fresh, below: Vec::new(), want: Vec::new(), reply: WalkReply::default() };
+    let mut answer = ReplyBuilder {
+        trie: &state.trie,
+        budget,
+        fresh,
+        below: Vec::new(),
+        want: Vec::new(),
+        reply: WalkReply::default(),
+    };
     match peer {
         Walk::Hashes(subtrees) => subtrees.iter().take(MAX_SUBTREES).for_each(|theirs| answer.compare(theirs)),
         Walk::Leaves { prefix, depth, leaves } => answer.match_leaves(*prefix, *depth, leaves),
@@ -133,7 +140,7 @@ fn subtree(trie: &Trie, prefix: u64, depth: u8) -> Subtree {
     Subtree { prefix, depth, hashes: trie.children_hashes(prefix, depth).map(u64::to_be_bytes) }
 }
 
-struct Answer<'a> {
+struct ReplyBuilder<'a> {
     trie: &'a Trie,
     budget: usize,
     fresh: &'a dyn Fn(&Record) -> bool,
@@ -142,7 +149,7 @@ struct Answer<'a> {
     reply: WalkReply,
 }
 
-impl<'a> Answer<'a> {
+impl<'a> ReplyBuilder<'a> {
     fn compare(&mut self, theirs: &Subtree) {
         let ours = self.trie.children_hashes(theirs.prefix, theirs.depth);
         for (child, (ours, theirs_hash)) in (0_u8..).zip(ours.into_iter().zip(theirs.hashes)) {
@@ -202,7 +209,7 @@ impl<'a> Answer<'a> {
         }
     }
 
-    /// Pushes records while the budget lasts; the one that exceeds it ends it, so that a large record cannot starve.
+    /// Pushes records while the budget lasts. The record that exceeds it is still pushed, so a large one cannot starve.
     fn push(&mut self, records: &'a [Record]) {
         for record in records {
             if self.budget == 0 {

@@ -1,6 +1,7 @@
-//! The only place that knows bincode: bytes to values and back, with a limit on what a decode may allocate.
+//! Encodes and decodes values, with a limit on what decoding may allocate. No other module uses bincode.
 //!
-//! bincode is unmaintained and pinned (docs/decisions); golden-bytes tests beside each format make a swap an hour's work.
+//! bincode is unmaintained and pinned (docs/decisions). Each format has golden-bytes tests, so replacing it would take
+//! about an hour.
 
 use alloc::vec::Vec;
 use core::fmt;
@@ -11,16 +12,16 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::limits::MAX_FRAME;
 
-/// Room for a register's id: most of what is encoded is no longer, and need not grow with each of its fields.
+/// The initial capacity of an encoding buffer. It fits a register's id, and most encoded values are no longer.
 const ROOM: usize = 32;
 
-/// Bytes that are no value of the wanted type. The value is untouched; the writer is at fault, or is newer than we are.
+/// The bytes are not a value of the requested type. Their writer is faulty or has a newer version.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DecodeError;
 
 impl fmt::Display for DecodeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the bytes are not what their kind says; the peer that wrote them is newer or faulty")
+        f.write_str("cannot decode the bytes; the peer that wrote them has a newer version or is faulty")
     }
 }
 
@@ -30,7 +31,7 @@ const fn config() -> impl bincode::config::Config {
     bincode::config::standard().with_limit::<{ MAX_FRAME }>()
 }
 
-/// The canonical bytes of a value (our types hold no unordered maps, so equal values have equal bytes).
+/// Encodes a value canonically. The model has no unordered maps, so equal values have equal bytes.
 ///
 /// A value that serde cannot express yields empty bytes, which no decoder accepts for a non-empty type.
 #[must_use]
@@ -40,7 +41,7 @@ pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     bytes
 }
 
-/// Puts the canonical bytes of a value behind others; none of a value that serde cannot express.
+/// Appends the canonical bytes of a value. Appends nothing if serde cannot express the value.
 pub(super) fn append<T: Serialize>(bytes: &mut Vec<u8>, value: &T) {
     let before = bytes.len();
     if bincode::serde::encode_into_writer(value, Appender(bytes), bincode::config::standard()).is_err() {
@@ -48,7 +49,7 @@ pub(super) fn append<T: Serialize>(bytes: &mut Vec<u8>, value: &T) {
     }
 }
 
-/// Writes behind what is there.
+/// A bincode writer that appends to a vector.
 struct Appender<'a>(&'a mut Vec<u8>);
 
 impl bincode::enc::write::Writer for Appender<'_> {
@@ -59,18 +60,20 @@ impl bincode::enc::write::Writer for Appender<'_> {
     }
 }
 
-/// The canonical bytes of a small value, in the given room; empty where they do not fit.
+/// Encodes a small value into the given buffer. Returns an empty slice if it does not fit.
 pub(super) fn encode_small<'a, T: Serialize>(value: &T, room: &'a mut [u8]) -> &'a [u8] {
     let used = bincode::serde::encode_into_slice(value, &mut *room, bincode::config::standard()).unwrap_or(0);
     room.get(..used).unwrap_or_default()
 }
 
-/// For a field that came later, the last of a record's payload: `deserialize_with` this, and `skip_serializing_if` none. Who
-/// does not use it writes the bytes of before; who knows the field reads both. What follows the fields of before and is no such
-/// field is an error, so that a limit which cannot be read is never taken for none.
+/// Decodes an optional field that was added at the end of a record's payload. Use it with `deserialize_with`, and skip
+/// `None` when serializing.
+///
+/// A payload without the field keeps its old bytes, and a reader that knows the field accepts both forms. Trailing
+/// bytes that are not a valid value are an error, so an unreadable limit is never mistaken for no limit.
 ///
 /// # Errors
-/// As the deserializer's, where there is a value and it cannot be read.
+/// Returns the deserializer's error if a value is present but unreadable.
 pub fn tail<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Option<T>, D::Error> {
     let mut began = false;
     match deserializer.deserialize_option(TrailingOption { began: &mut began, value: PhantomData }) {
@@ -107,7 +110,7 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for TrailingOption<'_, T> {
     }
 }
 
-/// The value that bytes express, all of them.
+/// Decodes a value that takes up all of the bytes.
 ///
 /// # Errors
 /// [`DecodeError`] if they are not exactly one value of this type.
@@ -116,7 +119,7 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     if used == bytes.len() { Ok(value) } else { Err(DecodeError) }
 }
 
-/// The value at the beginning of bytes, and what follows it: fields that a later version appended.
+/// Decodes the value at the start of the bytes. Also returns the rest, such as fields that a later version appended.
 ///
 /// # Errors
 /// [`DecodeError`] if they do not begin with a value of this type.
@@ -129,7 +132,7 @@ pub fn decode_known<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8]), Dec
 mod tests {
     use super::*;
 
-    /// A list that does not know its length, which the format wants first.
+    /// A sequence of unknown length. The format cannot express it, because the length comes first.
     struct Uncounted;
 
     impl Serialize for Uncounted {
@@ -139,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_expressed_leaves_nothing() {
+    fn unencodable_value_appends_no_bytes() {
         assert!(encode(&(7_u8, Uncounted)).is_empty());
         let mut bytes = encode(&300_u16);
         append(&mut bytes, &(7_u8, Uncounted));

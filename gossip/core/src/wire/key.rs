@@ -1,9 +1,9 @@
-//! A register's key: a few bytes that lie within others, usually those of the record that named them.
+//! A register's key, stored as a slice of shared bytes, usually those of its record.
 //!
-//! A flock holds a record for each replica, and a key of its own beside the bytes in which it stands already would be a
-//! tenth of what that costs. So a record's key shares the record's bytes, and keeps them as long as it lives.
+//! A cluster has one record per replica, and a separate copy of the key would be a tenth of a record's memory. So the
+//! key shares the record's bytes and keeps them alive.
 //!
-//! Never: an order, a hash or a form on the wire that tells where the bytes lie.
+//! Order, hash and encoding depend only on the key's content, not on where it is stored.
 
 use alloc::sync::Arc;
 use core::borrow::Borrow;
@@ -14,7 +14,7 @@ use core::ops::Deref;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// Which register of its class and kind.
+/// Identifies a register within its class and kind.
 #[derive(Clone)]
 pub struct Key {
     bytes: Arc<[u8]>,
@@ -23,25 +23,25 @@ pub struct Key {
 }
 
 impl Key {
-    /// The key that stands in these bytes, and keeps them. No reader accepts one that begins or ends beyond what is counted here.
+    /// Creates a key that is a slice of `bytes`. Offset and length saturate at 16 bits; no reader accepts such a key.
     pub(super) fn within(bytes: Arc<[u8]>, start: usize, len: usize) -> Self {
         let short = |count| u16::try_from(count).unwrap_or(u16::MAX);
         Self { bytes, start: short(start), len: short(len) }
     }
 
-    /// The bytes in which it stands.
+    /// The whole buffer that contains the key.
     pub(super) const fn source(&self) -> &Arc<[u8]> {
         &self.bytes
     }
 
-    /// What follows it there.
+    /// The bytes that follow the key in its buffer.
     pub(super) fn followed_by(&self) -> &[u8] {
         self.bytes.get(usize::from(self.start) + usize::from(self.len)..).unwrap_or_default()
     }
 }
 
 impl From<&[u8]> for Key {
-    /// Of what is longer than any key may be by far, only the beginning counts: no reader accepts either.
+    /// Truncates a key to 65,535 bytes. That is far above the limit, so no reader accepts it either way.
     fn from(key: &[u8]) -> Self {
         let len = u16::try_from(key.len()).unwrap_or(u16::MAX);
         Self { bytes: Arc::from(key.get(..usize::from(len)).unwrap_or(key)), start: 0, len }
@@ -102,7 +102,7 @@ impl Hash for Key {
 }
 
 impl Serialize for Key {
-    /// As a list of its bytes is written, but at once.
+    /// Writes the same bytes as a sequence of `u8`, but in one call.
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_bytes(self)
     }
@@ -122,20 +122,20 @@ mod tests {
     use super::*;
     use crate::wire::codec;
 
-    /// Where the bytes lie makes no difference.
+    /// Where the bytes are stored makes no difference.
     #[test]
-    fn a_key_within_a_record_is_the_same_key() {
+    fn key_within_record_equals_standalone_key() {
         let alone = Key::from(&b"shop/web"[..]);
         let record: Arc<[u8]> = Arc::from(&b"\x01shop/web and more"[..]);
         let within = Key::within(Arc::clone(&record), 1, 8);
         assert!(Arc::ptr_eq(within.source(), &record), "it shares the record's bytes");
         assert_eq!((&within, within.len(), within.followed_by()), (&alone, 8, &b" and more"[..]));
-        assert_eq!(*Key::within(record, 12, 8), *b"", "what does not stand there is nothing");
+        assert_eq!(*Key::within(record, 12, 8), *b"", "a slice out of bounds is empty");
     }
 
-    /// Registers lie where they do, on disks too, by these bytes.
+    /// The positions of registers in the trie and on disk depend on these bytes.
     #[test]
-    fn a_key_is_written_as_a_list_of_its_bytes() {
+    fn key_encodes_like_byte_vector() {
         for len in [0, 1, 24, 250, 251, 600] {
             let key = alloc::vec![7_u8; len];
             let written = codec::encode(&Key::from(&key[..]));

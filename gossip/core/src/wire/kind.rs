@@ -4,7 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// What a record is about. A number, so that unknown kinds can be carried.
+/// The kind of a record. It is a number, so that a node can store and forward kinds that it does not know.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct Kind(pub u16);
 
@@ -17,22 +17,22 @@ impl Kind {
     pub const SERVICE: Self = Self(2);
     /// A join token ([`Token`](crate::model::Token)).
     pub const TOKEN: Self = Self(3);
-    /// A deploy whose first wave is on ([`Wave`](crate::model::Wave)), key `RecordId::wave`.
+    /// A deploy in its first wave ([`Wave`](crate::model::Wave)), key `RecordId::wave`.
     pub const WAVE: Self = Self(4);
-    /// A service of such a deploy, as [`Kind::SERVICE`] has it, key `RecordId::staged`.
+    /// A service of a deploy in its first wave, with the payload of [`Kind::SERVICE`], key `RecordId::staged`.
     pub const STAGED: Self = Self(5);
-    /// Orders of a node ([`NodeOrders`](crate::model::NodeOrders)), key `RecordId::node_orders`.
+    /// A node's operator settings ([`NodeOrders`](crate::model::NodeOrders)), key `RecordId::node_orders`.
     pub const NODE_ORDERS: Self = Self(6);
     /// A service's rollout ([`Rollout`](crate::model::Rollout)), key `RecordId::rollout`.
     pub const ROLLOUT: Self = Self(8);
-    /// A revision that may be gone back to: a service's value as its author wrote it, key `RecordId::revision`.
+    /// A revision kept for rollback: a service's value as its author wrote it, key `RecordId::revision`.
     pub const REVISION: Self = Self(9);
     /// A replica failed at a new revision ([`Failure`](crate::model::Failure)), key `RecordId::failure`.
     pub const FAILURE: Self = Self(10);
-    /// The voters ([`VoterList`](crate::model::VoterList)), one register for the cluster. Of several values that with the highest
+    /// The voters ([`VoterList`](crate::model::VoterList)), one register per cluster. Among several values the highest
     /// version is in force.
     pub const VOTERS: Self = Self(14);
-    /// A slot of a job is finished ([`Finish`](crate::model::Finish)), key `RecordId::finish`.
+    /// The result of a job's slot ([`SlotResult`](crate::model::SlotResult)), key `RecordId::finish`.
     pub const FINISH: Self = Self(16);
     /// A volume's home ([`Home`](crate::model::Home)), key `RecordId::volume`.
     pub const VOLUME: Self = Self(17);
@@ -47,7 +47,7 @@ impl Kind {
     /// A login at an image registry ([`RegistryLogin`](crate::model::RegistryLogin)), key `RecordId::registry_login`.
     pub const REGISTRY_LOGIN: Self = Self(28);
 
-    // 32 to 63: one writer (what a node says of itself). Free: 43 to 63.
+    // 32 to 63: one writer (a node's records about itself). Free: 43 to 63.
 
     /// A node's header ([`NodeHeader`](crate::model::NodeHeader)).
     pub const HEADER: Self = Self(32);
@@ -57,27 +57,28 @@ impl Kind {
     pub const REFUSAL: Self = Self(34);
     /// A node's digests of its unsettled hours.
     pub const HOURS: Self = Self(35);
-    /// Whom a node has been missing for too long ([`Away`](crate::state::Away)).
+    /// The nodes that a node has missed for too long ([`AwayReport`](crate::state::AwayReport)).
     pub const AWAY: Self = Self(36);
-    /// Which version of the wire a node speaks, if it is not the first ([`Declared`](super::Declared)).
+    /// The wire version that a node supports, if it is not the first ([`DeclaredVersion`](super::DeclaredVersion)).
     pub const DECLARED: Self = Self(37);
-    /// A first-wave node's verdict on it ([`Verdict`](crate::model::Verdict)), key `RecordId::verdict`.
+    /// A first-wave node's verdict on a deploy ([`Verdict`](crate::model::Verdict)), key `RecordId::verdict`.
     pub const VERDICT: Self = Self(38);
-    /// That a node has yet to copy everything: on its own disk alone ([`owed_copy`](crate::engine::owed_copy)).
+    /// A local-only marker that a node still needs a full copy ([`copy_marker`](crate::engine::copy_marker)).
     ///
-    /// It shares its number with [`Self::VERDICT`]. The registers differ: this key is a node's id, a verdict's key is longer.
-    /// A node takes this record out at boot, so it never reaches the state or a peer.
+    /// It shares its number with [`Self::VERDICT`]. The registers differ: this key is a node's id, and a verdict's key
+    /// is longer. A node removes this record at boot, so it never reaches the state or a peer.
     pub const OWED_COPY: Self = Self(38);
-    /// For how long a node has been missing each of the others ([`Away`](crate::state::Away)): on its own disk alone.
+    /// A local-only record of how long a node has missed each other node ([`AwayReport`](crate::state::AwayReport)).
     pub const MISSED: Self = Self(39);
-    /// What a node has accepted as the next list of voters ([`Accepted`](crate::model::Accepted)), while it is not known as chosen.
+    /// The next list of voters that a node has accepted ([`Accepted`](crate::model::Accepted)), until it is known to be
+    /// chosen.
     pub const ACCEPTED: Self = Self(41);
-    /// Which ballots about the list of voters a node may have answered ([`Promised`](crate::model::Promised)).
+    /// The ballots about the list of voters that a node may have replied to ([`Promised`](crate::model::Promised)).
     pub const PROMISED: Self = Self(42);
 
     // 64 and above: grow-only facts. Free: 67 to 0x7eff; `rehearsal` uses 0x7f00 and 0x7f01.
 
-    /// An admission ([`RosterEntry`](crate::model::RosterEntry)); its tombstone says that the node was forgotten.
+    /// An admission ([`RosterEntry`](crate::model::RosterEntry)). Its tombstone means that the node was forgotten.
     pub const ROSTER: Self = Self(64);
     /// A removal ([`Removal`](crate::model::Removal)).
     pub const REMOVAL: Self = Self(65);

@@ -1,8 +1,8 @@
-//! What goes over a link, all on this page: `{version, head length, head, records}`.
+//! The format of all frames on a link: `{version, head length, head, records}`.
 //!
-//! The head is a [`Head`] through the codec; records follow as `{length, bytes}`, exactly as their authors wrote them, so
-//! that forwarding never encodes them again. A frame bears the version that brought its kind; nobody is sent one of a version
-//! that it does not speak, and one that comes nevertheless is dropped and counted.
+//! The head is an encoded [`Head`]. The records follow as `{length, bytes}`, exactly as their authors wrote them, so
+//! forwarding never re-encodes them. A frame carries the version that introduced its kind. A node sends a peer only
+//! versions that the peer supports, and drops and counts frames of a version that it does not support itself.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -17,75 +17,76 @@ use crate::contract::{Frame, FrameClass};
 use crate::hlc::Hlc;
 use crate::id::Generation;
 use crate::limits::MAX_FRAME;
-use crate::member::MemberLine;
+use crate::member::MemberEntry;
 use crate::state::walk::Walk;
 
 const PREFIX: usize = 5;
-/// Room for most heads, digests among them.
+/// The buffer capacity reserved for the head. It fits most heads, including digests.
 const HEAD: usize = 160;
 
-/// The first frame each way.
+/// The first frame in each direction.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Hello {
-    /// The sender's boot.
+    /// The sender's generation.
     pub(crate) generation: Generation,
-    /// The newest boot of the receiver that the sender knows.
+    /// The newest generation of the receiver that the sender knows.
     pub(crate) known: Option<Generation>,
-    /// The sender's hash for comparison.
+    /// The sender's root hash, for the receiver to compare.
     pub(crate) root: u64,
     /// The sender has synced since its boot.
     pub(crate) synced: bool,
-    /// The sender holds nothing and wants a full copy.
+    /// The sender has no records and wants a full copy.
     pub(crate) empty: bool,
-    /// Alive members that the sender knows: who knows more sends its book. Zero, which no node knows, asks for it in
-    /// any case, the highest number in none.
+    /// The number of live members that the sender knows. A receiver that knows more sends its member list. Zero, which
+    /// is never a real count, always requests the list; `u32::MAX` never does.
     pub(crate) members: u32,
     /// The sender's own admission, for a receiver that has not heard of it.
     pub(crate) admission: Option<Arc<[u8]>>,
 }
 
-/// What a frame says.
+/// The head of a frame: its kind and parameters.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum Head {
-    /// Greeting.
+    /// The greeting that opens a link.
     Hello(Hello),
-    /// Fresh records; with a stamp, the sender wants to be told when they are on disk.
+    /// New records. With a stamp, the sender requests a `Stored` reply once they are on disk.
     Push(Option<Hlc>),
-    /// The batch is on disk here.
+    /// The sender has stored the batch with this stamp on disk.
     Stored(Hlc),
-    /// One step of the walk that finds the difference.
+    /// One step of the anti-entropy walk.
     Walk(Vec<Walk>),
-    /// The walk has found all that it looked for.
+    /// The walk is complete.
     WalkEnd,
-    /// The sender wants everything.
+    /// The sender requests a full copy.
     CopyRequest,
-    /// A part of everything; true in the last.
+    /// A part of a full copy. The flag is true in the last part.
     CopyPart(bool),
-    /// The sender's book of members, or as much of it as [one frame](MEMBERS_PART) has.
-    Members(Vec<MemberLine>),
-    /// The sender leaves on purpose.
+    /// The sender's member list, or as much of it as fits into [one frame](MEMBERS_PART).
+    Members(Vec<MemberEntry>),
+    /// The sender is leaving deliberately.
     Goodbye,
-    /// The sender holds fresh records with these hashes. Without any it brings what a walk found (see [`found`]).
+    /// The sender has new records with these hashes. With no hashes, the frame carries a walk's records (see
+    /// [`repair_frame`]).
     Digest(Vec<u64>),
-    /// What comes over this link came over another before: hashes will do.
+    /// The records on this link had already arrived on another, so the receiver should send only hashes.
     Prune,
-    /// The sender lacks the records with these hashes, and wants fresh ones over this link from now on.
+    /// The sender lacks the records with these hashes, and wants new records on this link from now on.
     Graft(Vec<u64>),
-    /// The receiver was left behind, as this record proves. The records are those which say who else is gone.
+    /// This record proves that the receiver was left behind. The frame's records list the other departed nodes.
     LeftBehind(Arc<[u8]>),
     /// A greeting that only the next version knows.
     Rehearsal(u64),
 }
 
-/// A frame's content, as its sender had it.
+/// The decoded content of a frame, as its sender built it.
 #[derive(Debug)]
-pub(crate) struct Said {
+pub(crate) struct FrameContent {
     pub(crate) head: Head,
     pub(crate) records: Vec<Record>,
 }
 
 impl Head {
-    /// The version that brought it.
+    /// The wire version that introduced this kind of frame.
     pub(crate) const fn version(&self) -> WireVersion {
         match self {
             Self::Rehearsal(_) => WireVersion::NEXT,
@@ -96,10 +97,10 @@ impl Head {
     }
 }
 
-/// Members that one frame tells of. With twice as many the largest possible ones would not be read any more.
+/// Most members in one frame. Twice as many entries of the largest size could not be decoded.
 pub(crate) const MEMBERS_PART: usize = 8_192;
 
-/// What a received frame is for, to be counted. None of what cannot be read.
+/// Classifies a received frame for the counters. Returns `None` if the frame is unreadable.
 #[must_use]
 pub fn frame_class(bytes: &[u8]) -> Option<FrameClass> {
     Some(match open(bytes, WireVersion::NEXT).ok()?.0 {
@@ -111,17 +112,17 @@ pub fn frame_class(bytes: &[u8]) -> Option<FrameClass> {
     })
 }
 
-/// A frame without records.
+/// Builds a frame without records.
 pub(crate) fn frame(head: Head) -> Frame {
     with_records(head, Vec::new())
 }
 
-/// A frame with records; the caller keeps to the limit (see [`chunks`]).
+/// Builds a frame with records. The caller must respect the size limit (see [`chunks`]).
 pub(crate) fn with_records(head: Head, records: Vec<Record>) -> Frame {
     let version = u8::try_from(head.version().0).unwrap_or(u8::MAX);
     let size: usize = records.iter().map(|record| record.bytes().len() + 4).sum();
     let mut bytes = Vec::with_capacity(PREFIX + HEAD + size);
-    // How long the head is shows once it is written.
+    // The length of the head is filled in after the head is written.
     bytes.extend_from_slice(&[version, 0, 0, 0, 0]);
     codec::append(&mut bytes, &head);
     let head_len = u32::try_from(bytes.len() - PREFIX).unwrap_or(u32::MAX);
@@ -132,16 +133,16 @@ pub(crate) fn with_records(head: Head, records: Vec<Record>) -> Frame {
         bytes.extend_from_slice(&u32::try_from(record.bytes().len()).unwrap_or(u32::MAX).to_be_bytes());
         bytes.extend_from_slice(record.bytes());
     }
-    Frame::new(Arc::from(bytes), Said { head, records })
+    Frame::new(Arc::from(bytes), FrameContent { head, records })
 }
 
-/// A frame with records that a walk found missing. A head without a meaning of its own, so that it is told from a push: who
-/// receives it shall neither count it as one nor judge by it what comes twice.
-pub(crate) fn found(records: Vec<Record>) -> Frame {
+/// Builds a frame with records that a walk found missing. Its head is an empty digest, which distinguishes it from a
+/// push: the receiver must not count it as a push or use it to detect redundant links.
+pub(crate) fn repair_frame(records: Vec<Record>) -> Frame {
     with_records(Head::Digest(Vec::new()), records)
 }
 
-/// Cuts records into runs, each of which fits a frame of `room` bytes (or is one record). Nearly always all of them do.
+/// Splits records into chunks that each fit a frame of `room` bytes or are a single record. Usually there is one chunk.
 pub(crate) fn chunks(mut records: Vec<Record>, room: usize) -> impl Iterator<Item = Vec<Record>> {
     let room = room.min(MAX_FRAME - 1_024);
     iter::from_fn(move || {
@@ -159,7 +160,7 @@ pub(crate) fn chunks(mut records: Vec<Record>, room: usize) -> impl Iterator<Ite
     })
 }
 
-/// A received frame's head, and where its records begin, for who speaks so much.
+/// Decodes the head of a received frame and returns the offset of its records. Refuses versions above `most`.
 pub(crate) fn open(bytes: &[u8], most: WireVersion) -> Result<(Head, usize), DecodeError> {
     let (prefix, rest) = bytes.split_first_chunk::<PREFIX>().ok_or(DecodeError)?;
     let [version, length @ ..] = *prefix;
@@ -174,7 +175,7 @@ pub(crate) fn open(bytes: &[u8], most: WireVersion) -> Result<(Head, usize), Dec
     Ok((head, PREFIX + length))
 }
 
-/// The record at a place in a frame, as bytes, and the next place; none at the end or where the frame is broken.
+/// Returns the bytes of the record at an offset in a frame, and the next offset. `None` at the end or on corruption.
 pub(crate) fn record_at(bytes: &[u8], at: usize) -> Option<(&[u8], usize)> {
     let (length, rest) = bytes.get(at..)?.split_first_chunk::<4>()?;
     let length = usize::try_from(u32::from_be_bytes(*length)).ok()?;
@@ -196,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_read_back_and_no_cut_panics() {
+    fn frame_round_trips_and_truncation_does_not_panic() {
         let records = [record(1, 10), record(2, 300)];
         let bytes = with_records(Head::Push(Some(Hlc(7))), records.to_vec()).bytes().clone();
         let (head, mut at) = open(&bytes, WireVersion::FIRST).expect("own frame");
@@ -217,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_of_a_frame_are_fixed() {
+    fn control_frames_keep_their_bytes() {
         assert_eq!(frame(Head::Stored(Hlc(7))).bytes()[..], [1, 0, 0, 0, 2, 2, 7]);
         assert_eq!(frame(Head::Goodbye).bytes()[..], [1, 0, 0, 0, 1, 8]);
         let digest = [1, 0, 0, 0, 12, 9, 2, 7, 253, 8, 7, 6, 5, 4, 3, 2, 1];
@@ -228,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_of_greetings_pushes_and_syncs_are_fixed() {
+    fn hello_push_and_sync_frames_keep_their_bytes() {
         let bytes = |head: &Head, records: &[Record]| {
             let frame = with_records(head.clone(), records.to_vec());
             crate::id::hex(frame.bytes())
@@ -255,7 +256,7 @@ mod tests {
             "01000000030101070000001c01012010010101010101010101010101010101010103040501020101"
         );
         assert_eq!(
-            crate::id::hex(found(one.to_vec()).bytes()),
+            crate::id::hex(repair_frame(one.to_vec()).bytes()),
             "010000000209000000001c01012010010101010101010101010101010101010103040501020101"
         );
         assert_eq!(bytes(&Head::WalkEnd, &[]), "010000000104");
@@ -273,31 +274,31 @@ mod tests {
         let hashes = bytes(&Head::Walk(Vec::from([crate::state::walk::start(&State::new(ACTOR))])), &[]);
         assert_eq!(hashes, ["010000008603010001", &"00".repeat(130)].concat());
         assert_eq!(
-            bytes(&Head::Members(Vec::from([MemberLine::example()])), &[]),
+            bytes(&Head::Members(Vec::from([MemberEntry::example()])), &[]),
             "01000000110701fd0807060504030201fb2c01020302"
         );
     }
 
     #[test]
-    fn a_part_of_a_book_of_members_can_be_read_and_two_in_one_could_not() {
+    fn member_list_of_one_part_decodes_but_twice_as_long_does_not() {
         let is_read = |members| {
-            let told = frame(Head::Members(alloc::vec![MemberLine::example(); members]));
-            open(told.bytes(), WireVersion::NEXT).is_ok()
+            let sent = frame(Head::Members(alloc::vec![MemberEntry::example(); members]));
+            open(sent.bytes(), WireVersion::NEXT).is_ok()
         };
         assert!(is_read(MEMBERS_PART));
         assert!(!is_read(2 * MEMBERS_PART));
     }
 
     #[test]
-    fn what_a_walk_found_counts_as_sync() {
+    fn repair_frame_counts_as_sync() {
         let one = || Vec::from([record(1, 2)]);
-        assert_eq!(frame_class(found(one()).bytes()), Some(FrameClass::Sync));
+        assert_eq!(frame_class(repair_frame(one()).bytes()), Some(FrameClass::Sync));
         assert_eq!(frame_class(with_records(Head::Push(None), one()).bytes()), Some(FrameClass::Push));
         assert_eq!(frame_class(frame(Head::Digest(Vec::from([7]))).bytes()), Some(FrameClass::Push));
     }
 
     #[test]
-    fn a_frame_of_a_version_that_is_not_spoken_is_refused() {
+    fn frame_of_unsupported_version_is_refused() {
         let next = frame(Head::Rehearsal(7));
         assert_eq!(next.bytes()[..], [2, 0, 0, 0, 2, 13, 7]);
         assert!(open(next.bytes(), WireVersion::FIRST).is_err());

@@ -1,7 +1,7 @@
-//! Formats: records, messages and the one codec. Every byte that leaves a node or reaches its disk is described here.
+//! Wire and disk formats: records, messages and the codec.
 //!
-//! Rule for what is not understood: a record of an unknown kind is kept, hashed and forwarded, and so are fields that a later
-//! version appended to a known one (`version`); a message of an unknown version is dropped and counted. Nothing here may panic on foreign bytes.
+//! A node stores, hashes and forwards records of unknown kinds, and fields that a later version appended to a known
+//! kind (see `version`). It drops and counts messages of an unknown version. No code here may panic on any input.
 
 pub mod codec;
 mod job;
@@ -27,4 +27,4 @@ pub use message::frame_class;
 pub use record::{Class, Record, RecordError, RecordId};
 pub use rollout::specification;
 pub use stamp::{Context, Stamp};
-pub use version::{Declared, Grasp, WireVersion};
+pub use version::{Coverage, DeclaredVersion, WireVersion};

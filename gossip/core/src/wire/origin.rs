@@ -1,4 +1,4 @@
-//! The register that says where a stack was deployed from.
+//! The register that records where a stack was deployed from.
 
 use super::{Class, Kind, RecordId};
 use crate::model::StackName;

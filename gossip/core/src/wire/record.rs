@@ -1,9 +1,9 @@
-//! The record: `{envelope version, class, kind, key, stamp, HLC, payload}` as bytes.
+//! The record format: `{envelope version, class, kind, key, stamp, HLC, payload}`.
 //!
-//! The class alone says how to merge. The bytes are kept, hashed and forwarded exactly as the author wrote them and never
-//! encoded again, so that a node can carry what it does not understand.
+//! The class alone decides how a record merges. Nodes store, hash and forward the bytes exactly as the author wrote
+//! them, so a node can carry records that it does not understand.
 //!
-//! A flock holds a record for each replica: what is kept of one beside its bytes is what every merge, walk or lookup asks for.
+//! A cluster has one record per replica, so a record caches only the fields that every merge, walk or lookup needs.
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -25,31 +25,31 @@ use crate::id::{Actor, Generation, NodeId};
 use crate::limits::{MAX_KEY, MAX_RECORD};
 use crate::model::{AllocId, Allocation, NodeHeader, ReplicaKey, ServiceKey, StackName, TokenId};
 
-/// The envelope that this build writes.
+/// The envelope version that this build writes.
 pub(super) const ENVELOPE: u8 = 1;
 
-/// Keys up to this length are hashed without an allocation: all that this build writes.
+/// Keys up to this length are hashed without an allocation.
 const SHORT_KEY: usize = 192;
 
 /// How records of one key merge.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub enum Class {
-    /// Desired state: a multi-value register, siblings kept, settled by HLC.
+    /// Desired state: a multi-value register that keeps concurrent values and picks the winner by HLC.
     ManyWriters,
     /// Actual state: the node named in the key is the only writer; highest (generation, sequence) wins.
     OneWriter,
-    /// Facts: of two for one key the greater (HLC, bytes) stays. One without payload takes the fact back.
+    /// Facts: of two with the same key, the greater by (HLC, bytes) wins. A record without payload retracts the fact.
     GrowOnly,
 }
 
-/// Names one register: class, kind and key.
+/// Identifies one register by class, kind and key.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct RecordId {
-    /// How it merges.
+    /// How its records merge.
     pub class: Class,
-    /// What it is about.
+    /// The kind of its records.
     pub kind: Kind,
-    /// Which one.
+    /// Its key within the class and kind.
     pub key: Key,
 }
 
@@ -66,7 +66,7 @@ impl RecordId {
         Self::new(Class::ManyWriters, Kind::STACK, name.as_str().as_bytes())
     }
 
-    /// A service's register; the key is `stack/service`, which names cannot contain.
+    /// A service's register. The key is `stack/service`; names cannot contain a slash.
     #[must_use]
     pub fn service(key: &ServiceKey) -> Self {
         Self::new(Class::ManyWriters, Kind::SERVICE, alloc::format!("{key}").as_bytes())
@@ -78,15 +78,15 @@ impl RecordId {
         Self::new(Class::ManyWriters, Kind::TOKEN, &id.0.to_be_bytes())
     }
 
-    /// What operators order of a node.
+    /// The operator settings of a node.
     #[must_use]
     pub fn node_orders(node: NodeId) -> Self {
         Self::new(Class::ManyWriters, Kind::NODE_ORDERS, &node.0)
     }
 
-    /// The node that orders are about.
+    /// The node that this register is about, if it holds operator settings.
     #[must_use]
-    pub fn ordered_node(&self) -> Option<NodeId> {
+    pub fn orders_node(&self) -> Option<NodeId> {
         let is_orders = (self.class, self.kind) == (Class::ManyWriters, Kind::NODE_ORDERS) && self.key.len() == 16;
         self.key.first_chunk::<16>().filter(|_| is_orders).map(|id| NodeId(*id))
     }
@@ -154,7 +154,7 @@ impl RecordId {
         self.key.last_chunk::<8>().map(|id| AllocId(u64::from_be_bytes(*id)))
     }
 
-    /// Where the register lies in the trie.
+    /// The position of the register in the trie.
     #[must_use]
     pub fn hash(&self) -> u64 {
         if self.key.len() <= SHORT_KEY {
@@ -175,21 +175,21 @@ impl fmt::Debug for RecordId {
     }
 }
 
-/// Why bytes are no record. The state is untouched; the sender is at fault, or is newer than we are.
+/// Why bytes are not a valid record. Their sender is faulty or has a newer version.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RecordError {
-    /// Larger than a record may be.
+    /// The record exceeds the size limit.
     TooLarge,
-    /// Not an envelope that this build reads.
+    /// This build cannot read the envelope.
     Unreadable,
-    /// Class and stamp contradict each other, or the key's form does.
+    /// The stamp or the key is invalid for the record's class.
     Contradiction,
 }
 
 impl fmt::Display for RecordError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::TooLarge => "the record is larger than a record may be",
+            Self::TooLarge => "the record exceeds the size limit",
             Self::Unreadable => "the record's envelope cannot be read; its author is newer or faulty",
             Self::Contradiction => "the record's class and its stamp contradict each other",
         })
@@ -198,74 +198,74 @@ impl fmt::Display for RecordError {
 
 impl core::error::Error for RecordError {}
 
-/// One record: its bytes, and what they say. Cheap to clone.
+/// One record: its bytes and its parsed envelope. Cheap to clone.
 #[derive(Clone)]
 pub struct Record(Arc<Parsed>);
 
 struct Parsed {
-    /// Its key lies in the record's bytes, and is what holds them.
+    /// The id. Its key is a slice of the record's bytes, and owns them.
     id: RecordId,
     hlc: Hlc,
-    /// The writer's boot and the position in it; nothing where there is not one writer.
+    /// The writer's generation and sequence number. Zero unless this is a one-writer record.
     sequence: (Generation, u64),
-    /// Where the payload begins: it is the last of the bytes. None in a tombstone.
+    /// The offset of the payload, which runs to the end of the bytes. `None` for a tombstone.
     payload_at: Option<u32>,
     hash: u64,
     position: u64,
-    more: OnceBox<More>,
+    extra: OnceBox<Extra>,
 }
 
-/// What only some records have, in one place, since each of the others would be larger by it.
-enum More {
-    /// Of many writers' records, from the beginning.
+/// Data that only some records have. It shares one box, so that it does not enlarge all other records.
+enum Extra {
+    /// The causal context of a many-writer record. It is set at construction.
     Context(Box<Context>),
-    /// What the payloads that every node reads, and reads again, mean; decoded when first asked for.
+    /// The payloads that every node reads repeatedly. They are decoded on first use.
     Header(Arc<NodeHeader>),
     Allocation(Arc<Allocation>),
-    /// Of another kind, without payload, or not readable by this build.
+    /// The record has another kind, no payload, or a payload that this build cannot read.
     None,
 }
 
-impl More {
+impl Extra {
     fn of(kind: Kind, payload: Option<&[u8]>) -> Self {
         let read = match (kind, payload) {
-            (Kind::HEADER, Some(payload)) => known(payload).map(Self::Header),
-            (Kind::ALLOCATION, Some(payload)) => known(payload).map(Self::Allocation),
+            (Kind::HEADER, Some(payload)) => decode_known_fields(payload).map(Self::Header),
+            (Kind::ALLOCATION, Some(payload)) => decode_known_fields(payload).map(Self::Allocation),
             _ => None,
         };
         read.unwrap_or(Self::None)
     }
 }
 
-/// What this build knows of a value.
-fn known<T: Serialize + DeserializeOwned>(payload: &[u8]) -> Option<Arc<T>> {
+/// Decodes the fields of a payload that this build knows.
+fn decode_known_fields<T: Serialize + DeserializeOwned>(payload: &[u8]) -> Option<Arc<T>> {
     let (value, _) = codec::decode_known(payload).ok()?;
-    // A tail has looked at what follows: only the bytes of what was understood tell whether there is more.
+    // Decoding a tail reads ahead, so only re-encoding the value shows whether the payload has more fields.
     let is_longer = |value: &T| codec::encode(value).len() < payload.len();
     (!planted(Bug::FieldsUnread) || !is_longer(&value)).then(|| Arc::new(value))
 }
 
 impl Parsed {
-    /// Of an id whose key lies in the record's bytes. Both hashes are computed once here: every merge, walk and lookup asks for
-    /// them.
+    /// The id's key must be a slice of the record's bytes. Both hashes are computed here once, because every merge,
+    /// walk and lookup needs them.
     fn new(id: RecordId, stamp: Stamp, hlc: Hlc, payload_at: Option<usize>) -> Self {
-        let (sequence, more) = match stamp {
-            Stamp::Context(context) => (Default::default(), OnceBox::with_value(Box::new(More::Context(context)))),
+        let (sequence, extra) = match stamp {
+            Stamp::Context(context) => (Default::default(), OnceBox::with_value(Box::new(Extra::Context(context)))),
             Stamp::Sequence { generation, sequence } => ((generation, sequence), OnceBox::new()),
             Stamp::Fact { .. } => (Default::default(), OnceBox::new()),
         };
         let (hash, position) = (hash64(id.key.source()), id.hash());
         let payload_at = payload_at.map(|at| u32::try_from(at).unwrap_or(u32::MAX));
-        Self { id, hlc, sequence, payload_at, hash, position, more }
+        Self { id, hlc, sequence, payload_at, hash, position, extra }
     }
 }
 
 impl Record {
-    /// Writes a record. `payload: None` is the tombstone.
+    /// Creates a record. `payload: None` makes a tombstone.
     #[must_use]
     pub fn write(id: RecordId, stamp: Stamp, hlc: Hlc, payload: Option<&[u8]>) -> Self {
         let mut bytes = codec::encode(&(ENVELOPE, &id));
-        // A key is the last of its id, as a payload is of its record.
+        // The key is the last field of the id, and the payload the last field of the record.
         let key_at = bytes.len() - id.key.len();
         codec::append(&mut bytes, &(&stamp, hlc, payload.map(<[u8]>::len)));
         let payload_at = payload.map(|_| bytes.len());
@@ -274,15 +274,15 @@ impl Record {
         Self(Arc::new(Parsed::new(RecordId { key, ..id }, stamp, hlc, payload_at)))
     }
 
-    /// Reads a record that somebody wrote.
+    /// Parses and validates the bytes of a record.
     ///
     /// # Errors
-    /// [`RecordError`]; nothing has changed then.
+    /// [`RecordError`] if the bytes are not a valid record.
     pub fn read(bytes: &[u8]) -> Result<Self, RecordError> {
         if bytes.len() > MAX_RECORD {
             return Err(RecordError::TooLarge);
         }
-        // Of key and payload only the lengths are read: they stay where they are.
+        // Decode only the lengths of key and payload. Their bytes are not copied separately.
         let unreadable = |_| RecordError::Unreadable;
         let (head, rest) = codec::decode_known::<(u8, Class, Kind, u64)>(bytes).map_err(unreadable)?;
         let (version, class, kind, key_len) = head;
@@ -323,66 +323,67 @@ impl Record {
         &self.0.id
     }
 
-    /// Who wrote it and what its author had seen, where many write.
+    /// The author and causal context of a many-writer record.
     #[must_use]
     pub fn context(&self) -> Option<&Context> {
-        if let Some(More::Context(context)) = self.0.more.get() { Some(context) } else { None }
+        if let Some(Extra::Context(context)) = self.0.extra.get() { Some(context) } else { None }
     }
 
-    /// Its writer's boot and the position in it, where there is one writer.
+    /// The generation and sequence number of a one-writer record.
     #[must_use]
     pub fn sequence(&self) -> Option<(Generation, u64)> {
         (self.0.id.class == Class::OneWriter).then_some(self.0.sequence)
     }
 
-    /// When written.
+    /// When it was written.
     #[must_use]
     pub fn hlc(&self) -> Hlc {
         self.0.hlc
     }
 
-    /// Its value; none for a tombstone.
+    /// Its payload; `None` for a tombstone.
     #[must_use]
     pub fn payload(&self) -> Option<&[u8]> {
         self.bytes().get(usize::try_from(self.0.payload_at?).ok()?..)
     }
 
-    /// What its value means, as far as this build knows its fields: a later version may have appended more. None for a
-    /// tombstone, and for what cannot be read.
+    /// Decodes the payload and ignores fields that a later version appended. Returns `None` for a tombstone or an
+    /// unreadable payload.
     #[must_use]
     pub fn read_as<T: DeserializeOwned>(&self) -> Option<T> {
         codec::decode_known(self.payload()?).ok().map(|(value, _)| value)
     }
 
-    fn more(&self) -> &More {
-        self.0.more.get_or_init(|| Box::new(More::of(self.0.id.kind, self.payload())))
+    fn extra(&self) -> &Extra {
+        self.0.extra.get_or_init(|| Box::new(Extra::of(self.0.id.kind, self.payload())))
     }
 
-    /// The header that it carries; none if it is no header, gone, or not readable by this build. Decoded once, however
-    /// often it is asked for.
+    /// The payload as a node header, decoded once and cached. `None` for another kind, a tombstone or an unreadable
+    /// payload.
     #[must_use]
     pub fn header(&self) -> Option<&Arc<NodeHeader>> {
-        if let More::Header(header) = self.more() { Some(header) } else { None }
+        if let Extra::Header(header) = self.extra() { Some(header) } else { None }
     }
 
-    /// The same for one look: if nobody else asked for it yet, it is not kept.
-    pub(crate) fn header_at_a_glance(&self) -> Option<Arc<NodeHeader>> {
-        match self.0.more.get() {
-            Some(More::Header(header)) => Some(Arc::clone(header)),
-            Some(More::Context(_) | More::Allocation(_) | More::None) => None,
-            None => known(self.payload()?),
+    /// The payload as a node header. It uses the cache of [`Self::header`], but does not fill it.
+    pub(crate) fn peek_header(&self) -> Option<Arc<NodeHeader>> {
+        match self.0.extra.get() {
+            Some(Extra::Header(header)) => Some(Arc::clone(header)),
+            Some(Extra::Context(_) | Extra::Allocation(_) | Extra::None) => None,
+            None => decode_known_fields(self.payload()?),
         }
     }
 
-    /// The allocation that it carries, likewise.
+    /// The payload as an allocation, decoded once and cached. `None` for another kind, a tombstone or an unreadable
+    /// payload.
     #[must_use]
     pub fn allocation(&self) -> Option<&Arc<Allocation>> {
-        if let More::Allocation(allocation) = self.more() { Some(allocation) } else { None }
+        if let Extra::Allocation(allocation) = self.extra() { Some(allocation) } else { None }
     }
 
     /// True for an admission or a removal.
     #[must_use]
-    pub fn is_of_roster(&self) -> bool {
+    pub fn is_roster_fact(&self) -> bool {
         self.0.id.class == Class::GrowOnly && matches!(self.0.id.kind, Kind::ROSTER | Kind::REMOVAL)
     }
 
@@ -392,7 +393,7 @@ impl Record {
         self.0.id.class == Class::GrowOnly && self.0.id.kind == Kind::SETTLED
     }
 
-    /// Its writer's boot.
+    /// The node and boot that wrote it.
     #[must_use]
     pub fn author(&self) -> Option<Actor> {
         let Parsed { id, sequence: (generation, _), .. } = &*self.0;
@@ -400,16 +401,16 @@ impl Record {
             Class::ManyWriters => self.context().map(|context| context.author),
             Class::OneWriter => id.writer().map(|node| Actor { node, generation: *generation }),
             Class::GrowOnly => {
-                // Read anew, as few ask.
+                // Decoded on each call, because it is rarely needed.
                 let Ok((Stamp::Fact { author }, _)) = codec::decode_known(id.key.followed_by()) else { return None };
                 Some(author)
             }
         }
     }
 
-    /// Who asked for it; empty if that was nobody, or is not kept of its class.
+    /// The user or token that requested the write. Empty if there was none, or if this is not a many-writer record.
     #[must_use]
-    pub fn asker(&self) -> &str {
+    pub fn requester(&self) -> &str {
         self.context().map_or("", |context| context.asker.as_str())
     }
 
@@ -419,13 +420,14 @@ impl Record {
         self.0.hash
     }
 
-    /// Where its register lies in the trie; the same as its id's hash.
+    /// The position of its register in the trie, which is the hash of its id.
     #[must_use]
     pub fn position(&self) -> u64 {
         self.0.position
     }
 
-    /// Its place on disk: the register, and for many writers the author's dot, since siblings lie side by side.
+    /// Its key on disk: the register's id, plus the author's dot for a many-writer record, since each sibling is
+    /// stored.
     #[must_use]
     pub fn slot(&self) -> Vec<u8> {
         match self.context() {
@@ -434,9 +436,9 @@ impl Record {
         }
     }
 
-    /// The register and the stamp that the [`slot`](Self::slot) of a record with many writers names.
+    /// Parses the [`slot`](Self::slot) of a many-writer record into its register and stamp.
     #[must_use]
-    pub fn of_slot(slot: &[u8]) -> Option<(RecordId, Hlc)> {
+    pub fn parse_slot(slot: &[u8]) -> Option<(RecordId, Hlc)> {
         let ((id, _, hlc), _) = codec::decode_known::<(RecordId, Actor, Hlc)>(slot).ok()?;
         Some((id, hlc))
     }
@@ -460,11 +462,11 @@ impl fmt::Debug for Record {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::{Asker, NodeName, Platform, Resources};
+    use crate::model::{NodeName, Platform, Requester, Resources};
 
-    /// Else each record costs its key once more.
+    /// Otherwise each record would store its key twice.
     #[test]
-    fn a_records_key_lies_in_its_bytes() {
+    fn key_is_slice_of_record_bytes() {
         let long = [7; SHORT_KEY + 50];
         for key in [&b"shop/web"[..], &long] {
             let id = RecordId::new(Class::GrowOnly, Kind(700), key);
@@ -475,16 +477,16 @@ mod tests {
         }
     }
 
-    /// Else each record of a flock costs that much more.
+    /// Every record in the cluster pays for each additional byte.
     #[test]
-    fn what_is_kept_beside_the_bytes_stays_small() {
+    fn parsed_envelope_stays_small() {
         assert!(size_of::<Parsed>() <= 88, "{} bytes", size_of::<Parsed>());
     }
 
     #[test]
-    fn whoever_wrote_it_is_read_back() {
+    fn author_and_stamp_round_trip_for_all_classes() {
         let author = Actor { node: NodeId([7; 16]), generation: Generation(3) };
-        let context = Context { author, asker: Asker::new("ann"), seen: alloc::vec![(author, 5)], below: 2 };
+        let context = Context { author, asker: Requester::new("ann"), seen: alloc::vec![(author, 5)], below: 2 };
         let (generation, node) = (author.generation, author.node);
         let stamps = [
             (RecordId::node_orders(node), Stamp::from(context.clone()), Some(&context), None),
@@ -501,15 +503,16 @@ mod tests {
                         (record.author(), record.context(), record.sequence()),
                         (Some(author), context, sequence)
                     );
-                    assert_eq!(record.asker(), context.map_or("", |_| "ann"));
+                    assert_eq!(record.requester(), context.map_or("", |_| "ann"));
                 }
             }
         }
     }
 
-    /// An encoder may write a number longer than need be: the record is kept as it came, and its register is the same.
+    /// An encoder may use more bytes for a number than needed. The record keeps these bytes and names the same
+    /// register.
     #[test]
-    fn a_kind_in_more_bytes_names_the_same_register() {
+    fn overlong_encoding_of_kind_names_same_register() {
         let id = RecordId::header(NodeId([7; 16]));
         let stamp = Stamp::Sequence { generation: Generation(3), sequence: 4 };
         let short = Record::write(id.clone(), stamp, Hlc(5), Some(b"payload"));
@@ -520,7 +523,7 @@ mod tests {
     }
 
     #[test]
-    fn a_header_is_kept_decoded_only_for_who_may_ask_again() {
+    fn peeking_at_header_does_not_cache_it() {
         let header = NodeHeader {
             service_address: [10, 0, 0, 1].into(),
             labels: Default::default(),
@@ -533,15 +536,15 @@ mod tests {
         };
         let stamp = Stamp::Sequence { generation: Generation(3), sequence: 4 };
         let record = Record::write(RecordId::header(NodeId([7; 16])), stamp, Hlc(5), Some(&codec::encode(&header)));
-        assert_eq!(record.header_at_a_glance().as_deref(), Some(&header));
-        assert!(record.0.more.get().is_none(), "one look keeps nothing");
+        assert_eq!(record.peek_header().as_deref(), Some(&header));
+        assert!(record.0.extra.get().is_none(), "a peek caches nothing");
         let kept = record.header().unwrap();
         assert_eq!(**kept, header);
-        assert!(record.header_at_a_glance().is_some_and(|again| Arc::ptr_eq(&again, kept)));
+        assert!(record.peek_header().is_some_and(|again| Arc::ptr_eq(&again, kept)));
     }
 
     #[test]
-    fn a_record_reads_back_as_written() {
+    fn record_round_trips() {
         let record = Record::write(
             RecordId::header(NodeId([7; 16])),
             Stamp::Sequence { generation: Generation(3), sequence: 4 },
@@ -554,7 +557,7 @@ mod tests {
     }
 
     #[test]
-    fn every_cut_is_refused() {
+    fn truncated_record_is_refused() {
         let record = Record::write(
             RecordId::header(NodeId([7; 16])),
             Stamp::Sequence { generation: Generation(3), sequence: 4 },

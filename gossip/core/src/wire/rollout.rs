@@ -1,9 +1,9 @@
-//! Where a service's rollout, the revisions that it can go back to, and its failures stand.
+//! The registers for a service's rollout, its revisions kept for rollback, and its failures.
 
 use super::{Class, Kind, RecordId, codec};
 use crate::model::{Mode, ReplicaKey, RevisionId, ServiceKey};
 
-/// A service's specification as its author wrote it: its value without the mode, which is no part of the revision.
+/// Extracts the specification's bytes from a service's value. It skips the mode, which is not part of the revision.
 #[must_use]
 pub fn specification(value: &[u8]) -> Option<&[u8]> {
     let (mode, _) = codec::decode_known::<Mode>(value).ok()?;

@@ -1,4 +1,4 @@
-//! What a record says about its place among the others of its register. How these are compared is `state`'s.
+//! Stamps: the data that orders a record among the others of its register. The `state` module compares them.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -6,37 +6,37 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 use crate::id::{Actor, Generation};
-use crate::model::Asker;
+use crate::model::Requester;
 
-/// What orders the records of one register, by class.
+/// Orders the records of one register. Each class has its own variant.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub enum Stamp {
-    /// Many writers. Boxed: a flock has few of these records, and would pay for their size in each of the others.
+    /// Many writers. Boxed, because these records are few and their size would otherwise enlarge all others.
     Context(Box<Context>),
-    /// One writer: the boot and the position in it.
+    /// One writer: the generation and the sequence number.
     Sequence {
-        /// The writer's boot.
+        /// The writer's generation.
         generation: Generation,
-        /// Grows by one with each record of that boot.
+        /// Increases by one with each record of that generation.
         sequence: u64,
     },
-    /// Grow-only: who stated the fact.
+    /// Grow-only: the author of the fact.
     Fact {
-        /// By whom.
+        /// The node and boot that wrote the fact.
         author: Actor,
     },
 }
 
-/// The author's dot and everything that it had seen of this register (the dot included).
+/// The causal context of a many-writer record: the author, and all dots of the register that it had seen.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct Context {
-    /// Who wrote.
+    /// The node and boot that wrote the record.
     pub author: Actor,
-    /// Who asked it to; orders nothing.
-    pub asker: Asker,
-    /// Sorted; the counter of each actor is an HLC.
+    /// The user or token that requested the write. It does not affect the order.
+    pub asker: Requester,
+    /// The dots seen, including the record's own, sorted by actor. Each counter is an HLC.
     pub seen: Vec<(Actor, u64)>,
-    /// Everything stamped in hours below this one was seen as well: they had settled.
+    /// The author had also seen all records of hours below this one, because these hours had settled.
     pub below: u64,
 }
 

@@ -1,16 +1,17 @@
-//! Which version of the wire a node speaks, and what it grasps of what others wrote.
+//! Wire versions: which version a node supports, and how much it understands of other nodes' records.
 //!
-//! **Grown, never changed.** A value grows by fields in its extension section (`v1`), and by new kinds beside it; what a field means, and
-//! where it stands, stays. So an older node reads what it knows, keeps the bytes, and passes them on. Merging must not depend
-//! on more than that, or nodes of two versions would hold two states: what it looks into (the kind of a removal, what a
-//! header says of adopted allocations) stands in front of whatever is appended.
+//! **Formats only grow.** A new version adds fields to a value's extension section (`v1`), or adds new kinds. Existing
+//! fields keep their meaning and position. So an older node reads the fields that it knows, stores all bytes and
+//! forwards them. Merging must use only fields that every version knows, or two versions would reach different states.
+//! These fields (the kind of a removal, a header's adopted allocations) precede everything that is appended.
 //!
-//! **Declared.** A node that speaks more than the first version says so in a record of its own, in the batch of its header;
-//! silence is the first version. It counts for the boot that wrote it alone, since the next one may be an older program. Two
-//! nodes speak the newer version that both know, so nothing reaches a node that it cannot read.
+//! **Versions are declared.** A node that supports more than the first version declares that in a separate record, in
+//! the same batch as its header. No record means the first version. A declaration applies only to the boot that wrote
+//! it, because the next boot may run an older build. Two nodes use the newest version that both support, so no node
+//! receives a message that it cannot read.
 //!
-//! **Edited by who knows it all.** What takes parts of an old value over would drop what this version does not know of it:
-//! see [`WireVersion::grasp`].
+//! **Editing needs the whole value.** A write that reuses parts of an old value would drop the fields that this version
+//! does not know. See [`WireVersion::coverage`].
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -19,44 +20,44 @@ use super::{Class, Kind, Record, RecordId, codec, rehearsal};
 use crate::id::NodeId;
 use crate::model::{Failure, NodeOrders, Rollout, Service, StackManifest, Token};
 
-/// A version of packets, frames and records. Each one can read all that were before.
+/// A version of packets, frames and records. Each version can read all earlier ones.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct WireVersion(pub u16);
 
 impl WireVersion {
-    /// What every node speaks that declares nothing.
+    /// The version of a node that declares none.
     pub const FIRST: Self = Self(1);
-    /// The newest that this build speaks.
+    /// The newest version that this build supports.
     pub const CURRENT: Self = Self::FIRST;
-    /// The one after it. No agent speaks it: the simulator rehearses with it what an upgrade will be (`rehearsal`).
+    /// The version after the current one. Only the simulator uses it, to rehearse upgrades (see `rehearsal`).
     pub const NEXT: Self = Self(Self::CURRENT.0 + 1);
 
-    /// How much of a record's value a node of this version knows. What it need not know to write is whole for it.
+    /// How much of a record's value this version understands. A tombstone counts as fully understood.
     #[must_use]
-    pub fn grasp(self, record: &Record) -> Grasp {
-        let Some(payload) = record.payload() else { return Grasp::Whole };
-        match appended(record.id().kind, payload) {
-            Some([]) => Grasp::Whole,
-            Some(fields) if self >= Self::NEXT && fields == rehearsal::FIELD => Grasp::Whole,
-            Some(_) => Grasp::Part,
-            None => Grasp::Nothing,
+    pub fn coverage(self, record: &Record) -> Coverage {
+        let Some(payload) = record.payload() else { return Coverage::Whole };
+        match unknown_suffix(record.id().kind, payload) {
+            Some([]) => Coverage::Whole,
+            Some(fields) if self >= Self::NEXT && fields == rehearsal::FIELD => Coverage::Whole,
+            Some(_) => Coverage::Part,
+            None => Coverage::Nothing,
         }
     }
 }
 
-/// How much of a value is known.
+/// How much of a value a version understands.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Grasp {
-    /// All of it.
+pub enum Coverage {
+    /// All fields.
     Whole,
-    /// What stands in front; a later version appended more.
+    /// The leading fields. A later version appended more.
     Part,
-    /// Nothing: its kind is unknown, or its bytes are.
+    /// Nothing: the kind is unknown or the bytes are unreadable.
     Nothing,
 }
 
-/// What stands behind the fields that this build knows of a value that can be edited; none if it cannot be read.
-pub(super) fn appended(kind: Kind, payload: &[u8]) -> Option<&[u8]> {
+/// Returns the bytes after the known fields of an editable value. `None` for other kinds and unreadable payloads.
+pub(super) fn unknown_suffix(kind: Kind, payload: &[u8]) -> Option<&[u8]> {
     // The decoder reads beyond the known fields to find their end, so only encoding them again tells their length.
     fn rest<T: Serialize + DeserializeOwned>(payload: &[u8]) -> Option<&[u8]> {
         let (known, _) = codec::decode_known::<T>(payload).ok()?;
@@ -73,15 +74,15 @@ pub(super) fn appended(kind: Kind, payload: &[u8]) -> Option<&[u8]> {
     }
 }
 
-/// What a node that speaks more than the first version says of itself.
+/// The version record of a node that supports more than the first version.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Declared {
-    /// The newest version that it speaks; it speaks all before that.
+pub struct DeclaredVersion {
+    /// The newest version that the node supports. It also supports all earlier ones.
     pub most: WireVersion,
 }
 
 impl RecordId {
-    /// What a node declares.
+    /// The register in which a node declares its version.
     #[must_use]
     pub fn declared(node: NodeId) -> Self {
         Self::new(Class::OneWriter, Kind::DECLARED, &node.0)

@@ -1,4 +1,4 @@
-//! Where the data of a named volume is.
+//! The register that holds the home of a named volume.
 
 use super::{Class, Kind, RecordId};
 use crate::model::VolumeName;

@@ -1,23 +1,23 @@
-//! The registers of a deploy whose first wave is on.
+//! The registers of a deploy in its first wave.
 
 use super::{Class, Kind, RecordId};
 use crate::id::NodeId;
 use crate::model::{ServiceKey, StackName};
 
 impl RecordId {
-    /// A stack's deploy whose first wave is on.
+    /// A stack's deploy in its first wave.
     #[must_use]
     pub fn wave(name: &StackName) -> Self {
         Self::new(Class::ManyWriters, Kind::WAVE, name.as_str().as_bytes())
     }
 
-    /// A service of such a deploy; the key is `stack/service`.
+    /// A service of a deploy in its first wave; the key is `stack/service`.
     #[must_use]
     pub fn staged(key: &ServiceKey) -> Self {
         Self::new(Class::ManyWriters, Kind::STAGED, alloc::format!("{key}").as_bytes())
     }
 
-    /// What a node says of a stack's first wave: node id, then the stack's name.
+    /// A node's verdict on a stack's first wave; the key is the node id, then the stack's name.
     #[must_use]
     pub fn verdict(node: NodeId, stack: &StackName) -> Self {
         let mut key = alloc::vec::Vec::from(node.0);

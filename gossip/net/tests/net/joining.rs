@@ -1,8 +1,8 @@
-//! Newcomers and their tokens.
+//! Tests of joining, join tokens and vouchers.
 
 use std::collections::BTreeMap;
 
-use crate::flock::{DEADLINE, Node, admitted, enrol, flock, founder, loopback, start, two};
+use crate::cluster::{DEADLINE, Node, admitted, enrol, founder, loopback, start, start_cluster, two};
 use dunlin_gossip::contract::PeerChange;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::{Actor, Generation};
@@ -25,7 +25,7 @@ fn seed(node: &Node) -> Vec<String> {
     vec![node.net.local_addr().to_string()]
 }
 
-/// So many newcomers at once, all from one address.
+/// Starts `count` concurrent joins from one address.
 fn crowd(count: usize, token: &JoinToken, seeds: &[String]) -> JoinSet<()> {
     let me = NodeKeys::generate().unwrap();
     let newcomer = |_| {
@@ -36,11 +36,11 @@ fn crowd(count: usize, token: &JoinToken, seeds: &[String]) -> JoinSet<()> {
 }
 
 #[tokio::test]
-async fn a_good_token_leads_in_and_the_newcomer_is_served() {
-    let mut host = flock(1).await.remove(0);
+async fn valid_token_admits_the_node_and_it_can_link() {
+    let mut host = start_cluster(1).await.remove(0);
     let (token, me) = (token(&host), NodeKeys::generate().unwrap());
     let (seeds, expected) = (seed(&host), (token.id, token.secret_hash()));
-    // As many as have come and gone: no flock has a number of those.
+    // The roster includes all past nodes, so its record count is unbounded.
     let records: Vec<Vec<u8>> = (0..21_000_u32).map(|n| vec![u8::try_from(n % 251).unwrap(); 90]).collect();
     let deciding = async {
         let attempt = attempt(&mut host).await;
@@ -56,13 +56,13 @@ async fn a_good_token_leads_in_and_the_newcomer_is_served() {
     assert_eq!(joined.roster_records, records);
     assert_eq!(joined.credentials.cluster, host.credentials.cluster);
     let mut newcomer = start(me, joined.credentials, loopback(2), 1).await;
-    host.net.peer(&newcomer.admitted());
-    newcomer.net.peer(&host.admitted());
+    host.net.update_peer(&newcomer.admitted());
+    newcomer.net.update_peer(&host.admitted());
     newcomer.net.dial(host.id());
     assert_eq!(newcomer.link_up().await.1, host.id());
 }
 
-/// A newcomer that only this host knows of, started from its disk.
+/// Joins a node that only `host` knows of, and starts it from credentials saved to disk.
 async fn admit(host: &mut Node, last: u8) -> Node {
     let (token, seeds, me) = (token(host), seed(host), NodeKeys::generate().unwrap());
     let own = enrol(&host.credentials, &me);
@@ -78,39 +78,39 @@ async fn admit(host: &mut Node, last: u8) -> Node {
     start(me, Credentials::load(dir.path()).unwrap().unwrap(), loopback(last), 1).await
 }
 
-/// The admissions that a node is shown, which it takes as its agent would.
+/// Waits for vouched admissions and applies them as an agent would. Returns their count.
 async fn take_vouched(node: &mut Node) -> usize {
     let admissions = node.until("Vouched", |e| if let NetEvent::Vouched(found) = e { Some(found) } else { None }).await;
     for admission in &admissions {
-        node.net.peer(&PeerChange::Admitted { entry: admission.read_as().unwrap(), addresses: Vec::new() });
+        node.net.update_peer(&PeerChange::Admitted { entry: admission.read_as().unwrap(), addresses: Vec::new() });
     }
     admissions.len()
 }
 
-/// One admitted another, which admitted a third, and both are lost before they have told anybody.
+/// One node admits a second, which admits a third. The first two are lost before the admissions spread.
 #[tokio::test]
-async fn who_was_admitted_by_nodes_that_are_lost_belongs_all_the_same() {
-    let mut nodes = flock(4).await;
+async fn vouchers_admit_a_node_whose_admitters_were_lost() {
+    let mut nodes = start_cluster(4).await;
     let [a, b, c, lost] = &mut nodes[..] else { panic!("four nodes") };
     let mut second = admit(lost, 5).await;
     let mut third = admit(&mut second, 6).await;
-    [&*a, &*b, &*c].into_iter().for_each(|peer| third.net.peer(&peer.admitted()));
+    [&*a, &*b, &*c].into_iter().for_each(|peer| third.net.update_peer(&peer.admitted()));
     for known in [1, 2] {
         third.net.dial(a.id());
         assert!(third.link_down().await.1.contains("does not admit"));
-        assert_eq!(take_vouched(a).await, known, "who vouches for the third is a member only then");
+        assert_eq!(take_vouched(a).await, known, "the second node must be admitted first");
     }
     third.net.dial(a.id());
     assert_eq!(third.link_up().await.1, a.id());
 
-    // Where the authority was replaced meanwhile, it finds that out by asking for the new one.
-    let retired = b.credentials.rotated(&b.keys, CERTIFICATE_LIFETIME).unwrap().retired();
+    // After a CA rotation, the node presents its vouchers when its request for the new CA is rejected.
+    let retired = b.credentials.rotate_authority(&b.keys, CERTIFICATE_LIFETIME).unwrap().retire_previous();
     b.net.change_credentials(retired).unwrap();
-    third.net.ask_for_authority(b.id()).await.unwrap_err();
+    third.net.request_authority(b.id()).await.unwrap_err();
     assert_eq!(take_vouched(b).await, 1);
 
-    // The word of a removed node counts for nothing.
-    c.net.peer(&PeerChange::Removed { node: lost.id() });
+    // A voucher from a removed node is invalid.
+    c.net.update_peer(&PeerChange::Removed { node: lost.id() });
     let refused = |e| match e {
         NetEvent::Rejected { why, .. } => why.contains("no member here vouches").then_some(()),
         NetEvent::Vouched(_) => panic!("it was let in"),
@@ -120,8 +120,8 @@ async fn who_was_admitted_by_nodes_that_are_lost_belongs_all_the_same() {
 }
 
 #[tokio::test]
-async fn a_wrong_and_an_expired_token_are_told_apart_on_both_sides() {
-    let mut host = flock(1).await.remove(0);
+async fn join_refusal_reason_reaches_both_sides() {
+    let mut host = start_cluster(1).await.remove(0);
     let (token, me, seeds) = (token(&host), NodeKeys::generate().unwrap(), seed(&host));
     for refusal in [JoinRefusal::WrongToken, JoinRefusal::Expired, JoinRefusal::Other("the name is taken".into())] {
         let deciding = async {
@@ -140,13 +140,13 @@ async fn a_wrong_and_an_expired_token_are_told_apart_on_both_sides() {
 }
 
 #[tokio::test]
-async fn what_one_host_refuses_another_may_grant() {
-    let mut nodes = flock(2).await;
+async fn join_tries_the_next_seed_after_a_refusal() {
+    let mut nodes = start_cluster(2).await;
     let (a, b) = two(&mut nodes);
     let (token, me, seeds) = (token(a), NodeKeys::generate().unwrap(), [seed(a), seed(b)].concat());
     let certificate = b.credentials.authority.certify(me.public_key(), CERTIFICATE_LIFETIME).unwrap();
     let deciding = async {
-        // It has not heard of the token yet.
+        // The first seed does not have the token yet.
         attempt(a).await.refuse(JoinRefusal::WrongToken);
         attempt(b).await.accept(certificate, Vec::new());
     };
@@ -155,14 +155,14 @@ async fn what_one_host_refuses_another_may_grant() {
 }
 
 #[tokio::test]
-async fn unreachable_seeds_are_listed_with_reasons_and_another_cluster_is_named() {
-    let host = flock(1).await.remove(0);
+async fn join_error_names_another_cluster_or_lists_unreachable_seeds() {
+    let host = start_cluster(1).await.remove(0);
     let (_, other) = founder();
     let me = NodeKeys::generate().unwrap();
     let foreign = JoinToken::generate(other.cluster, other.authority.fingerprint(), host.id(), Wall(1)).unwrap();
     let error = join(&seed(&host), &foreign, &me, "wader", &[]).await.unwrap_err();
     assert!(matches!(error, JoinError::OtherCluster { .. }), "{error}");
-    assert!(error.to_string().contains("dunlin token create"), "its authority may be a new one: {error}");
+    assert!(error.to_string().contains("dunlin token create"), "the CA may have been rotated: {error}");
     let closed = std::net::UdpSocket::bind(loopback(9)).unwrap().local_addr().unwrap().to_string();
     let error = join(&[closed.clone(), "nonsense".into()], &token(&host), &me, "wader", &[]).await.unwrap_err();
     let JoinError::Unreachable(reasons) = &error else { panic!("{error}") };
@@ -171,10 +171,10 @@ async fn unreachable_seeds_are_listed_with_reasons_and_another_cluster_is_named(
 }
 
 #[tokio::test]
-async fn who_tries_many_tokens_is_turned_away_and_the_log_tells_it_once() {
-    let mut host = flock(1).await.remove(0);
+async fn token_guessing_and_its_events_are_rate_limited() {
+    let mut host = start_cluster(1).await.remove(0);
     let (token, me, seeds) = (token(&host), NodeKeys::generate().unwrap(), seed(&host));
-    let (mut decided, mut told) = (0, Vec::new());
+    let (mut decided, mut events) = (0, Vec::new());
     let guessing = async {
         loop {
             match join(&seeds, &token, &me, "wader", &[]).await.unwrap_err() {
@@ -188,25 +188,25 @@ async fn who_tries_many_tokens_is_turned_away_and_the_log_tells_it_once() {
         reasons = guessing => reasons,
         () = async {
             loop {
-                match host.events.recv().await.expect("the network lives") {
+                match host.events.recv().await.expect("the network is running") {
                     NetEvent::Join(attempt) => {
                         decided += 1;
                         assert!(decided < 60, "a burst of 30, and one a second");
                         attempt.refuse(JoinRefusal::WrongToken);
                     }
-                    NetEvent::Rejected { why, .. } => told.push(why),
+                    NetEvent::Rejected { why, .. } => events.push(why),
                     _ => {}
                 }
             }
-        } => unreachable!("it goes on for ever"),
+        } => unreachable!("the loop never exits"),
     };
     assert!(decided >= 30 && reasons[0].1.contains("too many attempts"), "{decided} {reasons:?}");
-    assert!(told.len() < decided, "a flood is told at a bounded rate: {}", told.len());
+    assert!(events.len() < decided, "a flood is reported at a bounded rate: {}", events.len());
 }
 
 #[tokio::test]
-async fn newcomers_of_one_address_take_turns_and_members_do_not_wait_for_them() {
-    let mut nodes = flock(2).await;
+async fn joins_from_one_address_are_queued_without_blocking_handovers() {
+    let mut nodes = start_cluster(2).await;
     let (a, b) = two(&mut nodes);
     let (host, _joining) = (a.id(), crowd(3, &token(a), &seed(a)));
     let (first, second) = (attempt(a).await, attempt(a).await);
@@ -215,10 +215,10 @@ async fn newcomers_of_one_address_take_turns_and_members_do_not_wait_for_them() 
             asked.answer(Vec::new());
             Some(())
         }
-        NetEvent::Join(_) => panic!("a third one of the same address at once"),
+        NetEvent::Join(_) => panic!("a third concurrent join from one address"),
         _ => None,
     });
-    let (handed, ()) = tokio::join!(b.net.ask_for_authority(host), asked);
+    let (handed, ()) = tokio::join!(b.net.request_authority(host), asked);
     handed.unwrap();
     first.refuse(JoinRefusal::WrongToken);
     attempt(a).await.refuse(JoinRefusal::WrongToken);
@@ -226,17 +226,17 @@ async fn newcomers_of_one_address_take_turns_and_members_do_not_wait_for_them() 
 }
 
 #[tokio::test]
-async fn handshakes_that_nobody_goes_on_with_keep_no_member_out() {
-    let mut nodes = flock(2).await;
+async fn abandoned_handshakes_do_not_block_members() {
+    let mut nodes = start_cluster(2).await;
     let (a, b) = two(&mut nodes);
-    // What newcomers send to where nobody answers is sent on, as if in somebody else's name.
+    // Capture Initial packets at a silent address and replay them to the node, like spoofed handshakes.
     let nobody = tokio::net::UdpSocket::bind(loopback(9)).await.unwrap();
     let joining = crowd(300, &token(a), &[nobody.local_addr().unwrap().to_string()]);
     let (mut first, mut buffer) = (BTreeMap::new(), [0; 2_048]);
     while first.len() < 300 {
         let received = tokio::time::timeout(DEADLINE, nobody.recv(&mut buffer)).await;
-        let length = received.expect("more of them").unwrap();
-        // By the connection's id (RFC 9000 section 17.2): what is sent again begins nothing new.
+        let length = received.expect("more handshakes").unwrap();
+        // Deduplicate by connection id (RFC 9000 section 17.2): a retransmission starts no new handshake.
         first.entry(buffer[6..14].to_vec()).or_insert_with(|| buffer[..length].to_vec());
     }
     drop(joining);

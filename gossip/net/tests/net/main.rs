@@ -1,7 +1,7 @@
-//! Real endpoints on loopback, from outside.
+//! Black-box tests with real endpoints on loopback.
 
-mod flock;
+mod cluster;
 mod forged;
 mod joining;
-mod planes;
+mod transport;
 mod trust;

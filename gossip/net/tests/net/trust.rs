@@ -1,17 +1,17 @@
-//! Certificates that end, authorities that change, and what somebody with an old one may still do.
+//! Tests of certificate expiry, CA rotation, and what a node with stale credentials may do.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use dunlin_net::{Credentials, NetEvent, certificate_end};
+use dunlin_net::{Credentials, NetEvent, certificate_expiry};
 use dunlin_test_host::wait::until_true;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use crate::flock::{Node, flock};
+use crate::cluster::{Node, start_cluster};
 
 const DAY: Duration = Duration::from_secs(24 * 3_600);
 
-/// Puts a node's new credentials in force.
+/// Replaces a node's credentials.
 fn change(node: &mut Node, to: Credentials) {
     node.net.change_credentials(to.clone()).unwrap();
     node.credentials = to;
@@ -29,10 +29,10 @@ async fn stale(node: &mut Node) -> dunlin_gossip::id::NodeId {
     .await
 }
 
-/// Nodes that were removed from this flock in its life: no flock has a number of those.
+/// The number of nodes that were ever removed from this cluster. The protocol must not limit it.
 const GONE: usize = 10_001;
 
-/// Answers one request for the authority.
+/// Replies to one request for the CA.
 async fn hand_over(node: &mut Node) {
     node.until("Handover", |e| match e {
         NetEvent::Handover(asked) => {
@@ -45,8 +45,8 @@ async fn hand_over(node: &mut Node) {
 }
 
 #[tokio::test]
-async fn a_link_and_a_request_outlive_a_renewal() {
-    let mut nodes = flock(2).await;
+async fn link_and_request_survive_certificate_renewal() {
+    let mut nodes = start_cluster(2).await;
     let [a, b] = &mut nodes[..] else { panic!("two nodes") };
     a.net.dial(b.id());
     let (link, ..) = a.link_up().await;
@@ -58,7 +58,7 @@ async fn a_link_and_a_request_outlive_a_renewal() {
     });
     let (mut back, mut body) = serving.await;
     for node in [&mut *a, &mut *b] {
-        let renewed = node.credentials.renewed(&node.keys, DAY).unwrap();
+        let renewed = node.credentials.renew(&node.keys, DAY).unwrap();
         assert_ne!(renewed.certificate, node.credentials.certificate);
         change(node, renewed);
     }
@@ -76,19 +76,19 @@ async fn a_link_and_a_request_outlive_a_renewal() {
 }
 
 #[tokio::test]
-async fn an_expired_certificate_is_good_for_a_handover_and_nothing_else() {
-    let mut nodes = flock(2).await;
+async fn expired_certificate_allows_only_a_handover() {
+    let mut nodes = start_cluster(2).await;
     let [a, b] = &mut nodes[..] else { panic!("two nodes") };
-    let expired = b.credentials.renewed(&b.keys, Duration::ZERO).unwrap();
-    let end = certificate_end(&expired.certificate).unwrap();
-    // The end itself still counts, by whole seconds.
+    let expired = b.credentials.renew(&b.keys, Duration::ZERO).unwrap();
+    let end = certificate_expiry(&expired.certificate).unwrap();
+    // A certificate is still valid during the second in which it expires.
     until_true("the certificate expires", Duration::from_secs(10), async || wall_seconds() > end.0 / 1_000).await;
     change(b, expired);
     b.net.dial(a.id());
     let (link, reason) = b.link_down().await;
     assert!(link.is_none() && reason.contains("out of date"), "{reason}");
-    assert_eq!(stale(a).await, b.id(), "both sides know that something is to be done");
-    assert!(b.net.request(a.id(), b"ask".to_vec()).await.is_ok(), "it is sent before it is judged");
+    assert_eq!(stale(a).await, b.id(), "the other side is notified too");
+    assert!(b.net.request(a.id(), b"ask".to_vec()).await.is_ok(), "sent before the certificate is verified");
     let served = tokio::time::timeout(
         Duration::from_millis(500),
         a.until("Request", |e| match e {
@@ -99,74 +99,74 @@ async fn an_expired_certificate_is_good_for_a_handover_and_nothing_else() {
     assert!(served.await.is_err(), "but not served");
     a.net.dial(b.id());
     assert!(a.link_down().await.1.contains("not accepted by this cluster's authority"));
-    let (handed, ()) = tokio::join!(b.net.ask_for_authority(a.id()), hand_over(a));
+    let (handed, ()) = tokio::join!(b.net.request_authority(a.id()), hand_over(a));
     let handed = handed.unwrap();
     assert_eq!((handed.authority.serial(), handed.facts.len()), (a.credentials.authority.serial(), GONE));
-    let renewed = b.credentials.renewed(&b.keys, DAY).unwrap();
+    let renewed = b.credentials.renew(&b.keys, DAY).unwrap();
     change(b, renewed);
     b.net.dial(a.id());
     b.link_up().await;
 }
 
 #[tokio::test]
-async fn an_authority_changes_step_by_step_without_a_moment_of_distrust() {
-    let mut nodes = flock(2).await;
+async fn authority_rotation_keeps_links_up_at_every_step() {
+    let mut nodes = start_cluster(2).await;
     let [a, b] = &mut nodes[..] else { panic!("two nodes") };
-    let rotated = a.credentials.rotated(&a.keys, DAY).unwrap();
+    let rotated = a.credentials.rotate_authority(&a.keys, DAY).unwrap();
     change(a, rotated);
-    // Only a holds the new one; it still shows what b can read.
+    // Only `a` has the new CA. It still presents the certificate that `b` trusts.
     b.net.dial(a.id());
     b.link_up().await;
     a.link_up().await;
-    let (handed, ()) = tokio::join!(b.net.ask_for_authority(a.id()), hand_over(a));
+    let (handed, ()) = tokio::join!(b.net.request_authority(a.id()), hand_over(a));
     let handed = handed.unwrap();
-    let under = b.credentials.under(handed.authority, &handed.previous, &b.keys, DAY).unwrap();
+    let under = b.credentials.with_authority(handed.authority, &handed.previous, &b.keys, DAY).unwrap();
     change(b, under);
-    let shown = a.credentials.showing();
+    let shown = a.credentials.present_next();
     change(a, shown);
     assert!(b.net.request(a.id(), b"ask".to_vec()).await.is_ok());
-    // Once all show the new one the old one goes.
+    // Once all nodes present new certificates, the old CA is retired.
     for node in [&mut *a, &mut *b] {
-        let retired = node.credentials.retired();
+        let retired = node.credentials.retire_previous();
         change(node, retired);
     }
     assert_eq!(a.credentials.certificate, a.net.credentials().certificate);
-    assert_eq!((a.net.stats().links, b.net.stats().links), (1, 1), "the link stands all the time");
+    assert_eq!((a.net.stats().links, b.net.stats().links), (1, 1), "the link stays up");
 }
 
 #[tokio::test]
-async fn one_that_was_away_finds_a_new_authority_and_takes_it_over() {
-    let mut nodes = flock(2).await;
+async fn node_that_missed_a_rotation_fetches_the_new_authority() {
+    let mut nodes = start_cluster(2).await;
     let [a, b] = &mut nodes[..] else { panic!("two nodes") };
-    let retired = a.credentials.rotated(&a.keys, DAY).unwrap().retired();
+    let retired = a.credentials.rotate_authority(&a.keys, DAY).unwrap().retire_previous();
     change(a, retired);
     b.net.dial(a.id());
     b.link_down().await;
-    let (handed, ()) = tokio::join!(b.net.ask_for_authority(a.id()), hand_over(a));
-    let under = b.credentials.under(handed.unwrap().authority, &[], &b.keys, DAY).unwrap().showing();
+    let (handed, ()) = tokio::join!(b.net.request_authority(a.id()), hand_over(a));
+    let under = b.credentials.with_authority(handed.unwrap().authority, &[], &b.keys, DAY).unwrap().present_next();
     change(b, under);
     b.net.dial(a.id());
     b.link_up().await;
 }
 
 #[tokio::test]
-async fn a_removed_node_gets_no_authority() {
-    let mut nodes = flock(2).await;
+async fn removed_node_cannot_fetch_the_authority() {
+    let mut nodes = start_cluster(2).await;
     let [a, b] = &mut nodes[..] else { panic!("two nodes") };
-    // It asks while it is a member, and is removed before the answer.
-    let (handed, ()) = tokio::join!(b.net.ask_for_authority(a.id()), async {
+    // The node sends its request as a member and is removed before the reply.
+    let (handed, ()) = tokio::join!(b.net.request_authority(a.id()), async {
         let asked = a.until("Handover", |e| if let NetEvent::Handover(asked) = e { Some(asked) } else { None }).await;
-        a.net.peer(&dunlin_gossip::contract::PeerChange::Removed { node: b.keys.id() });
+        a.net.update_peer(&dunlin_gossip::contract::PeerChange::Removed { node: b.keys.id() });
         asked.answer(Vec::new());
     });
     assert!(handed.is_err());
-    // Once the authority was replaced as well, it takes nobody's word on a link.
-    let retired = a.credentials.rotated(&a.keys, DAY).unwrap().retired();
+    // After a CA rotation, the removed node trusts no link, so it learns of its removal from a handover attempt.
+    let retired = a.credentials.rotate_authority(&a.keys, DAY).unwrap().retire_previous();
     change(a, retired);
     b.net.dial(a.id());
     assert!(b.link_down().await.1.contains("not accepted by this cluster's authority"));
-    let again = b.net.ask_for_authority(a.id()).await.unwrap_err().to_string();
+    let again = b.net.request_authority(a.id()).await.unwrap_err().to_string();
     assert!(again.contains("removed"), "{again}");
-    let told = b.until("Expelled", |e| if let NetEvent::Expelled { by } = e { Some(by) } else { None });
-    assert_eq!(told.await, a.id());
+    let expelled_by = b.until("Expelled", |e| if let NetEvent::Expelled { by } = e { Some(by) } else { None });
+    assert_eq!(expelled_by.await, a.id());
 }

@@ -5,7 +5,7 @@ macro_rules! lab {
     () => {
         match crate::lab::Lab::new() {
             Ok(lab) => lab,
-            Err(why) => return dunlin_test_host::left_out(std::thread::current().name().unwrap_or("firewall"), &why),
+            Err(why) => return dunlin_test_host::skip_test(std::thread::current().name().unwrap_or("firewall"), &why),
         }
     };
 }

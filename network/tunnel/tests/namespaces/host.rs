@@ -9,7 +9,7 @@ use std::sync::{Mutex, MutexGuard};
 use std::thread;
 use std::time::Duration;
 
-use dunlin_test_host::{left_out, wait};
+use dunlin_test_host::{skip_test, wait};
 use dunlin_tunnel::{Config, DEFAULT_MTU, Kind, Peer, PeerStatus, PrivateKey, Repair, Tunnel};
 use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::signal::{Signal, kill};
@@ -30,7 +30,7 @@ pub(crate) enum Device {
 /// The kinds of device that this machine can test; none without root. `.ci/kernel` sets `DUNLIN_KERNEL_ONLY`.
 pub(crate) fn devices() -> Vec<Device> {
     if thread::spawn(|| unshare(CloneFlags::CLONE_NEWNET)).join().unwrap().is_err() {
-        left_out(thread::current().name().unwrap_or_default(), "no right to make network namespaces");
+        skip_test(thread::current().name().unwrap_or_default(), "no right to make network namespaces");
         return Vec::new();
     }
     if std::env::var_os("DUNLIN_KERNEL_ONLY").is_some() {

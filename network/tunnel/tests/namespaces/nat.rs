@@ -1,6 +1,6 @@
 //! Hosts behind NATs.
 
-use dunlin_test_host::left_out;
+use dunlin_test_host::skip_test;
 use dunlin_tunnel::{Peer, Repair};
 
 use crate::host::{Device, Host, assert_carries_data, devices, tick_until, wait_until_connected};
@@ -18,7 +18,7 @@ impl Sites {
     fn start(device: Device, other: Device) -> Option<Self> {
         let (a, b, public) = (Host::new(1, device), Host::new(2, other), Host::new(3, device));
         if a.try_run("command -v nft").is_err() {
-            left_out(std::thread::current().name().unwrap_or_default(), "nft is not installed");
+            skip_test(std::thread::current().name().unwrap_or_default(), "nft is not installed");
             return None;
         }
         let (routers, internet) = ([Host::new(11, device), Host::new(12, device)], Host::new(10, device));

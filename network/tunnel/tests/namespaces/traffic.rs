@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::process::{Child, Command, Stdio};
 
-use dunlin_test_host::{left_out, wait};
+use dunlin_test_host::{skip_test, wait};
 use dunlin_tunnel::{Peer, PublicKey};
 
 use crate::host::{
@@ -164,7 +164,7 @@ fn user_space_device_works_with_wireguard_go() {
     }
     let (a, b) = plugged_pair(Device::UserSpace, Device::UserSpace);
     if b.try_run("command -v wireguard-go; command -v wg").is_err() {
-        return left_out("user_space_device_works_with_wireguard_go", "wireguard-go or wg is not installed");
+        return skip_test("user_space_device_works_with_wireguard_go", "wireguard-go or wg is not installed");
     }
     // Its control socket lies outside the namespace, so the name must be unique on the machine.
     let name = format!("go{}", std::process::id());

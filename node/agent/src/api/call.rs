@@ -1,4 +1,4 @@
-//! What the API asks of the loop: one closed enum, each with the way back.
+//! The calls that the API makes to the agent's loop. Each call carries the channel for its reply.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -9,11 +9,11 @@ use dunlin_core::contract::{AgentProblem, DeployOptions, Problem, Reply, Request
 use dunlin_core::images::Pinning;
 use dunlin_core::images::stored::StoreFacts;
 use dunlin_core::query::ask::Change;
-use dunlin_core::query::trust::{AdmittedRow, Rostered};
+use dunlin_core::query::trust::{AdmittedNode, AdmittedRow};
 use dunlin_core::storage::{Cluster, Decided};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    AllocId, Asker, RevisionId, RolloutPolicy, ServiceKey, ServiceName, StackName, TokenId, VolumeName,
+    AllocId, Requester, RevisionId, RolloutPolicy, ServiceKey, ServiceName, StackName, TokenId, VolumeName,
 };
 use dunlin_gossip::wire::RecordId;
 use dunlin_names::Zone;
@@ -21,14 +21,14 @@ use tokio::sync::{broadcast, mpsc, oneshot};
 
 use super::queue::CallQueue;
 use super::types::registry::RegistryRow;
-use crate::api::exec_events::Wanted;
-use crate::identity::seeds::Searchers;
-use crate::status::doctor::Examined;
+use crate::api::exec_events::ExecRequest;
+use crate::identity::seeds::SeedSearch;
+use crate::status::doctor::LoopChecks;
 
-/// Calls that wait for the loop.
+/// Capacity of the queue of calls to the loop.
 pub(crate) const QUEUE: usize = 256;
 
-/// What can be read.
+/// The listings that a client can read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Listing {
     Nodes,
@@ -40,13 +40,13 @@ pub(crate) enum Listing {
     Tokens,
     Conflicts,
     Rollouts,
-    Flock,
+    Cluster,
     Volumes,
     Network,
     Metrics,
 }
 
-/// A question about placement: nothing changes by it.
+/// A read-only question about placement.
 #[derive(Clone, Debug)]
 pub(crate) enum Question {
     /// Why is a replica where it is?
@@ -60,244 +60,244 @@ pub(crate) enum Question {
         /// Warnings about its images.
         warnings: Vec<String>,
     },
-    /// What would these changes of the flock do?
+    /// What would these changes to the cluster do?
     WhatIf(Vec<Change>),
 }
 
-/// Whose output a client wants.
+/// Selects the allocation whose output a client wants.
 #[derive(Clone, Debug)]
 pub(crate) enum OutputOf {
-    /// The allocation that a replica has now.
+    /// The current allocation of a replica.
     Replica { name: String, follow: bool },
     /// A current or past allocation.
     Allocation(AllocId),
 }
 
-/// Where a replica's output is.
+/// The node and the allocation that have a replica's output.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Located {
+pub(crate) struct OutputLocation {
     pub(crate) node: NodeId,
     pub(crate) alloc: AllocId,
 }
 
-/// A change of authority that has begun.
+/// A CA rotation that has started.
 #[derive(Clone, Debug)]
-pub(crate) struct Rotated {
-    /// Fingerprints: the old one and the new one.
+pub(crate) struct StartedRotation {
+    /// The fingerprints of the old CA and the new CA.
     pub(crate) from: String,
     pub(crate) to: String,
-    /// The tokens that there are: they name the old authority.
+    /// All existing join tokens. They name the old CA.
     pub(crate) tokens: Vec<TokenId>,
 }
 
-/// The rule for a name that a live node shares with dead ones, as after a host was reinstalled.
+/// How to resolve a name that a live node shares with dead nodes, for example after a host was reinstalled.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Namesakes {
-    /// The live node.
+pub(crate) enum SharedName {
+    /// Choose the live node.
     PreferLive,
-    /// None of them: the request cannot be undone, so it needs an id.
+    /// Choose none: the request cannot be undone, so it needs an id.
     Refuse,
 }
 
-/// A node that somebody named.
+/// The node that a request names.
 #[derive(Clone, Debug)]
-pub(crate) struct MeantNode {
-    pub(crate) known: Rostered,
-    /// Whom it let in.
+pub(crate) struct ResolvedNode {
+    pub(crate) known: AdmittedNode,
+    /// The nodes that it admitted.
     pub(crate) admitted: Vec<AdmittedRow>,
     /// The tokens that it issued.
     pub(crate) tokens: Vec<TokenId>,
 }
 
-/// Kept events and those to come.
-pub(crate) type Followed = (Vec<Arc<str>>, broadcast::Receiver<Arc<str>>);
+/// The stored events, and a receiver for new ones.
+pub(crate) type EventSubscription = (Vec<Arc<str>>, broadcast::Receiver<Arc<str>>);
 
-/// One call.
+/// A call from the API or a background task to the loop.
 #[derive(Debug)]
 pub(crate) enum Call {
-    /// For the core.
-    Request(Asker, Request, oneshot::Sender<Reply>),
-    /// A listing as it is served, for all these clients.
+    /// Passes a request to the core.
+    Request(Requester, Request, oneshot::Sender<Reply>),
+    /// Renders one listing for all of these clients.
     List(Listing, Vec<oneshot::Sender<Bytes>>),
-    /// The allocations of one service, as JSON.
+    /// Lists the allocations of one service, as JSON.
     Allocations(ServiceKey, oneshot::Sender<Vec<u8>>),
-    /// Those of these replicas whose directories may be deleted.
+    /// Selects the replicas whose directories may be deleted.
     UnneededDirectories(Vec<String>, oneshot::Sender<Vec<String>>),
-    /// A question about placement, answered as JSON.
+    /// Answers a question about placement, as JSON.
     Ask(Box<Question>, oneshot::Sender<Result<Vec<u8>, Problem>>),
-    /// Names of nodes.
-    Names(Vec<NodeId>, oneshot::Sender<Vec<String>>),
-    /// The service that is meant.
+    /// Looks up the names of nodes.
+    NodeNames(Vec<NodeId>, oneshot::Sender<Vec<String>>),
+    /// Resolves the name of a service.
     Service(String, oneshot::Sender<Result<ServiceKey, Problem>>),
-    /// The services that are to start anew.
-    Restarted(Vec<String>, oneshot::Sender<Result<BTreeSet<ServiceKey>, Problem>>),
-    /// The revision of a service that is meant.
+    /// Resolves the names in a restart request to services.
+    ServicesToRestart(Vec<String>, oneshot::Sender<Result<BTreeSet<ServiceKey>, Problem>>),
+    /// Resolves a revision id of a service, or a prefix of one.
     Revision(ServiceKey, String, oneshot::Sender<Result<RevisionId, Problem>>),
-    /// The register in conflict that is meant.
+    /// Resolves the name of a conflict to its register.
     Conflict(String, oneshot::Sender<Result<RecordId, Problem>>),
-    /// The home of a volume that nobody mounts.
+    /// Returns the home of a volume, unless the volume is mounted.
     Volume(VolumeName, oneshot::Sender<Result<NodeId, Problem>>),
-    /// The recorded facts about data and about a stack's last deploy.
+    /// Returns the recorded facts about data and about a stack's last deploy.
     Storage(Option<StackName>, oneshot::Sender<Cluster>),
-    /// The allocation whose output is wanted.
-    Locate(OutputOf, oneshot::Sender<Result<Located, Problem>>),
-    /// The node that has to run a command.
-    Command(Wanted, oneshot::Sender<Result<NodeId, Problem>>),
-    /// The node that is meant.
-    Node(String, Namesakes, oneshot::Sender<Result<MeantNode, Problem>>),
-    /// What stands at a DNS name and why, as JSON.
+    /// Finds the allocation whose output a client wants.
+    Locate(OutputOf, oneshot::Sender<Result<OutputLocation, Problem>>),
+    /// Logs an `exec` and returns the node that must run it.
+    Command(ExecRequest, oneshot::Sender<Result<NodeId, Problem>>),
+    /// Resolves a node's name or id.
+    Node(String, SharedName, oneshot::Sender<Result<ResolvedNode, Problem>>),
+    /// Explains the records at a DNS name, as JSON.
     Resolve(String, oneshot::Sender<Vec<u8>>),
-    /// All names.
+    /// Returns the DNS zone.
     Zone(oneshot::Sender<Arc<Zone>>),
-    /// How many members are alive, if another one is not, and at which of these addresses none of them is.
-    Searchers(Vec<SocketAddr>, oneshot::Sender<Option<Searchers>>),
-    /// The facts that a deploy of this stack needs to pin its images.
+    /// Returns the number of live members and the given addresses that none of them uses. None if all are alive.
+    SeedSearch(Vec<SocketAddr>, oneshot::Sender<Option<SeedSearch>>),
+    /// Returns the facts that a deploy of this stack needs to pin its images.
     Pinning(StackName, oneshot::Sender<Pinning>),
-    /// The images that revisions name.
+    /// Lists the images that revisions name.
     ImagesInUse(oneshot::Sender<BTreeSet<String>>),
-    /// The facts about the cluster that the image store needs.
+    /// Returns the facts about the cluster that the image store needs.
     StoreFacts(oneshot::Sender<StoreFacts>),
-    /// The live nodes that have a container engine, this node first.
+    /// Lists the live nodes that have a container engine, this node first.
     Engines(oneshot::Sender<Vec<NodeId>>),
-    /// The logins at registries.
+    /// Lists the registry logins.
     Registries(oneshot::Sender<Vec<RegistryRow>>),
-    /// What goes wrong here.
-    Doctor(oneshot::Sender<Examined>),
-    /// A new authority shall be made.
-    Rotate(oneshot::Sender<Result<Rotated, Problem>>),
-    /// Events.
-    Events(oneshot::Sender<Followed>),
+    /// Runs the doctor checks that need the loop's state.
+    Doctor(oneshot::Sender<LoopChecks>),
+    /// Starts a CA rotation.
+    Rotate(oneshot::Sender<Result<StartedRotation, Problem>>),
+    /// Subscribes to events.
+    Events(oneshot::Sender<EventSubscription>),
 }
 
-/// The API's way to the loop.
+/// A handle through which other tasks call the loop.
 #[derive(Clone, Debug)]
-pub(crate) struct Door {
+pub(crate) struct LoopHandle {
     calls: mpsc::Sender<Call>,
 }
 
-impl Door {
-    /// A way to the loop, and the loop's end of it.
+impl LoopHandle {
+    /// Creates a handle, and the queue from which the loop receives its calls.
     pub(crate) fn new() -> (Self, CallQueue) {
         let (calls, queue) = mpsc::channel(QUEUE);
         (Self { calls }, CallQueue::new(queue))
     }
 
-    async fn ask<T>(&self, call: impl FnOnce(oneshot::Sender<T>) -> Call) -> Result<T, Problem> {
+    async fn send_call<T>(&self, call: impl FnOnce(oneshot::Sender<T>) -> Call) -> Result<T, Problem> {
         let stopping = || Problem::from(AgentProblem::Stopping);
         let (sender, answer) = oneshot::channel();
         self.calls.send(call(sender)).await.map_err(|_| stopping())?;
         answer.await.map_err(|_| stopping())
     }
 
-    /// Who is there to look for somebody who belongs and is not there, if somebody is not, and where it may be of use.
-    pub(crate) async fn searchers(&self, at: Vec<SocketAddr>) -> Result<Option<Searchers>, Problem> {
-        self.ask(|back| Call::Searchers(at, back)).await
+    /// Returns the live member count and the addresses in `at` that are worth dialling. None if no member is missing.
+    pub(crate) async fn seed_search(&self, at: Vec<SocketAddr>) -> Result<Option<SeedSearch>, Problem> {
+        self.send_call(|back| Call::SeedSearch(at, back)).await
     }
 
-    pub(crate) async fn request(&self, asker: Asker, request: Request) -> Result<Reply, Problem> {
-        match self.ask(|back| Call::Request(asker, request, back)).await? {
+    pub(crate) async fn request(&self, asker: Requester, request: Request) -> Result<Reply, Problem> {
+        match self.send_call(|back| Call::Request(asker, request, back)).await? {
             Reply::Problem(problem) => Err(problem),
             reply => Ok(reply),
         }
     }
 
     pub(crate) async fn list(&self, listing: Listing) -> Result<Bytes, Problem> {
-        self.ask(|back| Call::List(listing, vec![back])).await
+        self.send_call(|back| Call::List(listing, vec![back])).await
     }
 
     pub(crate) async fn allocations_of(&self, service: ServiceKey) -> Result<Vec<u8>, Problem> {
-        self.ask(|back| Call::Allocations(service, back)).await
+        self.send_call(|back| Call::Allocations(service, back)).await
     }
 
     pub(crate) async fn unneeded_directories(&self, replicas: Vec<String>) -> Result<Vec<String>, Problem> {
-        self.ask(|back| Call::UnneededDirectories(replicas, back)).await
+        self.send_call(|back| Call::UnneededDirectories(replicas, back)).await
     }
 
     pub(crate) async fn question(&self, question: Question) -> Result<Vec<u8>, Problem> {
-        self.ask(|back| Call::Ask(Box::new(question), back)).await?
+        self.send_call(|back| Call::Ask(Box::new(question), back)).await?
     }
 
     pub(crate) async fn names(&self, nodes: Vec<NodeId>) -> Result<Vec<String>, Problem> {
-        self.ask(|back| Call::Names(nodes, back)).await
+        self.send_call(|back| Call::NodeNames(nodes, back)).await
     }
 
     pub(crate) async fn service(&self, text: String) -> Result<ServiceKey, Problem> {
-        self.ask(|back| Call::Service(text, back)).await?
+        self.send_call(|back| Call::Service(text, back)).await?
     }
 
-    pub(crate) async fn restarted(&self, names: Vec<String>) -> Result<BTreeSet<ServiceKey>, Problem> {
-        self.ask(|back| Call::Restarted(names, back)).await?
+    pub(crate) async fn services_to_restart(&self, names: Vec<String>) -> Result<BTreeSet<ServiceKey>, Problem> {
+        self.send_call(|back| Call::ServicesToRestart(names, back)).await?
     }
 
     pub(crate) async fn revision(&self, service: ServiceKey, text: String) -> Result<RevisionId, Problem> {
-        self.ask(|back| Call::Revision(service, text, back)).await?
+        self.send_call(|back| Call::Revision(service, text, back)).await?
     }
 
     pub(crate) async fn conflict(&self, text: String) -> Result<RecordId, Problem> {
-        self.ask(|back| Call::Conflict(text, back)).await?
+        self.send_call(|back| Call::Conflict(text, back)).await?
     }
 
     pub(crate) async fn unused_volume(&self, volume: VolumeName) -> Result<NodeId, Problem> {
-        self.ask(|back| Call::Volume(volume, back)).await?
+        self.send_call(|back| Call::Volume(volume, back)).await?
     }
 
     pub(crate) async fn storage(&self, stack: Option<StackName>) -> Result<Cluster, Problem> {
-        self.ask(|back| Call::Storage(stack, back)).await
+        self.send_call(|back| Call::Storage(stack, back)).await
     }
 
-    pub(crate) async fn locate(&self, of: OutputOf) -> Result<Located, Problem> {
-        self.ask(|back| Call::Locate(of, back)).await?
+    pub(crate) async fn locate(&self, of: OutputOf) -> Result<OutputLocation, Problem> {
+        self.send_call(|back| Call::Locate(of, back)).await?
     }
 
-    pub(crate) async fn command(&self, wanted: Wanted) -> Result<NodeId, Problem> {
-        self.ask(|back| Call::Command(wanted, back)).await?
+    pub(crate) async fn command(&self, wanted: ExecRequest) -> Result<NodeId, Problem> {
+        self.send_call(|back| Call::Command(wanted, back)).await?
     }
 
-    pub(crate) async fn node(&self, text: String) -> Result<MeantNode, Problem> {
-        self.ask(|back| Call::Node(text, Namesakes::PreferLive, back)).await?
+    pub(crate) async fn node(&self, text: String) -> Result<ResolvedNode, Problem> {
+        self.send_call(|back| Call::Node(text, SharedName::PreferLive, back)).await?
     }
 
-    pub(crate) async fn node_to_remove(&self, text: String) -> Result<MeantNode, Problem> {
-        self.ask(|back| Call::Node(text, Namesakes::Refuse, back)).await?
+    pub(crate) async fn node_to_remove(&self, text: String) -> Result<ResolvedNode, Problem> {
+        self.send_call(|back| Call::Node(text, SharedName::Refuse, back)).await?
     }
 
     pub(crate) async fn resolve(&self, name: String) -> Result<Vec<u8>, Problem> {
-        self.ask(|back| Call::Resolve(name, back)).await
+        self.send_call(|back| Call::Resolve(name, back)).await
     }
 
     pub(crate) async fn zone(&self) -> Result<Arc<Zone>, Problem> {
-        self.ask(Call::Zone).await
+        self.send_call(Call::Zone).await
     }
 
     pub(crate) async fn pinning(&self, stack: StackName) -> Result<Pinning, Problem> {
-        self.ask(|back| Call::Pinning(stack, back)).await
+        self.send_call(|back| Call::Pinning(stack, back)).await
     }
 
     pub(crate) async fn images_in_use(&self) -> Result<BTreeSet<String>, Problem> {
-        self.ask(Call::ImagesInUse).await
+        self.send_call(Call::ImagesInUse).await
     }
 
     pub(crate) async fn store_facts(&self) -> Result<StoreFacts, Problem> {
-        self.ask(Call::StoreFacts).await
+        self.send_call(Call::StoreFacts).await
     }
 
     pub(crate) async fn engines(&self) -> Result<Vec<NodeId>, Problem> {
-        self.ask(Call::Engines).await
+        self.send_call(Call::Engines).await
     }
 
     pub(crate) async fn registries(&self) -> Result<Vec<RegistryRow>, Problem> {
-        self.ask(Call::Registries).await
+        self.send_call(Call::Registries).await
     }
 
-    pub(crate) async fn examine(&self) -> Result<Examined, Problem> {
-        self.ask(Call::Doctor).await
+    pub(crate) async fn examine(&self) -> Result<LoopChecks, Problem> {
+        self.send_call(Call::Doctor).await
     }
 
-    pub(crate) async fn rotate(&self) -> Result<Rotated, Problem> {
-        self.ask(Call::Rotate).await?
+    pub(crate) async fn rotate(&self) -> Result<StartedRotation, Problem> {
+        self.send_call(Call::Rotate).await?
     }
 
-    pub(crate) async fn events(&self) -> Result<Followed, Problem> {
-        self.ask(Call::Events).await
+    pub(crate) async fn events(&self) -> Result<EventSubscription, Problem> {
+        self.send_call(Call::Events).await
     }
 }

@@ -1,4 +1,4 @@
-//! Limits the time for writing an answer, so that clients that do not read cannot hold all places of the API.
+//! Limits the time for writing a response, so that clients that do not read cannot use up the API's connections.
 
 use std::io;
 use std::pin::Pin;
@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 
-/// A connection whose writes fail once an answer has waited too long for its reader.
+/// A connection whose writes fail once the client has left a response unread for too long.
 ///
 /// The time counts from the first write that has to wait until the next flush. hyper flushes when it has written all
 /// that it holds, so a client cannot extend the time by reading slowly.
@@ -40,7 +40,7 @@ impl<S: AsyncWrite + Unpin, F: Fn() -> bool + Unpin> AsyncWrite for WriteDeadlin
         }
         let limit = self.limit;
         ready!(self.timer.get_or_insert_with(|| Box::pin(sleep(limit))).as_mut().poll(cx));
-        Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the client does not read its answer")))
+        Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the client did not read its response in time")))
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

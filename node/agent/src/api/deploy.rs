@@ -1,38 +1,38 @@
-//! A deploy and its plan. Both first ask the nodes what they have, and let the core decide about volumes and paths.
+//! Deploy and plan. Both first ask the nodes which data they have, then let the core decide about volumes and paths.
 
 use std::sync::Arc;
 
 use dunlin_core::contract::{Ack, DeployOptions, Problem, Request};
 use dunlin_core::storage::{Decided, Deploy, FoundHome, Survey};
-use dunlin_gossip::model::Asker;
+use dunlin_gossip::model::Requester;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use hyper::StatusCode;
 
 use super::Context;
 use super::call::Question;
-use super::routes::{Answer, asked, json, keep, new_stack, within};
+use super::routes::{Answer, answer_question, deployable_stack, json, submit, write_timeout};
 use super::types::DeployBody;
 use crate::images;
 use crate::storage::survey;
 
-/// For all nodes to learn of a home. A node that lags longer finds it before or soon after the services.
+/// How long all nodes get to learn of a home. A slower node learns of it before or soon after the services.
 const SPREAD_MS: u64 = 3_000;
-/// Homes that are written at a time.
-const AT_A_TIME: usize = 64;
+/// How many homes are written concurrently.
+const CONCURRENCY: usize = 64;
 
 /// `POST /v1/plan`.
 pub(super) async fn plan(context: &Arc<Context>, body: DeployBody) -> Result<Answer, Problem> {
     let DeployBody { stack, mut services, paths, policies, pulls, options, .. } = body;
-    let stack = new_stack(&stack)?;
+    let stack = deployable_stack(&stack)?;
     let warnings = images::pin(context, &stack, &mut services, &pulls).await?;
     let decided = decide(context, Deploy { stack: stack.clone(), services, paths }, &options).await?;
-    asked(context, Question::Plan { stack, decided, policies, options, warnings }).await
+    answer_question(context, Question::Plan { stack, decided, policies, options, warnings }).await
 }
 
 /// `POST /v1/deploy`.
-pub(super) async fn deploy(context: &Arc<Context>, by: &Asker, body: DeployBody) -> Result<Answer, Problem> {
+pub(super) async fn deploy(context: &Arc<Context>, by: &Requester, body: DeployBody) -> Result<Answer, Problem> {
     let DeployBody { stack, mut services, paths, policies, pulls, waves, options, ack, timeout_ms } = body;
-    let stack = new_stack(&stack)?;
+    let stack = deployable_stack(&stack)?;
     let warnings = images::pin(context, &stack, &mut services, &pulls).await?;
     let decided = decide(context, Deploy { stack: stack.clone(), services, paths }, &options).await?;
     if !decided.homes.is_empty() {
@@ -44,21 +44,23 @@ pub(super) async fn deploy(context: &Arc<Context>, by: &Asker, body: DeployBody)
             options: options.clone(),
             warnings: Vec::new(),
         };
-        context.door.question(plan).await?;
+        context.handle.question(plan).await?;
     }
     let Decided { services, homes, notes } = decided;
     record_homes(context, by, homes).await?;
-    let request = Request::Deploy { stack, services, policies, waves, options, ack, timeout: within(timeout_ms) };
-    let mut written = keep(context, by, request).await?;
+    let request =
+        Request::Deploy { stack, services, policies, waves, options, ack, timeout: write_timeout(timeout_ms) };
+    let mut written = submit(context, by, request).await?;
     written.warnings.splice(..0, notes.iter().map(ToString::to_string));
     written.warnings.extend(warnings);
     json(StatusCode::OK, &written)
 }
 
-/// The deploy with its folders and files settled. Nothing is written.
+/// Decides how the deploy's folders and files are mounted. Writes nothing.
 async fn decide(context: &Context, mut deploy: Deploy, options: &DeployOptions) -> Result<Decided, Problem> {
-    let cluster = context.door.storage(Some(deploy.stack.clone())).await?;
-    // Folders and the plan depend on the counts. The core reads them again when it writes, since a scaling may come between.
+    let cluster = context.handle.storage(Some(deploy.stack.clone())).await?;
+    // Folders and the plan depend on the replica counts. The core reads the counts again when it writes, because a
+    // scale request may come in between.
     options.keep_counts(&mut deploy.services, |name| Some(cluster.in_force.get(name)?.mode));
     let survey = match deploy.inquiry(&cluster) {
         Some(inquiry) => {
@@ -72,12 +74,17 @@ async fn decide(context: &Context, mut deploy: Deploy, options: &DeployOptions) 
         .map_err(|obstacles| Problem::Several(obstacles.iter().map(Problem::from).collect()))
 }
 
-/// Records where data was found, on all nodes. A node that learnt of the services first would start them without it.
-async fn record_homes(context: &Context, by: &Asker, homes: Vec<FoundHome>) -> Result<(), Problem> {
+/// Records on all nodes where data was found. A node that saw the services first would start them without the data.
+async fn record_homes(context: &Context, by: &Requester, homes: Vec<FoundHome>) -> Result<(), Problem> {
     let write = |FoundHome { volume, node, stack }| async move {
-        let request =
-            Request::HouseVolume { volume, node: Some(node), stack, ack: Ack::All, timeout: within(SPREAD_MS) };
-        keep(context, by, request).await.map(drop)
+        let request = Request::SetVolumeHome {
+            volume,
+            node: Some(node),
+            stack,
+            ack: Ack::All,
+            timeout: write_timeout(SPREAD_MS),
+        };
+        submit(context, by, request).await.map(drop)
     };
-    stream::iter(homes).map(write).buffer_unordered(AT_A_TIME).try_collect().await
+    stream::iter(homes).map(write).buffer_unordered(CONCURRENCY).try_collect().await
 }

@@ -1,40 +1,41 @@
-//! Who runs a command in which replica (`dunlin exec`): an event of the node that was asked, and of that which runs it.
+//! Logs who runs which command in which replica (`dunlin exec`). Both the node that receives the request and the node
+//! that runs the command log the event.
 
 use dunlin_core::contract::{AllocationEvent, Event, Problem, ServiceProblem};
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{AllocId, Asker};
+use dunlin_gossip::model::{AllocId, Requester};
 
 use crate::api::read;
 use crate::api::session::ExecBody;
 use crate::host::clock;
 use crate::run::Agent;
 
-/// Of a program's name so much is told.
+/// An event shows at most this many characters of a program's name.
 const MAX_PROGRAM: usize = 63;
 
-/// A command that somebody wants to run.
+/// A request to run a command, reduced to what the event shows.
 #[derive(Clone, Debug)]
-pub(crate) struct Wanted {
+pub(crate) struct ExecRequest {
     alloc: AllocId,
-    /// Never its arguments: they may hold secrets.
+    /// The program without its arguments, which may hold secrets.
     program: String,
-    by: Asker,
-    /// The node that was asked.
+    by: Requester,
+    /// The node that received the request.
     at: NodeId,
 }
 
-impl Wanted {
-    /// None if it names no program, or no allocation.
-    pub(crate) fn new(asked: &ExecBody, by: Asker, at: NodeId) -> Option<Self> {
-        let program = asked.command.first()?.chars().take(MAX_PROGRAM).collect();
-        Some(Self { alloc: AllocId::parse(&asked.allocation)?, program, by, at })
+impl ExecRequest {
+    /// None if the body names no program or no valid allocation id.
+    pub(crate) fn new(body: &ExecBody, by: Requester, at: NodeId) -> Option<Self> {
+        let program = body.command.first()?.chars().take(MAX_PROGRAM).collect();
+        Some(Self { alloc: AllocId::parse(&body.allocation)?, program, by, at })
     }
 }
 
 impl Agent {
-    /// Tells of a command; the node that has to run it.
-    pub(crate) fn tell_command(&mut self, wanted: &Wanted) -> Result<NodeId, Problem> {
-        let Wanted { alloc, program, by, at } = wanted;
+    /// Logs the event, and returns the node that must run the command.
+    pub(crate) fn log_exec(&mut self, request: &ExecRequest) -> Result<NodeId, Problem> {
+        let ExecRequest { alloc, program, by, at } = request;
         let found = self.node.view().nodes().iter().find_map(|(node, known)| {
             let alloc = known.allocations.get(alloc)?;
             Some((*node, alloc.replica.clone()))

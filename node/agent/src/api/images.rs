@@ -93,7 +93,7 @@ async fn list(store: &ImageStore) -> Result<Vec<ImageRow>, Problem> {
     Ok(rows)
 }
 
-/// Asks only the nodes on which a replica may wait, so a cluster at rest sends nothing.
+/// Lists image transfers. Asks only nodes on which a replica may be waiting, so an idle cluster sends nothing.
 async fn list_transfers(store: &ImageStore) -> Result<Vec<TransferRow>, Problem> {
     let facts = store.facts().await?;
     let is_live = |node: &NodeId| facts.members.contains_key(node);
@@ -129,7 +129,7 @@ fn parse_ids(image: &LocalImageBody) -> Result<(Digest, Vec<Digest>), ImageProbl
     Ok((parse_digest(&image.id)?, image.diff_ids.iter().map(|id| parse_digest(id)).collect::<Result<_, _>>()?))
 }
 
-/// The manifest's digest, if an earlier push of the image with this id is whole in the store.
+/// The manifest's digest, if an earlier push of the image with this id is complete in the store.
 fn find_pushed(disk: &Store, id: &Digest) -> Option<Digest> {
     disk.resolve_alias(id).map(|found| found.digest).filter(|found| disk.entries().iter().any(|e| e.digest == *found))
 }

@@ -1,7 +1,8 @@
-//! The HTTP API under `/v1`, on the unix socket in the data directory: whoever may open the socket may do everything.
+//! The HTTP API under `/v1`, on the unix socket in the data directory. Anyone who can open the socket has full access.
 //!
-//! Requests are bounded in size, number and time; every refusal is one JSON document `{error, kind, remedy}`. Nothing here
-//! decides: writes go to the core, reads are its view, and output of other nodes' workloads is relayed.
+//! Requests are limited in size, number and time. Every error is a JSON document `{error, kind, remedy}`. This module
+//! makes no decisions: it passes writes to the core, serves reads from the core's view, and relays the output of
+//! workloads on other nodes.
 
 pub(crate) mod call;
 mod deadline;
@@ -34,7 +35,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::Asker;
+use dunlin_gossip::model::Requester;
 use dunlin_net::Net;
 use hyper::body::Body as _;
 use hyper::server::conn::http1;
@@ -47,19 +48,20 @@ use tokio::task::JoinHandle;
 
 use crate::driver::Drivers;
 use crate::settings::Settings;
-use call::Door;
+use call::LoopHandle;
 use deadline::WriteDeadline;
 
-/// Clients at a time that wait for an answer; the next one waits too.
+/// Maximum number of clients that wait for a response. Further clients wait to be accepted.
 const MAX_CLIENTS: usize = 128;
-/// Clients at a time that read an answer without a known end, as long as they like; the next one is refused.
+/// Maximum number of clients that read a streaming response, with no time limit. Further clients are refused.
 const MAX_READERS: usize = 512;
-/// For a request's head.
-const HEAD: Duration = Duration::from_secs(10);
-/// For a client to read a whole answer. Less than the command line waits, so that it outlasts clients that do not read.
-const ANSWER: Duration = Duration::from_secs(10);
-/// Pause after the system refuses to accept (out of file descriptors).
-const BREATH: Duration = Duration::from_millis(100);
+/// Timeout for receiving the headers of a request.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for a client to read a whole response. It is shorter than the CLI's timeout, so that the CLI outlasts
+/// clients that do not read.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Pause after `accept` fails, usually for lack of file descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Why the socket cannot be opened.
 #[derive(Debug, thiserror::Error)]
@@ -70,43 +72,43 @@ pub struct ApiError {
     remedy: &'static str,
 }
 
-/// What every route can use.
+/// The state that all routes share.
 #[derive(Debug)]
 pub(crate) struct Context {
-    pub(crate) door: Door,
+    pub(crate) handle: LoopHandle,
     pub(crate) net: Net,
     pub(crate) drivers: Arc<Drivers>,
     pub(crate) me: NodeId,
     pub(crate) at: SocketAddr,
     pub(crate) settings: Settings,
-    /// Places of those who read answers without a known end.
+    /// Permits for clients that read a streaming response.
     readers: Arc<Semaphore>,
 }
 
-/// An open socket that nobody serves yet.
+/// An open API socket that is not served yet.
 pub(crate) struct Api {
     listener: UnixListener,
     path: PathBuf,
     net: Net,
-    door: Door,
+    handle: LoopHandle,
     me: NodeId,
     at: SocketAddr,
     settings: Settings,
 }
 
-/// A served socket.
+/// An API socket that is being served.
 pub(crate) struct Serving {
     path: PathBuf,
     task: JoinHandle<()>,
 }
 
 impl Api {
-    /// Opens the socket; the data directory's lock says that nobody else uses the one that may lie there.
+    /// Opens the socket. An existing socket file is stale, because this agent holds the data directory's lock.
     pub(crate) fn open(
         settings: &Settings,
         me: NodeId,
         net: Net,
-        door: Door,
+        handle: LoopHandle,
         at: SocketAddr,
     ) -> Result<Self, ApiError> {
         let path = settings.data_dir.join("dunlin.sock");
@@ -124,34 +126,34 @@ impl Api {
         }
         let listener = UnixListener::bind(&path).map_err(fail)?;
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o660)).map_err(fail)?;
-        Ok(Self { listener, path, net, door, me, at, settings: settings.clone() })
+        Ok(Self { listener, path, net, handle, me, at, settings: settings.clone() })
     }
 
-    /// Begins to answer.
+    /// Starts serving requests.
     pub(crate) fn serve(self, drivers: Arc<Drivers>) -> Serving {
-        let Self { listener, path, net, door, me, at, settings } = self;
+        let Self { listener, path, net, handle, me, at, settings } = self;
         let readers = Arc::new(Semaphore::new(MAX_READERS));
-        let context = Arc::new(Context { door, net, drivers, me, at, settings, readers });
+        let context = Arc::new(Context { handle, net, drivers, me, at, settings, readers });
         Serving { path, task: tokio::spawn(accept(listener, context)) }
     }
 }
 
 impl Serving {
-    /// Takes the socket away and ends all conversations.
+    /// Removes the socket and closes all connections.
     pub(crate) fn stop(self) {
         self.task.abort();
         let _gone_already = std::fs::remove_file(&self.path);
     }
 }
 
-/// The user of this host who called, by name if the host knows one; the kernel says so, not the caller.
-async fn caller(stream: &UnixStream) -> Asker {
-    let Ok(credentials) = stream.peer_cred() else { return Asker::default() };
+/// The local user who connected, by name if the host knows one. The kernel reports the user, not the client.
+async fn caller(stream: &UnixStream) -> Requester {
+    let Ok(credentials) = stream.peer_cred() else { return Requester::default() };
     let uid = credentials.uid();
     let found = tokio::task::spawn_blocking(move || User::from_uid(Uid::from_raw(uid))).await;
     match found {
-        Ok(Ok(Some(user))) => Asker::new(&user.name),
-        Ok(Ok(None) | Err(_)) | Err(_) => Asker::new(&format!("uid-{uid}")),
+        Ok(Ok(Some(user))) => Requester::new(&user.name),
+        Ok(Ok(None) | Err(_)) | Err(_) => Requester::new(&format!("uid-{uid}")),
     }
 }
 
@@ -165,7 +167,7 @@ async fn accept(listener: UnixListener, context: Arc<Context>) {
             Ok((stream, _)) => stream,
             Err(error) => {
                 tracing::warn!(%error, "the API cannot accept a client");
-                tokio::time::sleep(BREATH).await;
+                tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
             }
         };
@@ -177,19 +179,19 @@ async fn accept(listener: UnixListener, context: Arc<Context>) {
                 let answer = routes::answer(Arc::clone(&context), by.clone(), request);
                 async move {
                     let answer = answer.await;
-                    // Whoever reads on has a place of its own from here, and leaves this one to the next client.
+                    // A streaming response has its own permit, so this one is released for the next client.
                     if answer.as_ref().is_ok_and(|answer| answer.size_hint().exact().is_none()) {
                         permit.lock().unwrap_or_else(PoisonError::into_inner).take();
                     }
                     answer
                 }
             });
-            let holds_place = || permit.lock().unwrap_or_else(PoisonError::into_inner).is_some();
-            let stream = WriteDeadline::new(stream, ANSWER, holds_place);
+            let holds_permit = || permit.lock().unwrap_or_else(PoisonError::into_inner).is_some();
+            let stream = WriteDeadline::new(stream, WRITE_TIMEOUT, holds_permit);
             let mut server = http1::Builder::new();
-            server.timer(TokioTimer::new()).header_read_timeout(HEAD).max_buf_size(64 * 1024);
+            server.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).max_buf_size(64 * 1024);
             if let Err(error) = server.serve_connection(TokioIo::new(stream), service).await {
-                tracing::debug!(%error, "a client of the API went away");
+                tracing::debug!(%error, "an API client disconnected");
             }
         });
     }

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use dunlin_core::contract::{Problem, Request, RequestProblem};
-use dunlin_gossip::model::Asker;
+use dunlin_gossip::model::Requester;
 
 use super::Context;
-use super::routes::{Answer, written};
+use super::routes::{Answer, answer_write};
 
-pub(super) async fn set_pool(context: &Arc<Context>, by: &Asker, range: Option<&str>) -> Result<Answer, Problem> {
+pub(super) async fn set_pool(context: &Arc<Context>, by: &Requester, range: Option<&str>) -> Result<Answer, Problem> {
     let text = range.ok_or(RequestProblem::MissingRange)?;
     let range = text.parse().map_err(|_| RequestProblem::NotARange { text: text.into() })?;
-    written(context, by, Request::SetNetworkPool { range }).await
+    answer_write(context, by, Request::SetNetworkPool { range }).await
 }

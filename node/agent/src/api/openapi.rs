@@ -1,4 +1,4 @@
-//! The OpenAPI 3.1 document. Paths come from the route table, and schemas from the types that the routes read and write.
+//! The OpenAPI 3.1 document. Paths come from the route table, and schemas from the types that the routes use.
 //!
 //! A new route needs one line in [`types_of`], and `#[derive(JsonSchema)]` on its types.
 
@@ -13,7 +13,7 @@ use super::session::ExecBody;
 use super::table::{ID, ImageRoute, ROUTES, Route};
 use super::types::{self, ErrorBody, EventRow, WrittenBody, image};
 use crate::dns;
-use crate::status::snapshot::Sight;
+use crate::status::snapshot::StatusSnapshot;
 
 const JSON: &str = "application/json";
 const BYTES: &str = "application/octet-stream";
@@ -21,7 +21,7 @@ const BYTES: &str = "application/octet-stream";
 /// Makes a schema, and registers the named schemas that it refers to.
 type Describe = fn(&mut SchemaGenerator) -> Schema;
 
-/// The content of a body or of an answer.
+/// The content of a request body or a response.
 enum Content {
     Json(Describe),
     /// Text of this media type.
@@ -46,7 +46,7 @@ fn takes<B: JsonSchema, A: JsonSchema>() -> (Option<Content>, Content) {
     (Some(of::<B>()), of::<A>())
 }
 
-/// The body and the answer of a route.
+/// The request body and the response of a route.
 fn types_of(route: Route) -> (Option<Content>, Content) {
     match route {
         Route::List(Listing::Nodes) => answers::<Vec<query::NodeRow>>(),
@@ -54,11 +54,11 @@ fn types_of(route: Route) -> (Option<Content>, Content) {
         Route::List(Listing::Allocations) => answers::<Vec<query::AllocationRow>>(),
         Route::List(Listing::PastAllocations) => answers::<Vec<query::PastAllocationRow>>(),
         Route::List(Listing::Stacks) => answers::<Vec<query::StackRow>>(),
-        Route::List(Listing::Status) => answers::<Sight>(),
+        Route::List(Listing::Status) => answers::<StatusSnapshot>(),
         Route::List(Listing::Tokens) => answers::<Vec<query::TokenRow>>(),
         Route::List(Listing::Conflicts) => answers::<Vec<query::ConflictRow>>(),
         Route::List(Listing::Rollouts) => answers::<Vec<query::RolloutRow>>(),
-        Route::List(Listing::Flock) => answers::<query::Flock>(),
+        Route::List(Listing::Cluster) => answers::<query::Flock>(),
         Route::List(Listing::Network) => answers::<query::NetworkReport>(),
         Route::SetNetworkPool => answers::<WrittenBody>(),
         Route::List(Listing::Volumes) => answers::<Vec<query::VolumeRow>>(),
@@ -128,7 +128,7 @@ impl Content {
     }
 }
 
-/// Bodies may leave out fields that have a default, and answers never do, so each side has a generator of its own.
+/// Request bodies may omit fields that have a default, but responses never do. So each side has its own generator.
 struct Generators {
     bodies: SchemaGenerator,
     answers: SchemaGenerator,
@@ -168,7 +168,7 @@ fn operation(path: &str, route: Route, generators: &mut Generators) -> Value {
         "summary": route.about(),
         "parameters": query.chain(id).collect::<Vec<_>>(),
         "responses": {
-            "default": {"description": "Refused: what was wrong, and what to do", "content": error},
+            "default": {"description": "Error: what is wrong, and what to do", "content": error},
             status: {"description": "Done", "content": answer.describe(&mut generators.answers)},
         },
     });

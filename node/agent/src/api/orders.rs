@@ -1,25 +1,25 @@
-//! What operators order of nodes, from the words of a request.
+//! Translates the body of `POST /v1/nodes/order` into an edit of the node's orders: cordon, drain, label or taint.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_core::contract::{NodeProblem, OrderEdit, Problem, Request};
-use dunlin_gossip::model::{Asker, Taint, TaintEffect};
+use dunlin_gossip::model::{Requester, Taint, TaintEffect};
 use hyper::StatusCode;
 
 use super::Context;
-use super::routes::{Answer, json, keep, within};
+use super::routes::{Answer, json, submit, write_timeout};
 use super::types::{OrderNodeBody, OrderWord, OrderedNode};
 
-/// Orders something of a node.
-pub(super) async fn order(context: &Arc<Context>, by: &Asker, body: OrderNodeBody) -> Result<Answer, Problem> {
+/// Applies an order to a node.
+pub(super) async fn order(context: &Arc<Context>, by: &Requester, body: OrderNodeBody) -> Result<Answer, Problem> {
     let edit = edit(&body)?;
     let OrderNodeBody { node, ack, timeout_ms, .. } = body;
-    let meant = context.door.node(node).await?.known;
-    let request = Request::Order { node: meant.node, edit, ack, timeout: within(timeout_ms) };
-    let written = keep(context, by, request).await?;
-    json(StatusCode::OK, &OrderedNode { id: meant.node.to_string(), name: meant.name, written })
+    let target = context.handle.node(node).await?.known;
+    let request = Request::Order { node: target.node, edit, ack, timeout: write_timeout(timeout_ms) };
+    let written = submit(context, by, request).await?;
+    json(StatusCode::OK, &OrderedNode { id: target.node.to_string(), name: target.name, written })
 }
 
 fn edit(body: &OrderNodeBody) -> Result<OrderEdit, NodeProblem> {
@@ -46,20 +46,20 @@ fn edit(body: &OrderNodeBody) -> Result<OrderEdit, NodeProblem> {
         }
         OrderWord::Taint => {
             let set = body.set.iter().map(|text| taint(text)).collect::<Result<_, _>>()?;
-            let remove = body.remove.iter().map(|text| taken_back(text)).collect::<Result<_, _>>()?;
+            let remove = body.remove.iter().map(|text| parse_taint_removal(text)).collect::<Result<_, _>>()?;
             OrderEdit::Taint { set, remove }
         }
     })
 }
 
 fn taint(text: &str) -> Result<Taint, NodeProblem> {
-    Taint::read(text).ok_or_else(|| NodeProblem::UnreadableTaint { text: text.into() })
+    Taint::parse(text).ok_or_else(|| NodeProblem::UnreadableTaint { text: text.into() })
 }
 
-/// `KEY`, whatever its effect, or `KEY:EFFECT`.
-fn taken_back(text: &str) -> Result<(String, Option<TaintEffect>), NodeProblem> {
+/// Parses a taint to remove: `KEY` for any effect, or `KEY:EFFECT`.
+fn parse_taint_removal(text: &str) -> Result<(String, Option<TaintEffect>), NodeProblem> {
     let Some((key, effect)) = text.split_once(':') else { return Ok((text.to_owned(), None)) };
-    let effect = TaintEffect::named(effect).ok_or_else(|| NodeProblem::UnknownTaintEffect { text: text.into() })?;
+    let effect = TaintEffect::parse(effect).ok_or_else(|| NodeProblem::UnknownTaintEffect { text: text.into() })?;
     Ok((key.to_owned(), Some(effect)))
 }
 
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn words_become_orders() {
+    fn valid_bodies_parse_into_order_edits() {
         let drain = OrderEdit::Drain { deadline: Some(Duration::from_secs(1)) };
         assert_eq!(read(OrderWord::Drain, Some(1_000), &[], &[]), Ok(drain));
         let taint = |value: &str, effect| Taint { key: "gpu".into(), value: value.into(), effect };
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused() {
+    fn invalid_or_contradictory_orders_are_refused() {
         for (order, deadline, set, remove) in [
             (OrderWord::Label, None, &["a"][..], &[][..]),
             (OrderWord::Label, None, &[], &[]),

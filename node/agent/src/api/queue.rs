@@ -1,7 +1,7 @@
-//! The API's calls as the loop takes them. Clients must never cost a node its membership.
+//! The queue of API calls to the loop. It keeps heavy API load from making the node look dead to its peers.
 //!
-//! The loop, the network and the API share one thread. So the API gets half of its time at most, clients that wait for the
-//! same listing share one, and another thread turns its rows into text.
+//! The loop, the network and the API share one thread. So the API gets at most half of the thread's time, clients that
+//! wait for the same listing share one result, and another thread serializes the rows.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -12,19 +12,19 @@ use tokio::time::{Instant, sleep_until};
 
 use super::call::{Call, QUEUE};
 
-/// Shorter pauses add up until they reach this: timers count in milliseconds.
+/// Shorter pauses accumulate until they reach this, because timers have millisecond resolution.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(5);
 /// The network needs no longer than this to catch up after one long call.
 const LONGEST_PAUSE: Duration = Duration::from_millis(250);
 
-/// A snapshot of a listing's rows, and the way to turn them into text.
+/// A closure that holds a snapshot of a listing's rows and serializes it.
 pub(crate) type Rows = Box<dyn FnOnce() -> Vec<u8> + Send>;
 
 /// The calls that wait for the loop.
 #[derive(Debug)]
 pub(crate) struct CallQueue {
     calls: mpsc::Receiver<Call>,
-    /// Calls that left the channel while equal listings were looked for. They come first, in their order.
+    /// Calls taken from the channel during the search for identical listings. They are served first, in order.
     backlog: VecDeque<Call>,
     /// Time spent on calls since the last pause.
     spent: Duration,
@@ -36,13 +36,13 @@ impl CallQueue {
         Self { calls, backlog: VecDeque::new(), spent: Duration::ZERO, paused_until: None }
     }
 
-    /// How many calls wait.
+    /// The number of waiting calls.
     pub(crate) fn len(&self) -> usize {
         self.calls.len() + self.backlog.len()
     }
 
-    /// The next call. A listing comes with all clients that wait for it: each asked before it is made, so none gets old
-    /// news. Dropping the future loses no call.
+    /// Returns the next call. Waiting calls for the same listing are merged into it. All of them arrived before the
+    /// listing is built, so no client gets stale data. Dropping the future loses no call.
     pub(crate) async fn next(&mut self) -> Option<Call> {
         if let Some(until) = self.paused_until {
             sleep_until(until).await;
@@ -66,7 +66,7 @@ impl CallQueue {
         Some(call)
     }
 
-    /// Notes how long a call took. The next one waits for as long, while the thread serves the network.
+    /// Records how long a call took. The next call waits equally long, so that the thread can serve the network.
     pub(crate) fn note_spent(&mut self, took: Duration) {
         self.spent += took;
         if self.spent >= SHORTEST_PAUSE {
@@ -75,7 +75,7 @@ impl CallQueue {
     }
 }
 
-/// Turns rows into text on another thread, and sends it to each client.
+/// Serializes the rows on another thread, and sends the text to each client.
 pub(crate) fn answer_listing(rows: Rows, clients: Vec<oneshot::Sender<Bytes>>) {
     tokio::task::spawn_blocking(move || {
         let text = Bytes::from(rows());
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn call_after_a_long_one_lets_the_network_go_first() {
+    async fn long_call_delays_the_next_call() {
         let (_sender, mut queue) = queue_of(&[Listing::Nodes]);
         let before = Instant::now();
         queue.note_spent(Duration::from_secs(2));

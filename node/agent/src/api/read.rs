@@ -1,10 +1,10 @@
-//! Reads of the node's view, answered inside the loop's turn.
+//! Answers reads from the node's view. These functions run inside a turn of the loop.
 
 use std::collections::BTreeSet;
 
 use dunlin_core::Node;
 use dunlin_core::contract::{NodeProblem, Problem, ProblemKind, RequestProblem, ServiceProblem};
-use dunlin_core::query::{self, ask, trust::Rostered};
+use dunlin_core::query::{self, ask, trust::AdmittedNode};
 use dunlin_core::storage::Cluster;
 use dunlin_core::text::published_name;
 use dunlin_gossip::contract::MemberState;
@@ -13,14 +13,14 @@ use dunlin_gossip::model::{RevisionId, ServiceKey, ServiceName, StackName};
 use dunlin_gossip::wire::RecordId;
 use serde::Serialize;
 
-use crate::api::call::{Listing, Located, MeantNode, Namesakes, OutputOf, Question};
+use crate::api::call::{Listing, OutputLocation, OutputOf, Question, ResolvedNode, SharedName};
 use crate::api::queue::Rows;
 use crate::run::Agent;
 use crate::status::metrics;
 
-/// The shortest beginning of an id that is taken for one.
+/// The shortest id prefix that is accepted as a node id.
 const SHORTEST_ID: usize = 4;
-/// Names that an error lists.
+/// Maximum number of node names that an error lists.
 const MAX_NAMES: usize = 8;
 
 impl Agent {
@@ -34,15 +34,15 @@ impl Agent {
             Listing::PastAllocations => rows(query::past_allocations(node)),
             Listing::Stacks => rows(query::stacks(node)),
             Listing::Conflicts => rows(query::conflicts(node)),
-            Listing::Flock => rows(query::flock(node)),
+            Listing::Cluster => rows(query::cluster(node)),
             Listing::Network => rows(query::network(node)),
             Listing::Volumes => rows(query::volumes(node)),
             Listing::Rollouts => rows(query::rollouts(node)),
             Listing::Tokens => rows(query::tokens(node)),
-            Listing::Status => rows(self.sight()),
+            Listing::Status => rows(self.snapshot()),
             Listing::Metrics => {
-                let sight = self.sight();
-                Box::new(move || metrics::text(&sight).into_bytes())
+                let snapshot = self.snapshot();
+                Box::new(move || metrics::text(&snapshot).into_bytes())
             }
         }
     }
@@ -53,11 +53,11 @@ fn rows(rows: impl Serialize + Send + 'static) -> Rows {
 }
 
 pub(crate) fn json<T: Serialize>(rows: &T) -> Vec<u8> {
-    // Rows are plain data with text keys, which serde_json always expresses.
+    // Rows are plain data with string keys, so serialization cannot fail.
     serde_json::to_vec(rows).unwrap_or_else(|_| b"null".to_vec())
 }
 
-/// The answer to a question about placement, as it is served.
+/// Answers a question about placement, as JSON.
 pub(crate) fn question(node: &Node, question: Question) -> Result<Vec<u8>, Problem> {
     let (view, voters) = (node.view(), &node.voters().voters);
 
@@ -80,7 +80,7 @@ pub(crate) fn storage(node: &Node, stack: Option<&StackName>) -> Cluster {
     Cluster::of(node.view(), stack)
 }
 
-/// A node's name: what it says of itself, else under which it was admitted, else its id.
+/// A node's name: the one that it publishes, else the one in its admission, else its id.
 pub(crate) fn name(node: &Node, id: NodeId) -> String {
     known_name(node, id).unwrap_or_else(|| id.to_string())
 }
@@ -92,21 +92,23 @@ pub(crate) fn known_name(node: &Node, id: NodeId) -> Option<String> {
 }
 
 /// The node that a request names, with the nodes that it admitted and the tokens that it issued.
-pub(crate) fn meant_node(node: &Node, text: &str, namesakes: Namesakes) -> Result<MeantNode, Problem> {
-    let known = find_node(node, text, namesakes)?;
+pub(crate) fn resolve_node(node: &Node, text: &str, shared_name: SharedName) -> Result<ResolvedNode, Problem> {
+    let known = find_node(node, text, shared_name)?;
     let (admitted, tokens) = (query::trust::admitted_by(node, known.node), query::trust::tokens_of(node, known.node));
-    Ok(MeantNode { known, admitted, tokens })
+    Ok(ResolvedNode { known, admitted, tokens })
 }
 
-/// The node meant by a name, an id or the beginning of one. Of namesakes the one that was not removed is meant.
-fn find_node(node: &Node, text: &str, namesakes: Namesakes) -> Result<Rostered, Problem> {
+/// Finds a node by name, id or id prefix. If several match, nodes that were not removed take precedence.
+fn find_node(node: &Node, text: &str, shared_name: SharedName) -> Result<AdmittedNode, Problem> {
     let begins = |id: NodeId| text.len() >= SHORTEST_ID && id.to_string().starts_with(text);
     let all = query::trust::rostered(node);
-    let means = |known: &&Rostered| known.name == text || begins(known.node);
-    let (gone, mut here): (Vec<&Rostered>, Vec<&Rostered>) = all.iter().filter(means).partition(|known| known.removed);
-    let state = |known: &Rostered| node.view().nodes().get(&known.node).and_then(|seen| seen.state);
-    let is_live = |known: &&Rostered| matches!(state(known), Some(MemberState::Alive | MemberState::Suspect));
-    if namesakes == Namesakes::PreferLive && here.iter().all(|known| known.name == text) && here.iter().any(is_live) {
+    let means = |known: &&AdmittedNode| known.name == text || begins(known.node);
+    let (gone, mut here): (Vec<&AdmittedNode>, Vec<&AdmittedNode>) =
+        all.iter().filter(means).partition(|known| known.removed);
+    let state = |known: &AdmittedNode| node.view().nodes().get(&known.node).and_then(|seen| seen.state);
+    let is_live = |known: &&AdmittedNode| matches!(state(known), Some(MemberState::Alive | MemberState::Suspect));
+    if shared_name == SharedName::PreferLive && here.iter().all(|known| known.name == text) && here.iter().any(is_live)
+    {
         here.retain(is_live);
     }
     match (here.as_slice(), gone.as_slice()) {
@@ -120,7 +122,7 @@ fn find_node(node: &Node, text: &str, namesakes: Namesakes) -> Result<Rostered, 
             Err(NodeProblem::NoSuchNode { text: text.into(), known: shown + more }.into())
         }
         ([], many) | (many, _) => {
-            let describe = |known: &&Rostered| match state(known) {
+            let describe = |known: &&AdmittedNode| match state(known) {
                 Some(state) => format!("{} ({state})", known.node),
                 None => known.node.to_string(),
             };
@@ -153,9 +155,11 @@ pub(crate) fn service(node: &Node, text: &str) -> Result<ServiceKey, Problem> {
     }
 }
 
-/// The services that are to start anew: each by its name, or all of a stack that go on running by the stack's, with a `/`
-/// behind it where a service is called so, too. Work that ends by itself is done once more only where it is named.
-pub(crate) fn restarted(node: &Node, names: &[String]) -> Result<BTreeSet<ServiceKey>, Problem> {
+/// Resolves the names in a restart request to services.
+///
+/// A name is a service or a stack. A trailing `/` selects the stack if a service has the same name. A stack stands for
+/// its long-running services: a job is rerun only if it is named.
+pub(crate) fn services_to_restart(node: &Node, names: &[String]) -> Result<BTreeSet<ServiceKey>, Problem> {
     let mut all = BTreeSet::new();
     for text in names {
         let stack = text.strip_suffix('/').unwrap_or(text);
@@ -184,7 +188,7 @@ pub(crate) fn restarted(node: &Node, names: &[String]) -> Result<BTreeSet<Servic
     Ok(query::with_followers(node, all))
 }
 
-/// The revision of a service that is meant by its id, or the beginning of one.
+/// Resolves a revision id of a service, or a prefix of one.
 pub(crate) fn revision(node: &Node, service: &ServiceKey, text: &str) -> Result<RevisionId, Problem> {
     let rows = query::rollouts(node).into_iter().find(|row| row.service == service.to_string());
     let all = rows.map(|row| row.revisions).unwrap_or_default();
@@ -197,7 +201,7 @@ pub(crate) fn revision(node: &Node, service: &ServiceKey, text: &str) -> Result<
     }
 }
 
-/// The register in conflict that is meant by its name.
+/// Resolves the name of a conflict to its register.
 pub(crate) fn conflict(node: &Node, text: &str) -> Result<RecordId, Problem> {
     match query::conflict_named(node, text).as_slice() {
         [(_, register)] => Ok(register.clone()),
@@ -210,7 +214,7 @@ pub(crate) fn conflict(node: &Node, text: &str) -> Result<RecordId, Problem> {
 }
 
 /// The allocation whose output a client wants, and its node.
-pub(crate) fn locate(node: &Node, of: OutputOf) -> Result<Located, Problem> {
+pub(crate) fn locate(node: &Node, of: OutputOf) -> Result<OutputLocation, Problem> {
     let found = match of {
         OutputOf::Replica { name, follow } => {
             query::logs_of(node, &name, follow).ok_or(ServiceProblem::NothingRuns { text: name })
@@ -219,5 +223,5 @@ pub(crate) fn locate(node: &Node, of: OutputOf) -> Result<Located, Problem> {
             query::node_of_allocation(node, id).map(|at| (at, id)).ok_or(ServiceProblem::UnknownAllocation { id })
         }
     };
-    found.map(|(node, alloc)| Located { node, alloc }).map_err(Problem::from)
+    found.map(|(node, alloc)| OutputLocation { node, alloc }).map_err(Problem::from)
 }

@@ -1,4 +1,4 @@
-//! The answers to requests that fail: a status and the error document `{error, kind, reason, remedy}`.
+//! Builds error responses: an HTTP status and the document `{error, kind, reason, remedy}`.
 
 use dunlin_core::contract::{Message, Problem, ProblemKind, RequestProblem};
 use hyper::{Method, StatusCode, header};

@@ -1,21 +1,21 @@
-//! The routes under `/v1/registries`: logins, and what a registry has.
+//! The routes under `/v1/registries`: logins and digest lookups.
 
 use std::sync::Arc;
 
 use dunlin_core::contract::{Problem, RegistryProblem, Request};
 use dunlin_core::registries::{MAX_NAME, MAX_PASSWORD, parse_host};
-use dunlin_gossip::model::Asker;
+use dunlin_gossip::model::Requester;
 use dunlin_net::VaultKey;
 use hyper::StatusCode;
 
 use super::Context;
-use super::routes::{Answer, decode, json, written};
+use super::routes::{Answer, answer_write, decode, json};
 use super::types::registry::{LoginBody, RegistryDigest};
 use crate::host::clock;
 use crate::{images, registries};
 
 /// Has the engine check a login, then seals and writes it.
-pub(super) async fn login(context: &Arc<Context>, by: &Asker, body: LoginBody) -> Result<Answer, Problem> {
+pub(super) async fn login(context: &Arc<Context>, by: &Requester, body: LoginBody) -> Result<Answer, Problem> {
     let body = LoginBody { registry: parse_host(&body.registry)?, ..body };
     if !(1..=MAX_NAME).contains(&body.username.len()) || body.username.contains(char::is_control) {
         return Err(RegistryProblem::InvalidUser.into());
@@ -26,12 +26,12 @@ pub(super) async fn login(context: &Arc<Context>, by: &Asker, body: LoginBody) -
     context.drivers.check_login(&body).await?;
     let key = VaultKey::new(&context.net.credentials().authority);
     let login = registries::seal(&key, &body, clock::wall()).ok_or(RegistryProblem::InvalidPassword)?;
-    written(context, by, Request::SetRegistryLogin { registry: body.registry, login: Some(login) }).await
+    answer_write(context, by, Request::SetRegistryLogin { registry: body.registry, login: Some(login) }).await
 }
 
-pub(super) async fn logout(context: &Arc<Context>, by: &Asker, id: &str) -> Result<Answer, Problem> {
+pub(super) async fn logout(context: &Arc<Context>, by: &Requester, id: &str) -> Result<Answer, Problem> {
     let registry = decode(id).ok_or(RegistryProblem::InvalidHost)?;
-    written(context, by, Request::SetRegistryLogin { registry, login: None }).await
+    answer_write(context, by, Request::SetRegistryLogin { registry, login: None }).await
 }
 
 pub(super) async fn digest(context: &Context, image: Option<&str>) -> Result<Answer, Problem> {

@@ -1,20 +1,20 @@
-//! Replicas that start anew though nothing of their services has changed.
+//! Restarts the replicas of services whose specifications have not changed.
 
 use std::sync::Arc;
 
 use dunlin_core::contract::{Problem, Request};
-use dunlin_gossip::model::Asker;
+use dunlin_gossip::model::Requester;
 use hyper::StatusCode;
 
 use super::Context;
-use super::routes::{Answer, json, keep, within};
+use super::routes::{Answer, json, submit, write_timeout};
 use super::types::{RestartBody, Restarted};
 
-/// Starts services anew, and says which these are.
-pub(super) async fn restart(context: &Arc<Context>, by: &Asker, body: RestartBody) -> Result<Answer, Problem> {
+/// Restarts services, and replies with their names.
+pub(super) async fn restart(context: &Arc<Context>, by: &Requester, body: RestartBody) -> Result<Answer, Problem> {
     let RestartBody { services, ack, timeout_ms } = body;
-    let services = context.door.restarted(services).await?;
+    let services = context.handle.services_to_restart(services).await?;
     let names = services.iter().map(ToString::to_string).collect();
-    let written = keep(context, by, Request::Restart { services, ack, timeout: within(timeout_ms) }).await?;
+    let written = submit(context, by, Request::Restart { services, ack, timeout: write_timeout(timeout_ms) }).await?;
     json(StatusCode::OK, &Restarted { services: names, written })
 }

@@ -1,4 +1,4 @@
-//! From a request to its answer.
+//! Dispatches each request to its handler. Also has the small handlers, and helpers for queries and responses.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -10,10 +10,10 @@ use bytes::Bytes;
 use dunlin_core::contract::{
     AgentProblem, Problem, Reply, Request, RequestProblem, RolloutOrder, TokenProblem, Written,
 };
-use dunlin_core::requests::contradictions::unanswered_stack;
+use dunlin_core::requests::contradictions::stack_name_error;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{AllocId, Asker, StackName, Token, TokenId};
+use dunlin_gossip::model::{AllocId, Requester, StackName, Token, TokenId};
 use dunlin_net::JoinToken;
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, Stream};
@@ -44,23 +44,23 @@ use super::types::{
 use super::{Context, MAX_READERS};
 use super::{network, volumes};
 use crate::api::read;
-use crate::api::relay::{self, Part, Trips};
+use crate::api::relay::{self, OutputRange, Trips};
 use crate::dns::RESOLV_CONF;
 use crate::dns::resolvers;
 use crate::host::addresses;
 use crate::host::clock;
 use crate::identity::setup;
-use crate::status::doctor::{self, Examined};
+use crate::status::doctor::{self, LoopChecks};
 
-/// Largest body of a request.
+/// Maximum size of a request body.
 const MAX_BODY: usize = 8 << 20;
-/// For a body to arrive.
-pub(super) const BODY: Duration = Duration::from_secs(30);
-/// For `at_least`.
+/// Timeout for receiving a request body.
+pub(super) const BODY_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a request with `at_least` waits for this node to catch up.
 const CATCH_UP: Duration = Duration::from_secs(10);
-/// The longest time that a write may be waited for.
+/// Upper limit for a write's `timeout_ms`.
 const MAX_WAIT: Duration = Duration::from_secs(3_600);
-/// A followed stream says that it lives after this silence.
+/// A followed event stream sends a heartbeat after this much silence.
 const HEARTBEAT: Duration = Duration::from_secs(15);
 
 pub(super) type Answer = Response<UnsyncBoxBody<Bytes, io::Error>>;
@@ -68,7 +68,7 @@ pub(super) type Answer = Response<UnsyncBoxBody<Bytes, io::Error>>;
 /// Answers one request; every problem becomes an error document.
 pub(super) async fn answer<B>(
     context: Arc<Context>,
-    by: Asker,
+    by: Requester,
     request: hyper::Request<B>,
 ) -> Result<Answer, Infallible>
 where
@@ -82,7 +82,7 @@ where
         let query = Query::of(&head.uri)?;
         if let Some(hlc) = query.number("at_least")? {
             let request = Request::AtLeast { hlc: Hlc(hlc), timeout: CATCH_UP };
-            context.door.request(Asker::default(), request).await?;
+            context.handle.request(Requester::default(), request).await?;
         }
         match route {
             Route::List(listing) => list(&context, listing, &query).await,
@@ -110,12 +110,12 @@ where
             Route::RemoveNode => trust::remove_node(&context, &by, parse(&collect(body).await?)?).await,
             Route::NewVoters => {
                 let lost_are_off = query.flag("lost_are_off")?;
-                written(&context, &by, Request::NewVoters { lost_are_off }).await
+                answer_write(&context, &by, Request::NewVoters { lost_are_off }).await
             }
             Route::SetNetworkPool => network::set_pool(&context, &by, query.text("range")).await,
             Route::RotateAuthority => trust::rotate(&context, &by).await,
             Route::NewToken => new_token(&context, &by, parse(&collect(body).await?)?).await,
-            Route::Registries => json(StatusCode::OK, &context.door.registries().await?),
+            Route::Registries => json(StatusCode::OK, &context.handle.registries().await?),
             Route::RegistryLogin => registries::login(&context, &by, parse(&collect(body).await?)?).await,
             Route::RegistryLogout => registries::logout(&context, &by, id).await,
             Route::RegistryDigest => registries::digest(&context, query.text("image")).await,
@@ -129,17 +129,19 @@ where
 
 async fn list(context: &Arc<Context>, listing: Listing, query: &Query) -> Result<Answer, Problem> {
     let body = match (listing, query.text("service")) {
-        (Listing::Allocations, Some(service)) => context.door.allocations_of(read::service_key(service)?).await?.into(),
-        _ => context.door.list(listing).await?,
+        (Listing::Allocations, Some(service)) => {
+            context.handle.allocations_of(read::service_key(service)?).await?.into()
+        }
+        _ => context.handle.list(listing).await?,
     };
     if listing == Listing::Metrics {
-        return Ok(whole("text/plain; version=0.0.4", body));
+        return Ok(full_answer("text/plain; version=0.0.4", body));
     }
     Ok(document(StatusCode::OK, body))
 }
 
 async fn doctor(context: &Arc<Context>) -> Result<Vec<CheckRow>, Problem> {
-    let Examined { mut checks, dns, zone, cluster, network } = context.door.examine().await?;
+    let LoopChecks { mut checks, dns, zone, cluster, network } = context.handle.examine().await?;
     let (settings, bound) = (&context.settings, context.net.local_addr());
     checks.extend(doctor::check_network(network).await);
     doctor::add_free_space(&mut checks, &settings.data_dir).await;
@@ -156,84 +158,85 @@ async fn doctor(context: &Arc<Context>) -> Result<Vec<CheckRow>, Problem> {
 
 async fn explain(context: &Arc<Context>, query: &Query) -> Result<Answer, Problem> {
     let replica = query.text("replica").ok_or(RequestProblem::MissingReplica { route: "explain" })?;
-    asked(context, Question::Explain(replica.to_owned())).await
+    answer_question(context, Question::Explain(replica.to_owned())).await
 }
 
 async fn resolve_name(context: &Arc<Context>, query: &Query) -> Result<Answer, Problem> {
     let name = query.text("name").ok_or(RequestProblem::MissingName)?;
-    Ok(document(StatusCode::OK, context.door.resolve(name.to_owned()).await?.into()))
+    Ok(document(StatusCode::OK, context.handle.resolve(name.to_owned()).await?.into()))
 }
 
 async fn zone(context: &Arc<Context>) -> Result<Answer, Problem> {
-    let zone = context.door.zone().await?;
+    let zone = context.handle.zone().await?;
     let lines: String = zone.export().iter().map(|record| format!("{record}\n")).collect();
-    Ok(whole("text/dns", lines.into()))
+    Ok(full_answer("text/dns", lines.into()))
 }
 
 async fn what_if(context: &Arc<Context>, body: &[u8]) -> Result<Answer, Problem> {
     let WhatIfBody { changes } = parse(body)?;
-    asked(context, Question::WhatIf(changes)).await
+    answer_question(context, Question::WhatIf(changes)).await
 }
 
-pub(super) async fn asked(context: &Arc<Context>, question: Question) -> Result<Answer, Problem> {
-    Ok(document(StatusCode::OK, context.door.question(question).await?.into()))
+pub(super) async fn answer_question(context: &Arc<Context>, question: Question) -> Result<Answer, Problem> {
+    Ok(document(StatusCode::OK, context.handle.question(question).await?.into()))
 }
 
-async fn scale(context: &Arc<Context>, by: &Asker, body: &[u8]) -> Result<Answer, Problem> {
+async fn scale(context: &Arc<Context>, by: &Requester, body: &[u8]) -> Result<Answer, Problem> {
     let ScaleBody { service, replicas, ack, timeout_ms } = parse(body)?;
-    let service = context.door.service(service).await?;
-    written(context, by, Request::Scale { service, replicas, ack, timeout: within(timeout_ms) }).await
+    let service = context.handle.service(service).await?;
+    answer_write(context, by, Request::Scale { service, replicas, ack, timeout: write_timeout(timeout_ms) }).await
 }
 
-async fn rollout(context: &Arc<Context>, by: &Asker, body: &[u8]) -> Result<Answer, Problem> {
+async fn rollout(context: &Arc<Context>, by: &Requester, body: &[u8]) -> Result<Answer, Problem> {
     let RolloutBody { service, order, ack, timeout_ms } = parse(body)?;
-    let service = context.door.service(service).await?;
+    let service = context.handle.service(service).await?;
     let order = match order {
         RolloutWord::Pause => RolloutOrder::Pause,
         RolloutWord::Resume => RolloutOrder::Resume,
         RolloutWord::Promote => RolloutOrder::Promote,
         RolloutWord::Undo { to: None } => RolloutOrder::Undo { to: None },
         RolloutWord::Undo { to: Some(text) } => {
-            RolloutOrder::Undo { to: Some(context.door.revision(service.clone(), text).await?) }
+            RolloutOrder::Undo { to: Some(context.handle.revision(service.clone(), text).await?) }
         }
     };
-    written(context, by, Request::Rollout { service, order, ack, timeout: within(timeout_ms) }).await
+    answer_write(context, by, Request::Rollout { service, order, ack, timeout: write_timeout(timeout_ms) }).await
 }
 
-async fn remove(context: &Arc<Context>, by: &Asker, body: &[u8]) -> Result<Answer, Problem> {
+async fn remove(context: &Arc<Context>, by: &Requester, body: &[u8]) -> Result<Answer, Problem> {
     let RemoveBody { stack, ack, timeout_ms } = parse(body)?;
-    written(context, by, Request::Remove { stack: stack_name(&stack)?, ack, timeout: within(timeout_ms) }).await
+    answer_write(context, by, Request::Remove { stack: stack_name(&stack)?, ack, timeout: write_timeout(timeout_ms) })
+        .await
 }
 
-async fn resolve(context: &Arc<Context>, by: &Asker, body: &[u8]) -> Result<Answer, Problem> {
+async fn resolve(context: &Arc<Context>, by: &Requester, body: &[u8]) -> Result<Answer, Problem> {
     let ResolveBody { what, keep, ack, timeout_ms } = parse(body)?;
-    let register = context.door.conflict(what).await?;
+    let register = context.handle.conflict(what).await?;
     let keep = u64::from_str_radix(&keep, 16).map_err(|_| RequestProblem::NotAVersion { text: keep.clone() })?;
-    written(context, by, Request::Resolve { register, keep, ack, timeout: within(timeout_ms) }).await
+    answer_write(context, by, Request::Resolve { register, keep, ack, timeout: write_timeout(timeout_ms) }).await
 }
 
-async fn remove_token(context: &Arc<Context>, by: &Asker, id: &str) -> Result<Answer, Problem> {
+async fn remove_token(context: &Arc<Context>, by: &Requester, id: &str) -> Result<Answer, Problem> {
     let id = u64::from_str_radix(id, 16).map_err(|_| RequestProblem::NotAToken { text: id.into() })?;
-    written(context, by, Request::RemoveTokens(vec![TokenId(id)])).await
+    answer_write(context, by, Request::RemoveTokens(vec![TokenId(id)])).await
 }
 
-pub(super) async fn written(context: &Arc<Context>, by: &Asker, request: Request) -> Result<Answer, Problem> {
-    json(StatusCode::OK, &keep(context, by, request).await?)
+pub(super) async fn answer_write(context: &Arc<Context>, by: &Requester, request: Request) -> Result<Answer, Problem> {
+    json(StatusCode::OK, &submit(context, by, request).await?)
 }
 
-/// Makes a write, and tells what is known of it.
-pub(super) async fn keep(context: &Context, by: &Asker, request: Request) -> Result<WrittenBody, Problem> {
-    match context.door.request(by.clone(), request).await? {
+/// Submits a write to the core, and returns its result with the nodes that have stored it.
+pub(super) async fn submit(context: &Context, by: &Requester, request: Request) -> Result<WrittenBody, Problem> {
+    match context.handle.request(by.clone(), request).await? {
         Reply::Written(Written { hlc, durable_on, wanted, warnings, revisions }) => {
             let revisions = revisions.iter().map(|(key, id)| (key.to_string(), id.to_string())).collect();
-            let durable_on = context.door.names(durable_on).await?;
+            let durable_on = context.handle.names(durable_on).await?;
             Ok(WrittenBody { hlc, durable_on, wanted, warnings, revisions })
         }
-        other => Err(fault(&other)),
+        other => Err(unexpected_reply(&other)),
     }
 }
 
-async fn new_token(context: &Arc<Context>, by: &Asker, body: TokenBody) -> Result<Answer, Problem> {
+async fn new_token(context: &Arc<Context>, by: &Requester, body: TokenBody) -> Result<Answer, Problem> {
     let (credentials, me) = (context.net.credentials(), context.me);
     let created = clock::wall();
     let expires = created.plus(Duration::from_secs(body.ttl_s));
@@ -244,7 +247,7 @@ async fn new_token(context: &Arc<Context>, by: &Asker, body: TokenBody) -> Resul
         .map_err(|e| AgentProblem::Internal { error: e.to_string() })?;
     let secret_hash = token.secret_hash();
     let kept = Token { id: token.id, secret_hash, issuer: me, label: body.label, created, expires, uses: body.uses };
-    let written = keep(context, by, Request::CreateToken(kept)).await?;
+    let written = submit(context, by, Request::CreateToken(kept)).await?;
     let text = token.to_text();
     let join = format!("DUNLIN_TOKEN={} dunlin agent --join {}", *text, context.at);
     let id = format!("{:016x}", token.id.0);
@@ -252,27 +255,27 @@ async fn new_token(context: &Arc<Context>, by: &Asker, body: TokenBody) -> Resul
 }
 
 async fn events(context: &Arc<Context>, follow: bool) -> Result<Answer, Problem> {
-    let (kept, coming) = context.door.events().await?;
+    let (stored, receiver) = context.handle.events().await?;
     if !follow {
-        return Ok(document(StatusCode::OK, format!("[{}]", kept.join(",")).into()));
+        return Ok(document(StatusCode::OK, format!("[{}]", stored.join(",")).into()));
     }
-    let place = reader(context)?;
-    let before = stream::iter(kept).map(|line| format!("data: {line}\n\n"));
-    let after = stream::unfold(coming, |mut coming| async {
-        let text = match tokio::time::timeout(HEARTBEAT, coming.recv()).await {
+    let permit = stream_permit(context)?;
+    let before = stream::iter(stored).map(|line| format!("data: {line}\n\n"));
+    let after = stream::unfold(receiver, |mut receiver| async {
+        let text = match tokio::time::timeout(HEARTBEAT, receiver.recv()).await {
             Ok(Ok(line)) => format!("data: {line}\n\n"),
             Ok(Err(RecvError::Lagged(missed))) => format!(": {missed} events missed\n\n"),
             Ok(Err(RecvError::Closed)) => return None,
             Err(_) => ": still here\n\n".to_owned(),
         };
-        Some((text, coming))
+        Some((text, receiver))
     });
-    Ok(endless("text/event-stream", place, before.chain(after).map(|text| Ok(text.into()))))
+    Ok(stream_answer("text/event-stream", permit, before.chain(after).map(|text| Ok(text.into()))))
 }
 
 async fn logs(context: &Arc<Context>, query: &Query) -> Result<Answer, Problem> {
     let tail = query.number("tail")?.map(|n| usize::try_from(n).unwrap_or(usize::MAX));
-    let part = Part { follow: query.flag("follow")?, tail };
+    let part = OutputRange { follow: query.flag("follow")?, tail };
     let of = match (query.text("allocation").map(AllocId::parse), query.text("replica")) {
         (Some(Some(id)), _) => OutputOf::Allocation(id),
         (Some(None), _) => return Err(RequestProblem::NotAnAllocation.into()),
@@ -281,25 +284,25 @@ async fn logs(context: &Arc<Context>, query: &Query) -> Result<Answer, Problem> 
             return Err(RequestProblem::MissingReplica { route: "logs" }.into());
         }
     };
-    let place = reader(context)?;
-    let at = context.door.locate(of).await?;
+    let permit = stream_permit(context)?;
+    let at = context.handle.locate(of).await?;
     match relay::logs(context.me, &context.net, &context.drivers, at, part).await {
-        Ok(output) => Ok(endless("application/octet-stream", place, output)),
-        Err(problem) => Err(by_name(context, at.node, problem).await),
+        Ok(output) => Ok(stream_answer("application/octet-stream", permit, output)),
+        Err(problem) => Err(with_node_name(context, at.node, problem).await),
     }
 }
 
-/// A problem with another node, under that one's name: the network knows nodes by their ids alone.
-pub(super) async fn by_name(context: &Context, node: NodeId, problem: Problem) -> Problem {
-    let name = context.door.names(vec![node]).await.map_or_else(|_| node.to_string(), |names| names.concat());
+/// Replaces a node's id by its name in a relay error. The network layer knows nodes only by id.
+pub(super) async fn with_node_name(context: &Context, node: NodeId, problem: Problem) -> Problem {
+    let name = context.handle.names(vec![node]).await.map_or_else(|_| node.to_string(), |names| names.concat());
     AgentProblem::RelayFailed { error: problem.to_string().replace(&node.to_string(), &name) }.into()
 }
 
 async fn round_trips(context: &Arc<Context>) -> Result<Answer, Problem> {
     let found = relay::round_trips(context.me, &context.net).await;
-    // Whoever was measured was asked as well.
+    // Every measured peer was queried too, so these ids cover all names.
     let ids: Vec<NodeId> = found.iter().map(|(node, _)| *node).collect();
-    let names: BTreeMap<NodeId, String> = ids.iter().copied().zip(context.door.names(ids.clone()).await?).collect();
+    let names: BTreeMap<NodeId, String> = ids.iter().copied().zip(context.handle.names(ids.clone()).await?).collect();
     let name = |node: &NodeId| names.get(node).cloned().unwrap_or_else(|| node.to_string());
     let row = |(node, trips): &(NodeId, Result<Trips, Problem>)| RoundTripsRow {
         node: name(node),
@@ -309,21 +312,22 @@ async fn round_trips(context: &Arc<Context>) -> Result<Answer, Problem> {
     json(StatusCode::OK, &found.iter().map(row).collect::<Vec<_>>())
 }
 
-/// A place for an answer without a known end.
-pub(super) fn reader(context: &Context) -> Result<OwnedSemaphorePermit, Problem> {
+/// Acquires a permit for a streaming response.
+pub(super) fn stream_permit(context: &Context) -> Result<OwnedSemaphorePermit, Problem> {
     Arc::clone(&context.readers)
         .try_acquire_owned()
         .map_err(|_| AgentProblem::TooManyStreams { limit: MAX_READERS }.into())
 }
 
-/// An answer that goes on until either side ends it. It is the last one on its connection, which has no other place any more.
-pub(super) fn endless(
+/// Builds a response that streams until either side closes it. The connection then closes, because it has given up its
+/// client permit.
+pub(super) fn stream_answer(
     kind: &'static str,
-    place: OwnedSemaphorePermit,
+    permit: OwnedSemaphorePermit,
     pieces: impl Stream<Item = io::Result<Bytes>> + Send + 'static,
 ) -> Answer {
     let frames = pieces.map(move |piece| {
-        let _held = &place;
+        let _held = &permit;
         piece.map(Frame::data)
     });
     let mut answer = streaming(kind, StreamBody::new(frames));
@@ -388,7 +392,7 @@ where
     B::Data: Send,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
-    let read = tokio::time::timeout(BODY, Limited::new(body, MAX_BODY).collect()).await;
+    let read = tokio::time::timeout(BODY_TIMEOUT, Limited::new(body, MAX_BODY).collect()).await;
     let read = read.map_err(|_| RequestProblem::BodyTimedOut)?;
     let collected = read.map_err(|e| RequestProblem::UnreadableBody { error: e.to_string(), limit: MAX_BODY })?;
     Ok(collected.to_bytes().to_vec())
@@ -403,19 +407,20 @@ fn stack_name(text: &str) -> Result<StackName, Problem> {
         .map_err(|e| RequestProblem::InvalidStackName { name: text.into(), error: e.to_string() }.into())
 }
 
-/// The name of a stack that gets something to run. One that has to go may be called what DNS cannot answer for.
-pub(super) fn new_stack(text: &str) -> Result<StackName, Problem> {
+/// Parses the name of a stack that is being deployed, and refuses names that DNS cannot serve. A stack that is being
+/// removed may have such a name.
+pub(super) fn deployable_stack(text: &str) -> Result<StackName, Problem> {
     let name = stack_name(text)?;
     let refused = |why| RequestProblem::ReservedStackName { name: text.into(), why }.into();
-    unanswered_stack(text).map_or(Ok(name), |why| Err(refused(why)))
+    stack_name_error(text).map_or(Ok(name), |why| Err(refused(why)))
 }
 
-pub(super) fn within(timeout_ms: u64) -> Duration {
+pub(super) fn write_timeout(timeout_ms: u64) -> Duration {
     Duration::from_millis(timeout_ms).min(MAX_WAIT)
 }
 
-fn fault(reply: &Reply) -> Problem {
-    tracing::error!(?reply, "the core answered something else than what was asked");
+fn unexpected_reply(reply: &Reply) -> Problem {
+    tracing::error!(?reply, "the core sent an unexpected reply");
     AgentProblem::UnexpectedReply.into()
 }
 
@@ -425,12 +430,12 @@ pub(super) fn json<T: Serialize>(status: StatusCode, value: &T) -> Result<Answer
 }
 
 pub(super) fn document(status: StatusCode, body: Bytes) -> Answer {
-    let mut answer = whole("application/json", body);
+    let mut answer = full_answer("application/json", body);
     *answer.status_mut() = status;
     answer
 }
 
-fn whole(kind: &'static str, body: Bytes) -> Answer {
+fn full_answer(kind: &'static str, body: Bytes) -> Answer {
     streaming(kind, Full::new(body).map_err(|never| match never {}))
 }
 
@@ -458,10 +463,10 @@ mod tests {
     }
 
     #[test]
-    fn a_stack_without_names_goes_and_does_not_come() {
+    fn stack_name_that_dns_cannot_serve_can_be_removed_but_not_deployed() {
         for text in ["example.com", "Node", "17", "Shop"] {
-            assert!(stack_name(text).is_ok() && new_stack(text).is_err(), "{text}");
+            assert!(stack_name(text).is_ok() && deployable_stack(text).is_err(), "{text}");
         }
-        assert!(new_stack("my_shop-2").is_ok() && new_stack("a b").is_err());
+        assert!(deployable_stack("my_shop-2").is_ok() && deployable_stack("a b").is_err());
     }
 }

@@ -1,8 +1,9 @@
-//! What `dunlin exec` and a command inside a replica say to each other, on an agent's socket and between agents alike.
+//! The protocol between `dunlin exec` and a command in a replica. The API socket and the relay between agents both use
+//! it.
 //!
-//! A client's part begins with a line of JSON, [`ExecBody`]. All else, both ways, is frames: a byte for the kind, four
-//! for the length of the rest, the highest first, and the rest. The last one is [`Frame::Ended`]. A client that closes
-//! before it ends the command.
+//! The client starts with one line of JSON, [`ExecBody`]. After that, both sides send frames: one byte for the kind,
+//! four bytes for the payload length (big endian), then the payload. The last frame is [`Frame::Ended`]. If the client
+//! disconnects before that, the command is stopped.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,28 +13,28 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
-/// What follows a frame's kind and length; nobody puts so much into one.
+/// Maximum size of a frame's payload. No sender comes close to it.
 const MAX_FRAME: usize = 256 * 1024;
-/// Kind and length.
+/// Size of a frame's header: kind and length.
 const HEAD: usize = 5;
 
-/// `POST /v1/exec`, the first line: a command inside a replica.
+/// The first line of `POST /v1/exec`: a command to run inside a replica.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ExecBody {
-    /// The id of an allocation that runs, as `GET /v1/allocations` tells it.
+    /// The id of a running allocation, as listed by `GET /v1/allocations`.
     pub allocation: String,
     /// Program and arguments.
     pub command: Vec<String>,
-    /// Variables beside those that the replica has.
+    /// Environment variables to add to those of the replica.
     #[serde(default)]
     pub environment: BTreeMap<String, String>,
-    /// As whom it runs, as `USER[:GROUP]`; none: as the replica does.
+    /// The user to run as, `USER[:GROUP]`. Defaults to the replica's user.
     #[serde(default)]
     pub user: Option<String>,
-    /// Where it runs; none: where the replica does.
+    /// The working directory. Defaults to the replica's working directory.
     #[serde(default)]
     pub working_dir: Option<String>,
-    /// How large the terminal is that it gets; none: it gets none.
+    /// The size of the command's terminal. Without it, the command gets no terminal.
     #[serde(default)]
     pub terminal: Option<Size>,
 }
@@ -49,36 +50,36 @@ impl fmt::Debug for ExecBody {
 /// The size of a terminal, in characters.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Size {
-    /// How wide.
+    /// The width.
     pub columns: u16,
-    /// How high.
+    /// The height.
     pub rows: u16,
 }
 
-/// One word of either side.
+/// One message from either side.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Frame {
-    /// Nothing. Whoever has gone is found out by that.
+    /// A heartbeat. Sending it detects a peer that has disconnected.
     Alive,
-    /// From the client: what the command reads. An empty one: there is no more.
+    /// From the client: the command's standard input. An empty frame means end of input.
     Input(Vec<u8>),
-    /// From the client: its terminal has this size now.
+    /// From the client: the new size of its terminal.
     Size(Size),
-    /// What the command says.
+    /// The command's standard output.
     Output(Vec<u8>),
-    /// What it says on standard error, if it has no terminal.
+    /// The command's standard error, if it has no terminal.
     Errors(Vec<u8>),
-    /// The end.
+    /// The command has exited.
     Ended {
-        /// The exit code; 128 and the signal's number where a signal ended it.
+        /// The exit code, or 128 plus the signal number if a signal killed the command.
         code: u8,
-        /// What its exit code does not say, in words; empty if that is nothing.
+        /// An explanation beyond the exit code; may be empty.
         why: String,
     },
 }
 
 impl Frame {
-    /// As it is sent.
+    /// Encodes the frame for sending.
     #[must_use]
     pub fn into_bytes(self) -> Vec<u8> {
         let (kind, rest) = match self {
@@ -102,38 +103,38 @@ impl Frame {
             (3, _) => Self::Output(rest),
             (4, _) => Self::Errors(rest),
             (5, &[code, ref why @ ..]) => Self::Ended { code, why: String::from_utf8_lossy(why).into_owned() },
-            // What a later version adds means nothing to this one.
+            // Ignore frames that a later version adds.
             _ => Self::Alive,
         }
     }
 
-    /// Reads the next one.
+    /// Reads the next frame.
     ///
     /// # Errors
-    /// The other side is gone, or says something else.
+    /// The other side has disconnected, or sent an invalid frame.
     pub fn read(from: &mut impl Read) -> io::Result<Self> {
         let mut head = [0; HEAD];
         from.read_exact(&mut head)?;
-        let (kind, mut rest) = room(head)?;
+        let (kind, mut rest) = parse_header(head)?;
         from.read_exact(&mut rest)?;
         Ok(Self::of(kind, rest))
     }
 
-    /// The same where others go on meanwhile. Not to be dropped half-way.
+    /// Reads the next frame asynchronously. Not cancellation safe.
     pub(crate) async fn receive(from: &mut (impl AsyncRead + Unpin)) -> io::Result<Self> {
         let mut head = [0; HEAD];
         from.read_exact(&mut head).await?;
-        let (kind, mut rest) = room(head)?;
+        let (kind, mut rest) = parse_header(head)?;
         from.read_exact(&mut rest).await?;
         Ok(Self::of(kind, rest))
     }
 }
 
-/// A frame's kind, and room for its rest.
-fn room([kind, length @ ..]: [u8; HEAD]) -> io::Result<(u8, Vec<u8>)> {
+/// Returns a frame's kind and a buffer for its payload.
+fn parse_header([kind, length @ ..]: [u8; HEAD]) -> io::Result<(u8, Vec<u8>)> {
     match usize::try_from(u32::from_be_bytes(length)) {
         Ok(length @ 0..=MAX_FRAME) => Ok((kind, vec![0; length])),
-        Ok(_) | Err(_) => Err(io::Error::new(io::ErrorKind::InvalidData, "a frame that is too long")),
+        Ok(_) | Err(_) => Err(io::Error::new(io::ErrorKind::InvalidData, "the frame is too long")),
     }
 }
 
@@ -159,7 +160,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_unknown_means_nothing_and_what_is_endless_is_refused() {
+    async fn unknown_frames_are_ignored_and_oversized_or_truncated_ones_refused() {
         for unknown in [&b"\x09\0\0\0\x01x"[..], b"\x02\0\0\0\x01x", b"\x05\0\0\0\0"] {
             assert_eq!(Frame::receive(&mut &*unknown).await.unwrap(), Frame::Alive, "{unknown:?}");
         }
@@ -169,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn arguments_and_variables_are_not_shown() {
+    fn debug_output_hides_arguments_and_environment() {
         let text = r#"{"allocation":"0f","command":["psql","--password=one"],"environment":{"KEY":"two"}}"#;
         let body: ExecBody = serde_json::from_str(text).unwrap();
         let shown = format!("{body:?}");

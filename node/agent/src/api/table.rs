@@ -1,11 +1,11 @@
-//! Every route of the API, once: requests are dispatched by this table, and the OpenAPI document is made of it, so that the
-//! two cannot drift apart. [`openapi`](super::openapi) has the types of each route's body and answer.
+//! The table of all API routes. It drives both request dispatch and the OpenAPI document, so the two cannot drift
+//! apart. [`openapi`](super::openapi) has the body and response types of each route.
 
 use hyper::Method;
 
 use super::call::Listing;
 
-/// What answers a request.
+/// The handler of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Route {
     List(Listing),
@@ -57,14 +57,14 @@ pub(super) enum ImageRoute {
     Endpoint,
 }
 
-/// Where Prometheus looks; all else is under `/v1`.
+/// The path that Prometheus scrapes. All other routes are under `/v1`.
 pub(super) const METRICS: &str = "/metrics";
-/// What the rest of a path stands for in the table.
+/// The placeholder for the last segment of a path.
 pub(super) const ID: &str = "{id}";
-/// The write for which an answer waits: every read of what the flock holds takes it.
+/// The query parameter that makes a read wait for a given write. Every read of cluster state accepts it.
 const AT_LEAST: (&str, &str, bool) = ("at_least", "integer", false);
 
-/// Method, path, answer.
+/// Method, path and handler of each route.
 pub(super) const ROUTES: &[(Method, &str, Route)] = &[
     (Method::GET, METRICS, Route::List(Listing::Metrics)),
     (Method::GET, "/v1/allocations", Route::List(Listing::Allocations)),
@@ -79,7 +79,7 @@ pub(super) const ROUTES: &[(Method, &str, Route)] = &[
     (Method::GET, "/v1/events", Route::Events),
     (Method::POST, "/v1/exec", Route::Exec),
     (Method::GET, "/v1/explain", Route::Explain),
-    (Method::GET, "/v1/flock", Route::List(Listing::Flock)),
+    (Method::GET, "/v1/flock", Route::List(Listing::Cluster)),
     (Method::GET, "/v1/images", Route::Image(ImageRoute::List)),
     (Method::POST, "/v1/images", Route::Image(ImageRoute::Push)),
     (Method::POST, "/v1/images/check", Route::Image(ImageRoute::Check)),
@@ -121,7 +121,7 @@ pub(super) const ROUTES: &[(Method, &str, Route)] = &[
     (Method::POST, "/v1/whatif", Route::WhatIf),
 ];
 
-/// The routes at a path, each with its method and the text that stands for `{id}`.
+/// The routes at a path, each with its method and the value of `{id}`.
 fn routes_at(path: &str) -> impl Iterator<Item = (&'static Method, Route, &str)> {
     let path = path.trim_end_matches('/');
     ROUTES.iter().filter_map(move |(method, pattern, route)| {
@@ -139,82 +139,82 @@ impl ImageRoute {
             Self::List => "Images in the stores of the live nodes",
             Self::Push => "Finish the push of an image, and have a second node copy it",
             Self::Check => "Whether a deploy should push a local image; nothing changes",
-            Self::Endpoint => "Open the store's registry API, and tell its address and password",
+            Self::Endpoint => "Open the store's registry API, and return its address and password",
             Self::Upload => "Upload a layer as gzip; the id is its diff id",
-            Self::Prepare => "Begin a push: which parts of an image this node's store lacks",
+            Self::Prepare => "Start a push: which parts of an image this node's store lacks",
             Self::Remove => "Remove the images of a name that no revision needs",
-            Self::Transfers => "Replicas that wait for a stored image, and how far it is",
+            Self::Transfers => "Replicas that wait for a stored image, with the progress of each transfer",
         }
     }
 }
 
 impl Route {
-    /// The route of a request, and what stands for `{id}` in its path.
+    /// The route of a request, and the value of `{id}` in its path.
     pub(super) fn of<'a>(method: &Method, path: &'a str) -> Option<(Self, &'a str)> {
         routes_at(path).find(|(verb, ..)| *verb == method).map(|(_, route, id)| (route, id))
     }
 
-    /// The methods that a path takes; none if the path is unknown.
+    /// The methods that a path accepts; empty if the path is unknown.
     pub(super) fn methods_at(path: &str) -> Vec<&'static str> {
         routes_at(path).map(|(method, ..)| method.as_str()).collect()
     }
 
     pub(super) const fn about(self) -> &'static str {
         match self {
-            Self::List(Listing::Nodes) => "Nodes, their state and their room",
-            Self::List(Listing::Services) => "Services in force",
+            Self::List(Listing::Nodes) => "Nodes, with their state and free resources",
+            Self::List(Listing::Services) => "Services and their current revisions",
             Self::List(Listing::Allocations) => "Allocations, and replicas that wait for one",
-            Self::List(Listing::PastAllocations) => "Allocations that this node saw end, the newest first",
+            Self::List(Listing::PastAllocations) => "Ended allocations that this node has seen, newest first",
             Self::List(Listing::Stacks) => "Stacks",
-            Self::List(Listing::Status) => "How the node that answers sees itself and the flock",
+            Self::List(Listing::Status) => "The status of this node, and its view of the cluster",
             Self::List(Listing::Tokens) => "Join tokens, without their secrets",
             Self::List(Listing::Conflicts) => "Concurrent writes that differ",
-            Self::List(Listing::Rollouts) => "How far services are on the way to their revisions, and which are kept",
-            Self::List(Listing::Flock) => {
-                "Nodes and services as a simulator takes them, without programs and environments"
+            Self::List(Listing::Rollouts) => "The rollout progress and the stored revisions of each service",
+            Self::List(Listing::Cluster) => {
+                "Nodes and services as input for the simulator, without programs and environments"
             }
             Self::List(Listing::Volumes) => "Volumes and folders that have a home, and which node has the data of each",
             Self::List(Listing::Network) => "The service network: its pools, hosts and Compose networks",
             Self::SetNetworkPool => "Move the service network to another address range",
-            Self::List(Listing::Metrics) => "Figures for Prometheus, as text",
+            Self::List(Listing::Metrics) => "Metrics in the Prometheus text format",
             Self::Image(route) => route.about(),
             Self::Registries => "Logins at image registries, without their passwords",
             Self::RegistryLogin => "Check a login at an image registry, and give it to all nodes",
             Self::RegistryLogout => "Remove the login at a registry; the id is its host",
             Self::RegistryDigest => "The digest of an image in its registry",
-            Self::Doctor => "What goes wrong here, with verdicts and remedies",
-            Self::ResolveName => "What stands at a DNS name, and which allocations are left out of it and why",
-            Self::Zone => "All names as a zone file",
-            Self::Events => "What happened, as the node saw it; with follow=true as server-sent events",
+            Self::Doctor => "Checks of this node, with verdicts and remedies",
+            Self::ResolveName => "The records at a DNS name, and which allocations are excluded and why",
+            Self::Zone => "All DNS records as a zone file",
+            Self::Events => "This node's recent events; follow=true streams them as server-sent events",
             Self::Logs => "Output of a replica wherever it runs, or of a current or past allocation",
-            Self::Exec => "Run a command inside an allocation; behind the body's first line all is frames, both ways",
-            Self::RoundTrips => "What every agent has measured to those with which it has links",
+            Self::Exec => "Run a command inside an allocation; after the body's first line, both sides send frames",
+            Self::RoundTrips => "Round-trip times from every agent to its linked peers",
             Self::OpenApi => "This document",
             Self::Explain => "Why a replica is where it is, and why not elsewhere",
             Self::Plan => "What a deploy would do; nothing changes",
-            Self::WhatIf => "What would move if nodes went, came or were labelled otherwise; nothing changes",
-            Self::Deploy => "Run a stack; services that it had and the body does not name are removed",
-            Self::Add => "Run one service beside what its stack has already",
-            Self::Drop => "Stop one service of a stack and forget it",
+            Self::WhatIf => "What would move if nodes left, joined or were relabelled; nothing changes",
+            Self::Deploy => "Deploy a stack, and remove its services that the body does not name",
+            Self::Add => "Add one service to a stack",
+            Self::Drop => "Stop and remove one service of a stack",
             Self::Scale => "Change how many replicas a service has",
-            Self::Restart => "Start all replicas of services anew, by the rules of their rollouts",
+            Self::Restart => "Restart all replicas of services, following their rollout policies",
             Self::Rollout => "Pause, resume, promote or undo a rollout",
-            Self::Remove => "Stop a stack and forget it",
-            Self::Resolve => "Settle a conflict: one version stays",
-            Self::OrderNode => "Drain or cordon a node, give it labels or taints, or take that back",
-            Self::RemoveNode => "Remove a node for good",
-            Self::NewVoters => "Name new voters, where most of the old ones are lost for good",
-            Self::RotateAuthority => "Replace the authority: all nodes move to a new one",
-            Self::NewToken => "Make a join token; the answer is the only time that it is shown",
-            Self::RemoveToken => "Make a join token worthless",
+            Self::Remove => "Stop and remove a stack",
+            Self::Resolve => "Resolve a conflict by keeping one version",
+            Self::OrderNode => "Drain or cordon a node, set its labels or taints, or undo one of these",
+            Self::RemoveNode => "Remove a node permanently",
+            Self::NewVoters => "Appoint new voters after a majority of the old ones is permanently lost",
+            Self::RotateAuthority => "Rotate the certificate authority on all nodes",
+            Self::NewToken => "Create a join token; only this response shows it",
+            Self::RemoveToken => "Revoke a join token",
             Self::RemoveVolume => {
-                "Remove a volume that nobody mounts; with forget=true, and of a folder, the data stays"
+                "Remove an unused volume; the data stays with forget=true, and always for a host folder"
             }
-            Self::HouseVolume => "Say which node has the data of a volume, or of a folder (its path percent-encoded)",
+            Self::HouseVolume => "Set the node that has the data of a volume, or of a folder (percent-encode its path)",
         }
     }
 
-    /// Parameters of the query: name, type, whether it must be given.
+    /// The query parameters of a route: name, type, and whether it is required.
     pub(super) const fn query(self) -> &'static [(&'static str, &'static str, bool)] {
         match self {
             Self::List(Listing::Metrics) | Self::OpenApi | Self::RoundTrips => &[],
@@ -261,7 +261,7 @@ mod tests {
     use crate::api::openapi::document;
 
     #[test]
-    fn a_request_finds_its_route_by_method_and_path() {
+    fn route_is_found_by_method_and_path() {
         assert_eq!(Route::of(&Method::GET, "/v1/nodes/"), Some((Route::List(Listing::Nodes), "")));
         assert_eq!(Route::of(&Method::POST, "/v1/conflicts"), Some((Route::Resolve, "")));
         assert_eq!(Route::of(&Method::DELETE, "/v1/tokens/00ff"), Some((Route::RemoveToken, "00ff")));
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn the_document_has_every_route_with_its_parameters() {
+    fn openapi_document_has_every_route_with_its_parameters() {
         let document = document();
         for (method, path, route) in ROUTES {
             let operation = &document["paths"][path][method.as_str().to_lowercase()];
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn every_read_of_what_the_flock_holds_can_wait_for_a_write() {
+    fn every_read_of_cluster_state_accepts_at_least() {
         let others = [Route::List(Listing::Metrics), Route::OpenApi, Route::RoundTrips];
         for (method, path, route) in ROUTES {
             let is_read = method == Method::GET || matches!(route, Route::Plan | Route::WhatIf);

@@ -1,8 +1,9 @@
-//! What operators do about trust: removing a node for good, changing the authority.
+//! Removes nodes permanently and rotates the certificate authority (CA).
 //!
-//! The order matters where a node is compromised: it is out before anything new is made that it must not see.
+//! For a compromised node the order matters: the node is removed before any new secret is created.
 //!
-//! What has begun is done to its end, also if whoever asked hangs up: half of it leaves in force what may be stolen.
+//! An operation runs to completion even if the client disconnects. Stopping halfway would leave credentials valid that
+//! may have been stolen.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,46 +11,50 @@ use std::time::Duration;
 use dunlin_core::contract::{AgentProblem, NodeProblem, Problem, ProblemKind, Request};
 use dunlin_core::query::trust::AdmittedRow;
 use dunlin_core::text::token_text;
-use dunlin_gossip::model::{Asker, TokenId};
+use dunlin_gossip::model::{Requester, TokenId};
 use hyper::StatusCode;
 use tokio::time::{Instant, sleep};
 
 use super::Context;
-use super::call::{MeantNode, Rotated};
-use super::routes::{Answer, json, keep, within};
+use super::call::{ResolvedNode, StartedRotation};
+use super::routes::{Answer, json, submit, write_timeout};
 use super::types::{Admitted, Aftermath, RemoveNodeBody, RemovedNode, Rotation, WrittenBody};
 
-/// For so long a write that came too fast is tried again, since half of the work is done by then: after the largest
-/// deploy the next write is taken within a minute.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// Between two tries.
-const AGAIN: Duration = Duration::from_secs(1);
+/// How long a rate-limited write is retried, because half of the work is already done. Even after the largest deploy,
+/// the next write is accepted within a minute.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
+/// Pause between two retries.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// Does it whether or not anybody waits for the answer.
-async fn to_its_end(work: impl Future<Output = Result<Answer, Problem>> + Send + 'static) -> Result<Answer, Problem> {
+/// Runs `work` on its own task, so that it completes even if the client disconnects.
+async fn run_detached(work: impl Future<Output = Result<Answer, Problem>> + Send + 'static) -> Result<Answer, Problem> {
     tokio::spawn(work).await.unwrap_or_else(|ended| Err(AgentProblem::Interrupted { error: ended.to_string() }.into()))
 }
 
 /// Removes a node.
-pub(super) async fn remove_node(context: &Arc<Context>, by: &Asker, body: RemoveNodeBody) -> Result<Answer, Problem> {
+pub(super) async fn remove_node(
+    context: &Arc<Context>,
+    by: &Requester,
+    body: RemoveNodeBody,
+) -> Result<Answer, Problem> {
     let (context, by) = (Arc::clone(context), by.clone());
-    to_its_end(async move { remove(&context, &by, body).await }).await
+    run_detached(async move { remove(&context, &by, body).await }).await
 }
 
-async fn remove(context: &Context, by: &Asker, body: RemoveNodeBody) -> Result<Answer, Problem> {
+async fn remove(context: &Context, by: &Requester, body: RemoveNodeBody) -> Result<Answer, Problem> {
     let RemoveNodeBody { node, compromised, ack, timeout_ms } = body;
-    let meant = context.door.node_to_remove(node).await?;
-    let (id, name) = (meant.known.node, meant.known.name.clone());
+    let target = context.handle.node_to_remove(node).await?;
+    let (id, name) = (target.known.node, target.known.name.clone());
     if id == context.me {
         return Err(NodeProblem::IsTheAskedNode { name }.into());
     }
-    if meant.known.removed && !compromised {
+    if target.known.removed && !compromised {
         return Err(NodeProblem::AlreadyRemoved { name, node: id }.into());
     }
-    let request = Request::RemoveNode { node: id, ack, timeout: within(timeout_ms) };
-    let mut written = keep(context, by, request).await?;
+    let request = Request::RemoveNode { node: id, ack, timeout: write_timeout(timeout_ms) };
+    let mut written = submit(context, by, request).await?;
     let compromised = if compromised {
-        let (aftermath, revoked) = aftermath(context, by, meant).await?;
+        let (aftermath, revoked) = contain_compromise(context, by, target).await?;
         written = revoked.into_iter().fold(written, WrittenBody::and);
         Some(aftermath)
     } else {
@@ -58,46 +63,47 @@ async fn remove(context: &Context, by: &Asker, body: RemoveNodeBody) -> Result<A
     json(StatusCode::OK, &RemovedNode { id: id.to_string(), name, written, compromised })
 }
 
-async fn aftermath(
+async fn contain_compromise(
     context: &Context,
-    by: &Asker,
-    meant: MeantNode,
+    by: &Requester,
+    target: ResolvedNode,
 ) -> Result<(Aftermath, Option<WrittenBody>), Problem> {
-    // Its own first: with them somebody else could come in while the authority changes.
-    let (mut tokens_revoked, written) = revoke(context, by, meant.tokens).await?;
+    // Revoke the node's own tokens first: an attacker could join with them during the rotation.
+    let (mut tokens_revoked, written) = revoke(context, by, target.tokens).await?;
     let authority = new_authority(context, by).await?;
     tokens_revoked.extend(authority.tokens_revoked.iter().cloned());
     let written = written.into_iter().chain(authority.written.clone()).reduce(WrittenBody::and);
-    let admitted = meant.admitted.into_iter().map(admitted).collect();
+    let admitted = target.admitted.into_iter().map(admitted).collect();
     Ok((Aftermath { admitted, tokens_revoked, authority }, written))
 }
 
-/// Makes a new authority.
-pub(super) async fn rotate(context: &Arc<Context>, by: &Asker) -> Result<Answer, Problem> {
+/// Rotates the CA.
+pub(super) async fn rotate(context: &Arc<Context>, by: &Requester) -> Result<Answer, Problem> {
     let (context, by) = (Arc::clone(context), by.clone());
-    to_its_end(async move { json(StatusCode::OK, &new_authority(&context, &by).await?) }).await
+    run_detached(async move { json(StatusCode::OK, &new_authority(&context, &by).await?) }).await
 }
 
-/// Tokens name the authority by which a newcomer knows the cluster, so that those of the old one are good for nothing.
-async fn new_authority(context: &Context, by: &Asker) -> Result<Rotation, Problem> {
-    let Rotated { from, to, tokens } = context.door.rotate().await?;
+/// Creates a new CA and revokes all join tokens. A token names the CA that a joining node trusts, so tokens of the old
+/// CA are useless.
+async fn new_authority(context: &Context, by: &Requester) -> Result<Rotation, Problem> {
+    let StartedRotation { from, to, tokens } = context.handle.rotate().await?;
     let (tokens_revoked, written) = revoke(context, by, tokens).await?;
     Ok(Rotation { from, to, tokens_revoked, written })
 }
 
-/// Makes tokens worthless: which they were, and what is known of the write.
+/// Revokes tokens. Returns their ids and the result of the write.
 async fn revoke(
     context: &Context,
-    by: &Asker,
+    by: &Requester,
     tokens: Vec<TokenId>,
 ) -> Result<(Vec<String>, Option<WrittenBody>), Problem> {
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + RETRY_TIMEOUT;
     loop {
-        match keep(context, by, Request::RemoveTokens(tokens.clone())).await {
+        match submit(context, by, Request::RemoveTokens(tokens.clone())).await {
             Ok(written) => return Ok((tokens.into_iter().map(token_text).collect(), Some(written))),
-            // There was none, or somebody else was faster.
+            // There were no tokens, or another request has already revoked them.
             Err(problem) if problem.kind() == ProblemKind::NotFound => return Ok((Vec::new(), None)),
-            Err(problem) if problem.kind() == ProblemKind::TooMany && Instant::now() < end => sleep(AGAIN).await,
+            Err(problem) if problem.kind() == ProblemKind::TooMany && Instant::now() < end => sleep(RETRY_PAUSE).await,
             Err(problem) => return Err(problem),
         }
     }

@@ -1,7 +1,6 @@
-//! The documents of the API that are not rows of `dunlin_core::query`: bodies of writes, results, errors.
+//! The API's request bodies, results and errors. The rows of listings are in `dunlin_core::query`.
 //!
-//! The CLI uses these same types, so the two cannot drift apart. The routes are in the table from which
-//! `GET /v1/openapi.json` is made.
+//! The CLI uses the same types, so the two cannot drift apart. `GET /v1/openapi.json` lists the routes.
 
 mod event;
 pub mod image;
@@ -20,77 +19,77 @@ use serde::{Deserialize, Serialize};
 
 pub use event::EventRow;
 
-pub use crate::status::snapshot::PeerSight;
+pub use crate::status::snapshot::PeerSnapshot;
 
 /// `POST /v1/deploy` and `POST /v1/plan`. A plan writes nothing, so `waves`, `ack` and `timeout_ms` do not affect it.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct DeployBody {
     /// The stack's name.
     pub stack: String,
-    /// Everything in it.
+    /// All services of the stack.
     #[schemars(with = "BTreeMap<String, ModelObject>")]
     pub services: BTreeMap<ServiceName, Service>,
-    /// The state of each mounted path on the deploying host. Without an entry a path is mounted as it stands.
+    /// The state of each mounted path on the deploying host. A path without an entry is mounted unchanged.
     #[serde(default)]
     #[schemars(with = "BTreeMap<String, ModelObject>")]
     pub paths: BTreeMap<String, LocalPath>,
-    /// Whether some nodes act on it before the others; none: all at once.
+    /// The waves in which nodes act on the deploy. Without it, all nodes act at once.
     #[serde(default)]
     #[schemars(with = "Option<ModelObject>")]
     pub waves: Option<Waves>,
-    /// How each goes over to a new revision, where that was said.
+    /// The rollout policy of each service that has one.
     #[serde(default)]
     #[schemars(with = "BTreeMap<String, ModelObject>")]
     pub policies: BTreeMap<ServiceName, RolloutPolicy>,
-    /// When the registry is asked for each one's image, where that was said; otherwise at every deploy.
+    /// The pull policy of each service that has one. By default, every deploy queries the registry.
     #[serde(default)]
     #[schemars(with = "BTreeMap<String, PullPolicy>")]
     pub pulls: BTreeMap<ServiceName, PullPolicy>,
-    /// How it treats the stack that it replaces.
+    /// How the deploy treats the existing stack.
     #[serde(default)]
     pub options: DeployOptions,
-    /// When to answer.
+    /// Which nodes must store the write before the agent replies.
     #[serde(default)]
     pub ack: Ack,
-    /// After how many milliseconds to answer with what is known.
+    /// The time in milliseconds after which the agent replies with the confirmations that it has.
     #[serde(default = "default_timeout_ms")]
     pub timeout_ms: u64,
 }
 
-/// `POST /v1/whatif`: what changes of the flock would do.
+/// `POST /v1/whatif`: predicts the effect of changes to the cluster.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct WhatIfBody {
-    /// Changes, taken together.
+    /// The changes, applied together.
     pub changes: Vec<Change>,
 }
 
-/// `POST /v1/services`: one service beside what its stack has already.
+/// `POST /v1/services`: adds one service to a stack.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct AddBody {
     /// The stack's name.
     pub stack: String,
     /// The service's name.
     pub name: String,
-    /// What it is.
+    /// The service's specification.
     #[schemars(with = "ModelObject")]
     pub specification: Service,
-    /// When to answer.
+    /// Which nodes must store the write before the agent replies.
     #[serde(default)]
     pub ack: Ack,
-    /// After how many milliseconds to answer with what is known.
+    /// The time in milliseconds after which the agent replies with the confirmations that it has.
     #[serde(default = "default_timeout_ms")]
     pub timeout_ms: u64,
 }
 
-/// `POST /v1/services/remove`: one service of a stack.
+/// `POST /v1/services/remove`: removes one service from a stack.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct DropBody {
     /// `stack/service`, or `service` where that is unambiguous.
     pub service: String,
-    /// When to answer.
+    /// Which nodes must store the write before the agent replies.
     #[serde(default)]
     pub ack: Ack,
-    /// After how many milliseconds to answer with what is known.
+    /// The time in milliseconds after which the agent replies with the confirmations that it has.
     #[serde(default = "default_timeout_ms")]
     pub timeout_ms: u64,
 }
@@ -100,25 +99,25 @@ pub struct DropBody {
 pub struct ScaleBody {
     /// `stack/service`, or `service` where that is unambiguous.
     pub service: String,
-    /// How many.
+    /// The new number of replicas.
     pub replicas: u32,
-    /// When to answer.
+    /// Which nodes must store the write before the agent replies.
     #[serde(default)]
     pub ack: Ack,
-    /// After how many milliseconds to answer with what is known.
+    /// The time in milliseconds after which the agent replies with the confirmations that it has.
     #[serde(default = "default_timeout_ms")]
     pub timeout_ms: u64,
 }
 
-/// `POST /v1/restart`: starts all replicas anew.
+/// `POST /v1/restart`: restarts all replicas of services.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct RestartBody {
-    /// Each a `stack/service`, a `service` where that is unambiguous, or a `stack`.
+    /// Each entry is a `stack/service`, a `service` where that is unambiguous, or a `stack`.
     pub services: Vec<String>,
-    /// When to answer.
+    /// Which nodes must store the write before the agent replies.
     #[serde(default)]
     pub ack: Ack,
-    /// After how many milliseconds to answer with what is known.
+    /// The time in milliseconds after which the agent replies with the confirmations that it has.
     #[serde(default = "default_timeout_ms")]
     pub timeout_ms: u64,
 }
@@ -126,41 +125,41 @@ pub struct RestartBody {
 /// The answer to `POST /v1/restart`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Restarted {
-    /// Which start anew, as `stack/service`.
+    /// The services that restart, as `stack/service`.
     pub services: Vec<String>,
-    /// What is known of the write.
+    /// The result of the write.
     #[serde(flatten)]
     pub written: WrittenBody,
 }
 
-/// `POST /v1/rollouts`: says something about one.
+/// `POST /v1/rollouts`: pauses, resumes, promotes or undoes a rollout.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct RolloutBody {
     /// `stack/service`, or `service` where that is unambiguous.
     pub service: String,
     /// `"pause"`, `"resume"`, `"promote"` or `{"undo": {"to": REVISION or null}}`.
     pub order: RolloutWord,
-    /// When to answer.
+    /// Which nodes must store the write before the agent replies.
     #[serde(default)]
     pub ack: Ack,
-    /// After how many milliseconds to answer with what is known.
+    /// The time in milliseconds after which the agent replies with the confirmations that it has.
     #[serde(default = "default_timeout_ms")]
     pub timeout_ms: u64,
 }
 
-/// What can be said about a rollout.
+/// An operator's order for a rollout.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum RolloutWord {
-    /// No further slot has its turn.
+    /// Update no further slots.
     Pause,
-    /// It goes on; after a failure, with a new attempt.
+    /// Continue the rollout. After a failure, this starts a new attempt.
     Resume,
-    /// The canaries are good.
+    /// Accept the canaries.
     Promote,
-    /// Back to a kept revision.
+    /// Roll back to a stored revision.
     Undo {
-        /// The revision, or its beginning; none: the one before.
+        /// The revision id or a prefix of it. Defaults to the previous revision.
         to: Option<String>,
     },
 }
@@ -170,25 +169,25 @@ pub enum RolloutWord {
 pub struct RemoveBody {
     /// The stack's name.
     pub stack: String,
-    /// When to answer.
+    /// Which nodes must store the write before the agent replies.
     #[serde(default)]
     pub ack: Ack,
-    /// After how many milliseconds to answer with what is known.
+    /// The time in milliseconds after which the agent replies with the confirmations that it has.
     #[serde(default = "default_timeout_ms")]
     pub timeout_ms: u64,
 }
 
-/// `POST /v1/conflicts`: settles one.
+/// `POST /v1/conflicts`: resolves a conflict.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct ResolveBody {
-    /// As `GET /v1/conflicts` names it, or without the stack where that is unambiguous.
+    /// The conflict's name from `GET /v1/conflicts`. The stack may be omitted where that is unambiguous.
     pub what: String,
-    /// The version that stays, as `GET /v1/conflicts` names it.
+    /// The version to keep, from `GET /v1/conflicts`.
     pub keep: String,
-    /// When to answer.
+    /// Which nodes must store the write before the agent replies.
     #[serde(default)]
     pub ack: Ack,
-    /// After how many milliseconds to answer with what is known.
+    /// The time in milliseconds after which the agent replies with the confirmations that it has.
     #[serde(default = "default_timeout_ms")]
     pub timeout_ms: u64,
 }
@@ -196,57 +195,57 @@ pub struct ResolveBody {
 /// `POST /v1/nodes/remove`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct RemoveNodeBody {
-    /// Its name, its id or the beginning of one.
+    /// The node's name, id or id prefix.
     pub node: String,
-    /// Somebody else may hold its keys: tell whom it let in, make its tokens worthless, and change the authority.
+    /// The node's keys may be stolen: list the nodes that it admitted, revoke its tokens, and rotate the CA.
     #[serde(default)]
     pub compromised: bool,
-    /// When to answer.
+    /// Which nodes must store the write before the agent replies.
     #[serde(default)]
     pub ack: Ack,
-    /// After how many milliseconds to answer with what is known.
+    /// The time in milliseconds after which the agent replies with the confirmations that it has.
     #[serde(default = "default_timeout_ms")]
     pub timeout_ms: u64,
 }
 
-/// What can be ordered of a node.
+/// An operator's order for a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum OrderWord {
-    /// Nothing new comes.
+    /// Place no new replicas on the node.
     Cordon,
-    /// New work may come again.
+    /// Allow new replicas again.
     Uncordon,
-    /// What runs there goes elsewhere.
+    /// Move the node's replicas elsewhere.
     Drain,
-    /// It may stay, and more may come.
+    /// Stop the drain: replicas may stay, and new ones may be placed.
     Undrain,
-    /// Labels, over those of the agent.
+    /// Set or remove labels. They override the agent's own labels.
     Label,
-    /// What keeps work off.
+    /// Set or remove taints, which keep replicas off the node.
     Taint,
 }
 
 /// `POST /v1/nodes/order`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct OrderNodeBody {
-    /// Its name, its id or the beginning of one.
+    /// The node's name, id or id prefix.
     pub node: String,
-    /// What is ordered.
+    /// The order.
     pub order: OrderWord,
-    /// Of a drain: after how many milliseconds what is left stops all the same.
+    /// For a drain: the time in milliseconds after which the remaining replicas are stopped anyway.
     #[serde(default)]
     pub deadline_ms: Option<u64>,
-    /// Labels (`LABEL=VALUE`) or taints (`KEY[=VALUE][:EFFECT]`) to give.
+    /// Labels (`LABEL=VALUE`) or taints (`KEY[=VALUE][:EFFECT]`) to set.
     #[serde(default)]
     pub set: Vec<String>,
-    /// Labels, or taints (`KEY[:EFFECT]`), to take back.
+    /// Labels or taints (`KEY[:EFFECT]`) to remove.
     #[serde(default)]
     pub remove: Vec<String>,
-    /// When to answer.
+    /// Which nodes must store the write before the agent replies.
     #[serde(default)]
     pub ack: Ack,
-    /// After how many milliseconds to answer with what is known.
+    /// The time in milliseconds after which the agent replies with the confirmations that it has.
     #[serde(default = "default_timeout_ms")]
     pub timeout_ms: u64,
 }
@@ -254,11 +253,11 @@ pub struct OrderNodeBody {
 /// The answer to `POST /v1/nodes/order`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct OrderedNode {
-    /// The node.
+    /// The node's id.
     pub id: String,
     /// Its name.
     pub name: String,
-    /// What is known of the write.
+    /// The result of the write.
     #[serde(flatten)]
     pub written: WrittenBody,
 }
@@ -266,66 +265,66 @@ pub struct OrderedNode {
 /// The answer to `POST /v1/nodes/remove`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct RemovedNode {
-    /// The removed node.
+    /// The id of the removed node.
     pub id: String,
     /// Its name.
     pub name: String,
-    /// What is known of the write; of a compromised node, of those that revoke tokens as well.
+    /// The result of the write. For a compromised node, it also covers the writes that revoke tokens.
     #[serde(flatten)]
     pub written: WrittenBody,
-    /// What a compromise means; only if it was said to be one.
+    /// The follow-up to a compromise; null unless the request set `compromised`.
     pub compromised: Option<Aftermath>,
 }
 
-/// What was done about a compromised node, and what is left to look at.
+/// The actions taken after a compromise, and the nodes that the operator should check.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Aftermath {
-    /// Whom it let in, or a token that it issued: each may be somebody else's.
+    /// The nodes admitted by the compromised node or with one of its tokens. Each may belong to an attacker.
     pub admitted: Vec<Admitted>,
-    /// Tokens that are worthless now, by their ids: its own, and all that name the old authority.
+    /// The ids of the revoked tokens: the node's own, and all that name the old CA.
     pub tokens_revoked: Vec<String>,
-    /// The new authority.
+    /// The CA rotation.
     pub authority: Rotation,
 }
 
-/// The answer to `POST /v1/ca/rotate`: a change of authority that has begun.
+/// The answer to `POST /v1/ca/rotate`: a CA rotation that has started.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Rotation {
-    /// SHA-256 of the old authority's certificate.
+    /// SHA-256 of the old CA certificate.
     pub from: String,
-    /// SHA-256 of the new one's.
+    /// SHA-256 of the new CA certificate.
     pub to: String,
-    /// Tokens that are worthless now, by their ids: they name the old authority.
+    /// The ids of the tokens that were revoked because they name the old CA.
     pub tokens_revoked: Vec<String>,
-    /// What is known of the write that revoked them; none where there was no token.
+    /// The result of the write that revoked the tokens; absent if there were none.
     #[serde(flatten)]
     pub written: Option<WrittenBody>,
 }
 
-/// A node that a compromised one let in.
+/// A node that a compromised node admitted.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Admitted {
     /// Its id.
     pub id: String,
     /// Its name.
     pub name: String,
-    /// The id of the token that it showed.
+    /// The id of the token that it joined with.
     pub token: String,
-    /// When, milliseconds since 1970.
+    /// The time of admission, in milliseconds since 1970.
     pub at_ms: u64,
-    /// As membership sees it; none if it was removed.
+    /// Its membership state; null if it was removed.
     pub state: Option<String>,
 }
 
 /// `POST /v1/tokens`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct TokenBody {
-    /// What it is for, in its maker's words.
+    /// A free-text note on the token's purpose.
     #[serde(default)]
     pub label: String,
-    /// After how many seconds it expires.
+    /// The token's lifetime in seconds.
     pub ttl_s: u64,
-    /// How many nodes it may admit; none means as many as there are.
+    /// How many nodes it may admit; null for no limit.
     #[serde(default)]
     pub uses: Option<u32>,
 }
@@ -341,7 +340,7 @@ pub struct NewToken {
     pub expires_ms: u64,
     /// The command that joins a node with it.
     pub join: String,
-    /// What is known of the write.
+    /// The result of the write.
     #[serde(flatten)]
     pub written: WrittenBody,
 }
@@ -355,13 +354,13 @@ impl std::fmt::Debug for NewToken {
 /// The answer to a write.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct WrittenBody {
-    /// Its stamp; `at_least` takes it at any node.
+    /// The write's timestamp. Pass it as `at_least` to any node to read this write.
     pub hlc: u64,
-    /// Names of the nodes that have it on disk, the accepting one first.
+    /// The names of the nodes that have the write on disk, the accepting node first.
     pub durable_on: Vec<String>,
-    /// How many were asked for, the accepting one included.
+    /// How many nodes were required to store it, including the accepting node.
     pub wanted: u32,
-    /// What the author should know.
+    /// Warnings for the caller.
     pub warnings: Vec<String>,
     /// The revision of each service that it wrote, by `stack/service`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -369,13 +368,13 @@ pub struct WrittenBody {
 }
 
 impl WrittenBody {
-    /// How many of the nodes that were asked for are not known to have it on disk.
+    /// How many of the required nodes have not confirmed that they stored the write.
     #[must_use]
     pub fn missing(&self) -> usize {
         usize::try_from(self.wanted).unwrap_or(usize::MAX).saturating_sub(self.durable_on.len())
     }
 
-    /// What is known of two writes together: the newer stamp, and the disks of the one that misses more.
+    /// Combines the results of two writes: the newer timestamp, and the confirmations of the less durable write.
     pub(super) fn and(self, other: Self) -> Self {
         let hlc = self.hlc.max(other.hlc);
         let (mut worse, better) = if other.missing() > self.missing() { (other, self) } else { (self, other) };
@@ -384,13 +383,13 @@ impl WrittenBody {
     }
 }
 
-/// What a check of `GET /v1/doctor` came to.
+/// The outcome of a check of `GET /v1/doctor`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Verdict {
-    /// Well.
+    /// Nothing is wrong.
     Ok,
-    /// Somebody should look.
+    /// An operator should take a look.
     Warn,
     /// Something does not work.
     Fail,
@@ -399,17 +398,17 @@ pub enum Verdict {
 /// One row of `GET /v1/doctor`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct CheckRow {
-    /// What was looked at.
+    /// The name of the check.
     pub check: String,
-    /// How it is.
+    /// The outcome.
     pub verdict: Verdict,
-    /// What was seen.
+    /// What the check found.
     pub seen: String,
     /// What to do; empty if all is well.
     pub remedy: String,
 }
 
-/// Any error's document.
+/// The body of every error response.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Error")]
 pub struct ErrorBody {
@@ -419,12 +418,12 @@ pub struct ErrorBody {
     pub kind: String,
     /// The stable code of the problem, such as `no-such-service`. Older agents send none.
     pub reason: Option<String>,
-    /// What to do about it; empty if the error says it all.
+    /// What to do about it; empty if there is nothing to add.
     #[serde(default)]
     pub remedy: String,
 }
 
-/// The HTTP status of a refusal.
+/// The HTTP status for a kind of problem.
 #[must_use]
 pub const fn status_of(kind: ProblemKind) -> u16 {
     match kind {
@@ -438,20 +437,20 @@ pub const fn status_of(kind: ProblemKind) -> u16 {
     }
 }
 
-/// The `timeout_ms` of a request that names none.
+/// The default for `timeout_ms`.
 #[must_use]
 pub const fn default_timeout_ms() -> u64 {
     10_000
 }
 
-/// A row of `GET /v1/round-trips`: what one agent has measured.
+/// A row of `GET /v1/round-trips`: the round-trip times that one agent has measured.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct RoundTripsRow {
     /// The agent's node.
     pub node: String,
-    /// To each node with which it has a link, in microseconds.
+    /// The round-trip time to each linked node, in microseconds.
     pub rtt_us: BTreeMap<String, u64>,
-    /// Why it did not say; null if it did.
+    /// Why the agent did not report; null if it did.
     pub error: Option<String>,
 }
 
@@ -465,7 +464,7 @@ mod tests {
     }
 
     #[test]
-    fn of_several_writes_the_one_that_misses_most_is_told() {
+    fn combined_writes_report_the_least_durable_one() {
         let all = [written(1, &["n1", "n2"]), written(2, &["n1"]), written(3, &["n1", "n3"])];
         let known = all.into_iter().reduce(WrittenBody::and).expect("three");
         assert_eq!((known.hlc, known.missing(), known.warnings.len()), (3, 1, 3));
@@ -473,7 +472,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rotation_without_tokens_says_nothing_of_disks() {
+    fn rotation_without_tokens_has_no_write_fields() {
         let rotation = |written| Rotation { from: "a".into(), to: "b".into(), tokens_revoked: Vec::new(), written };
         for (written, fields) in [(None, 3), (Some(written(1, &["n1"])), 7)] {
             let document = serde_json::to_value(rotation(written.clone())).expect("a document");

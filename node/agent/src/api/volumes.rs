@@ -1,43 +1,51 @@
-//! Where a volume's data is, if people know better. And its end: first its data, then what is known of it, so that what
-//! fails can be tried again.
+//! Moves the home of a volume on an operator's request, and removes volumes.
+//!
+//! A removal deletes the data before the record, so that a failed removal can be retried.
 
 use std::sync::Arc;
 
 use dunlin_core::contract::{Ack, Problem, Request, RequestProblem, VolumeProblem};
 use dunlin_core::storage::{Inquiry, Occasion, check_home, normalize};
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{Asker, VolumeName};
+use dunlin_gossip::model::{Requester, VolumeName};
 use hyper::StatusCode;
 
 use super::Context;
-use super::routes::{Answer, by_name, decode, json, keep, within, written};
+use super::routes::{Answer, answer_write, decode, json, submit, with_node_name, write_timeout};
 use crate::api::relay;
 use crate::storage::survey;
 
-/// For the write that says so.
-const WRITTEN_MS: u64 = 10_000;
+/// Timeout for writing a volume's home.
+const WRITE_TIMEOUT_MS: u64 = 10_000;
 
-/// Removes a volume that nobody mounts; with `forget` one with which nothing runs, and its data stays where it is, whoever
-/// may still have it. A folder of a host always stays: only its home is forgotten.
-pub(super) async fn remove(context: &Arc<Context>, by: &Asker, name: &str, forget: bool) -> Result<Answer, Problem> {
+/// Removes a volume that no replica mounts.
+///
+/// With `forget`, only removes the record of a volume that no running replica uses, and leaves the data wherever it is.
+/// The data of a host folder always stays: only its home is forgotten.
+pub(super) async fn remove(
+    context: &Arc<Context>,
+    by: &Requester,
+    name: &str,
+    forget: bool,
+) -> Result<Answer, Problem> {
     let volume = volume_name(name)?;
     if !forget {
-        let home = context.door.unused_volume(volume.clone()).await?;
+        let home = context.handle.unused_volume(volume.clone()).await?;
         if !volume.is_folder()
             && let Err(problem) = relay::remove_volume(context.me, &context.net, &context.drivers, home, &volume).await
         {
-            let error = by_name(context, home, problem).await.to_string();
+            let error = with_node_name(context, home, problem).await.to_string();
             return Err(VolumeProblem::NotRemoved { volume, error }.into());
         }
     }
-    written(context, by, house(volume, None)).await
+    answer_write(context, by, set_home(volume, None)).await
 }
 
-/// Says which node has a volume's data by now. Warns if that node lacks it, or if something writes to it.
-/// Unless `now` is set, its services wait until the writing has ended.
+/// Records that node `to` has a volume's data. Warns if that node lacks the data, or if the data is being written.
+/// Unless `now` is set, the volume's services wait until the writing has ended.
 pub(super) async fn moved(
     context: &Arc<Context>,
-    by: &Asker,
+    by: &Requester,
     name: &str,
     to: Option<&str>,
     now: bool,
@@ -45,13 +53,14 @@ pub(super) async fn moved(
     let Some(to) = to else {
         return Err(RequestProblem::MissingNode.into());
     };
-    let (volume, node) = (volume_name(name)?, context.door.node(to.to_owned()).await?.known);
-    // Asked before the write: the service starts at once, and writes too.
+    let (volume, node) = (volume_name(name)?, context.handle.node(to.to_owned()).await?.known);
+    // Survey before the write: afterwards the service starts at once and writes to the volume too.
     let inquiry = Inquiry { occasion: Occasion::NewHome { is_complete: now }, names: [volume.clone()].into() };
-    let asked = if context.door.storage(None).await?.down.contains(&node.node) { Vec::new() } else { vec![node.node] };
-    let survey = survey::ask(context.me, &context.net, &context.drivers, asked, &inquiry).await;
+    let nodes =
+        if context.handle.storage(None).await?.down.contains(&node.node) { Vec::new() } else { vec![node.node] };
+    let survey = survey::ask(context.me, &context.net, &context.drivers, nodes, &inquiry).await;
     let note = check_home(&volume, node.name, survey.get(&node.node));
-    let mut written = keep(context, by, house(volume, Some(node.node))).await?;
+    let mut written = submit(context, by, set_home(volume, Some(node.node))).await?;
     written.warnings.extend(note.map(|note| note.to_string()));
     json(StatusCode::OK, &written)
 }
@@ -63,6 +72,6 @@ fn volume_name(text: &str) -> Result<VolumeName, Problem> {
     Ok(if name.is_folder() { VolumeName(normalize(&name.0)) } else { name })
 }
 
-fn house(volume: VolumeName, node: Option<NodeId>) -> Request {
-    Request::HouseVolume { volume, node, stack: None, ack: Ack::Default, timeout: within(WRITTEN_MS) }
+fn set_home(volume: VolumeName, node: Option<NodeId>) -> Request {
+    Request::SetVolumeHome { volume, node, stack: None, ack: Ack::Default, timeout: write_timeout(WRITE_TIMEOUT_MS) }
 }

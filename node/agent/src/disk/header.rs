@@ -1,4 +1,4 @@
-//! Reads the number of the file format from the header of a redb file. redb's errors do not tell it reliably.
+//! Reads the file format number from the header of a redb file. redb's errors do not report it reliably.
 
 use std::fs::File;
 use std::io::Read as _;

@@ -1,4 +1,4 @@
-//! The disk against crashes, foreign folders and garbled files.
+//! Tests of the state file with crashes, files of other clusters and corruption.
 
 use std::io::{BufRead as _, BufReader, Seek as _, SeekFrom, Write as _};
 use std::process::{Command, Stdio};
@@ -28,7 +28,7 @@ fn open_at(data: &Path) -> Result<(Disk, Loaded), DiskError> {
     Disk::open(data, CLUSTER, Wall(1_000), 0)
 }
 
-/// Waits on the disk's own word; a deadline only so that a broken disk fails the test.
+/// Waits until the disk confirms `seq`. The timeout only makes a broken disk fail the test.
 fn wait(disk: &Disk, seq: u64) {
     let mut progress = disk.progress();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
@@ -40,7 +40,7 @@ fn wait(disk: &Disk, seq: u64) {
 }
 
 #[test]
-fn what_was_put_is_there_and_what_was_deleted_is_not() {
+fn puts_and_deletes_survive_a_reopen() {
     let dir = tempfile::tempdir().unwrap();
     let (disk, loaded) = open_at(dir.path()).unwrap();
     assert!(loaded.first && loaded.records.is_empty());
@@ -56,7 +56,7 @@ fn what_was_put_is_there_and_what_was_deleted_is_not() {
 }
 
 #[test]
-fn a_generation_is_above_what_peers_know() {
+fn next_generation_exceeds_the_one_that_peers_know() {
     let dir = tempfile::tempdir().unwrap();
     drop(Disk::open(dir.path(), CLUSTER, Wall(5), 0).unwrap());
     raise(dir.path(), CLUSTER, Generation(70)).unwrap();
@@ -65,7 +65,7 @@ fn a_generation_is_above_what_peers_know() {
 }
 
 #[test]
-fn a_crash_is_known_until_a_boot_has_written() {
+fn crash_marker_stays_until_a_boot_commits() {
     let dir = tempfile::tempdir().unwrap();
     drop(open_at(dir.path()).unwrap());
     set_running(&database(&dir.path().join(FILE)).unwrap(), true).unwrap();
@@ -94,7 +94,7 @@ fn another_cluster_and_a_newer_format_are_refused() {
 }
 
 #[test]
-fn a_rotten_value_is_skipped_by_name() {
+fn corrupt_value_is_skipped_and_reported() {
     let dir = tempfile::tempdir().unwrap();
     let (disk, _) = open_at(dir.path()).unwrap();
     disk.persist(PersistSeq(1), vec![put(&record(1)), put(&record(2))]);
@@ -111,7 +111,7 @@ fn a_rotten_value_is_skipped_by_name() {
 }
 
 #[test]
-fn a_full_disk_is_told_and_nothing_is_confirmed_after_it() {
+fn full_and_read_only_disks_have_their_own_remedies() {
     let error = redb::Error::Io(std::io::Error::from_raw_os_error(libc::ENOSPC));
     let text = DiskError::from_redb(Path::new("/d/state.redb"), &error).to_string();
     assert!(text.contains("make room"), "{text}");
@@ -121,7 +121,7 @@ fn a_full_disk_is_told_and_nothing_is_confirmed_after_it() {
 }
 
 #[test]
-fn a_panic_within_a_commit_is_told_as_damage() {
+fn panic_in_a_commit_is_reported_as_damage() {
     let (jobs, queue) = mpsc::sync_channel(1);
     let (report, progress) = watch::channel(Progress::default());
     jobs.send(Job { seq: PersistSeq(1), ops: Vec::new() }).unwrap();
@@ -131,9 +131,9 @@ fn a_panic_within_a_commit_is_told_as_damage() {
     assert!(failed.as_ref().is_some_and(|why| why.contains("/d/state.redb is damaged")), "{failed:?}");
 }
 
-/// Every cut and a spread of overwritten bytes: an answer each time, never a panic, and never a wrong record.
+/// Truncates or overwrites the file at many offsets. Opening it must never panic and never return a wrong record.
 #[test]
-fn a_garbled_file_gives_an_error_or_the_truth() {
+fn corrupt_file_yields_an_error_or_only_valid_records() {
     let dir = tempfile::tempdir().unwrap();
     let (disk, _) = open_at(dir.path()).unwrap();
     let good: Vec<Record> = (0..50).map(record).collect();
@@ -165,7 +165,7 @@ fn a_garbled_file_gives_an_error_or_the_truth() {
     assert!(refused > 0, "no damage was noticed at all");
 }
 
-/// The other side of the next test: writes without end, and says which numbers were confirmed.
+/// The child process of the `kill_9` test. It writes forever and prints the numbers that were confirmed.
 #[test]
 fn child_that_writes_until_it_is_killed() {
     let Ok(data) = std::env::var(CHILD_DIR) else { return };
@@ -174,7 +174,7 @@ fn child_that_writes_until_it_is_killed() {
     let mut out = std::io::stdout().lock();
     for step in 1..u64::MAX {
         disk.persist(PersistSeq(step), vec![put(&record(start + step - 1))]);
-        // Several in flight, so that groups form.
+        // Keep several writes in flight, so that they are committed in groups.
         if step % 3 == 0 {
             wait(&disk, step);
             writeln!(out, "acknowledged {}", start + step).unwrap();
@@ -224,7 +224,7 @@ fn kill_9_at_any_moment_loses_nothing_that_was_confirmed() {
 }
 
 #[test]
-fn other_file_formats_of_redb_are_told_from_damage() {
+fn other_redb_file_formats_are_distinguished_from_damage() {
     let data = tempfile::tempdir().unwrap();
     let path = data.path().join(FILE);
     drop(open_at(data.path()).unwrap());

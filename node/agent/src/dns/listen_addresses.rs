@@ -1,4 +1,4 @@
-//! Which addresses a server of ours answers at, as the sockets say that it has. Never: a socket.
+//! Decides which addresses a list of listen addresses covers.
 
 use std::net::SocketAddr;
 
@@ -6,18 +6,18 @@ pub(crate) use dunlin_dns::covers;
 
 use crate::host;
 
-/// Whether who asks there from this host is answered by a server of it that listens at these.
+/// True if a query from this host to `at` reaches a local server that listens on `listens`.
 pub(crate) fn is_ours(listens: &[SocketAddr], at: SocketAddr) -> bool {
     listens.contains(&at) || covers(listens, at) && host::has_address(at.ip())
 }
 
-/// Without those that another one has already: a port of an address can be had once.
-pub(crate) fn apart(mut listens: Vec<SocketAddr>) -> Vec<SocketAddr> {
-    // Who has the most comes first.
+/// Removes the addresses that another one covers, because a port of an address can be bound only once.
+pub(crate) fn without_covered(mut listens: Vec<SocketAddr>) -> Vec<SocketAddr> {
+    // Sort the widest wildcard first.
     listens.sort_by_key(|at| (!at.ip().is_unspecified(), at.is_ipv4()));
     let mut found = Vec::new();
     for at in listens {
-        // Port 0 is another one each time.
+        // Each bind to port 0 gets a different port.
         if at.port() == 0 || !covers(&found, at) {
             found.push(at);
         }
@@ -30,7 +30,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_server_of_all_addresses_is_there_for_each_of_them() {
+    fn wildcard_covers_every_address_on_its_port() {
         let listens = |own: &str, at: &str| covers(&[own.parse().unwrap()], at.parse().unwrap());
         assert!(listens("127.0.0.53:53", "127.0.0.53:53") && listens("0.0.0.0:53", "192.0.2.1:53"));
         assert!(listens("[::]:53", "192.0.2.1:53") && listens("[::]:53", "[::1]:53"));
@@ -39,11 +39,11 @@ mod tests {
     }
 
     #[test]
-    fn a_port_is_taken_once_however_often_it_is_named() {
-        let apart = |listens: &[&str]| apart(listens.iter().map(|at| at.parse().unwrap()).collect());
+    fn covered_listen_addresses_are_removed() {
+        let reduce = |listens: &[&str]| without_covered(listens.iter().map(|at| at.parse().unwrap()).collect());
         let all = ["127.0.0.53:53", "0.0.0.0:53", "192.0.2.1:5353", "[::]:53", "[::1]:53"];
-        assert_eq!(apart(&all), ["[::]:53".parse().unwrap(), "192.0.2.1:5353".parse().unwrap()]);
-        assert_eq!(apart(&all[..2]), ["0.0.0.0:53".parse().unwrap()]);
-        assert_eq!(apart(&["127.0.0.1:0", "127.0.0.1:0"]).len(), 2);
+        assert_eq!(reduce(&all), ["[::]:53".parse().unwrap(), "192.0.2.1:5353".parse().unwrap()]);
+        assert_eq!(reduce(&all[..2]), ["0.0.0.0:53".parse().unwrap()]);
+        assert_eq!(reduce(&["127.0.0.1:0", "127.0.0.1:0"]).len(), 2);
     }
 }

@@ -1,4 +1,4 @@
-//! From the core's statements about names to this node's DNS server.
+//! Runs this node's DNS server and feeds it the core's name changes.
 
 pub(crate) mod listen_addresses;
 mod network;
@@ -16,7 +16,7 @@ use dunlin_dns::{DnsAnswers, DnsConfig, DnsError, DnsServer, Upstream};
 use dunlin_gossip::id::{ClusterId, NodeId};
 use dunlin_gossip::rng::Seed;
 use dunlin_gossip::time::Instant;
-use dunlin_names::{Instance, NameChange, Pending, Standing, Zone};
+use dunlin_names::{Instance, NameChange, NameStatus, PendingChanges, Zone};
 use dunlin_network::{Host, NetworkMap, NetworkNames};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -27,59 +27,59 @@ use crate::keeper::mounts;
 use crate::settings::{DNS, Settings};
 use resolvers::{Resolvers, WorkloadDns};
 
-/// What this host asks for names.
+/// The host's resolver configuration.
 pub(crate) const RESOLV_CONF: &str = "/etc/resolv.conf";
-/// What systemd-resolved asks, where that is what this host asks.
+/// The upstream servers of systemd-resolved, on hosts that use its stub.
 const BEHIND_RESOLVED: &str = "/run/systemd/resolve/resolv.conf";
-/// How often the round trips to other nodes are looked at, which say what is near, and the host's resolvers.
+/// How often to refresh the host's resolvers and the round-trip times, which decide which nodes are near.
 const MEASURE_EVERY: Duration = Duration::from_secs(5);
-/// After a snapshot comes a pause of so many times as long as it took: a large service's takes milliseconds, in which
-/// the agent does nothing else, and thousands of its instances can change within seconds.
+/// After a snapshot, publishing pauses for this many times its duration. A large service's snapshot blocks the agent
+/// for milliseconds, and thousands of its instances can change within seconds.
 const PAUSE: u32 = 9;
-/// But no longer than this: one may have taken long because the host stood still.
+/// The upper limit of that pause. A snapshot may have taken long only because the host was suspended.
 const LONGEST_PAUSE: Duration = Duration::from_millis(250);
-/// For answers under way at the end.
-const GOODBYE: Duration = Duration::from_millis(200);
+/// How long a shutdown waits for answers in flight.
+const STOP_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// The server, and what it shall hear after this turn.
+/// The DNS server, and the name changes that it has not received yet.
 #[derive(Debug)]
-pub(crate) struct Names {
+pub(crate) struct NameServer {
     server: DnsServer,
     me: NodeId,
     domain: String,
     cluster: String,
-    /// Whom the operator names for other zones.
+    /// The upstream resolvers that the operator configured.
     forward: Vec<Upstream>,
-    /// Whom the host asked when that was looked at last, if they are asked for what nobody was named for.
+    /// The host's resolvers as last read, if the server forwards to them for zones without a configured upstream.
     follows: Option<Vec<Upstream>>,
-    pending: Pending,
-    /// When the next snapshot may be made.
+    pending: PendingChanges,
+    /// The earliest time for the next snapshot.
     publish_at: Instant,
     workloads: WorkloadDns,
     resolvers: Arc<Resolvers>,
-    /// The zone's names are answered.
+    /// True once the server answers for the cluster's zone.
     knows_zone: bool,
-    /// When the round trips are looked at next.
+    /// When the round-trip times are next refreshed.
     measure_at: Instant,
 }
 
-/// What stands at a name, and why.
+/// The records at a DNS name, and the allocations behind them.
 #[derive(Debug, Serialize, JsonSchema)]
 #[schemars(rename = "ResolvedName")]
 pub struct Explained {
-    /// The whole name.
+    /// The fully qualified name.
     pub name: String,
     /// `exists`, `nothing` (NXDOMAIN), `forwarded` or `refused`.
     pub standing: &'static str,
     /// All its records, as lines of a zone file.
     pub records: Vec<String>,
-    /// `stack/service` that it leads to.
+    /// The `stack/service` that the name refers to.
     pub service: Option<String>,
-    /// That service's allocations, and what leaves some of them out.
+    /// That service's allocations, with the reason for each one that is excluded.
     pub instances: Vec<NamedRow>,
 }
 
-impl Names {
+impl NameServer {
     pub(crate) fn start(
         settings: &Settings,
         cluster: ClusterId,
@@ -91,12 +91,13 @@ impl Names {
         if let WorkloadDns::At(ip) = settings.workload_dns {
             listen.push(SocketAddr::new(ip, resolvers::PORT));
         }
-        let mut config = DnsConfig::new(listen_addresses::apart(listen), &settings.domain, &cluster.to_string(), seed);
+        let mut config =
+            DnsConfig::new(listen_addresses::without_covered(listen), &settings.domain, &cluster.to_string(), seed);
         config.here = Some(me);
         config.knows_zone = false;
         config.clients = Arc::clone(resolvers.clients());
         config.allow.extend(settings.dns_allow.iter().copied());
-        // Not the networks that they are in: beside a host with a public address are those of others.
+        // Allow the host's addresses but not their subnets: a public subnet contains other people's hosts.
         config.own = host::addresses();
         config.rate = settings.dns_rate;
         config.forward.clone_from(&settings.dns_forward);
@@ -109,7 +110,7 @@ impl Names {
             cluster,
             forward,
             follows: None,
-            pending: Pending::default(),
+            pending: PendingChanges::default(),
             publish_at: Instant::ZERO,
             workloads,
             resolvers,
@@ -117,15 +118,17 @@ impl Names {
             measure_at: Instant::ZERO,
         };
         if let WorkloadDns::At(ip) = workloads {
-            names.told(ip);
+            names.set_container_address(ip);
         }
         names.read_host();
         Ok(names)
     }
 
-    /// Listens where the workloads of other nodes look for their second server, and who follows the zone's NS records: port 53 of an
-    /// address by which nodes reach this one. Not if somebody said where to listen, and without a word where it cannot: they look
-    /// elsewhere. Nor on the loopback network, where nobody comes from elsewhere, and the host's own resolver may come later.
+    /// Listens on port 53 of the node's address `own`. Workloads of other nodes use it as their second server, and the
+    /// zone's NS records point there.
+    ///
+    /// Does nothing if the listen addresses are configured, or if `own` is loopback: no other host can reach that, and
+    /// the host's resolver may need the port later. A failure is harmless, because other nodes then use another server.
     pub(crate) fn serve_others(&mut self, settings: &Settings, own: IpAddr) {
         let at = SocketAddr::new(own, resolvers::PORT);
         if !settings.dns.is_empty() || settings.workload_dns != WorkloadDns::Auto || own.is_loopback() {
@@ -136,41 +139,41 @@ impl Names {
                 self.forward_all();
                 self.read_host();
             }
-            Err(error) => tracing::debug!(%error, "workloads of other nodes do not ask this one for names"),
+            Err(error) => tracing::debug!(%error, "cannot serve DNS to workloads of other nodes"),
         }
     }
 
-    /// Listens where processes of this host ask that see a `resolv.conf` of their own. Where they cannot, or the port is another's,
-    /// they ask what the host asks.
+    /// Listens for the processes of this host that get their own `resolv.conf`. If they cannot get one, or the port is
+    /// taken, they use the host's resolver.
     pub(crate) async fn serve_processes(&mut self, me: NodeId, keeper: &Path) {
-        if self.workloads == WorkloadDns::Off || !mounts::can_be_had(keeper).await {
+        if self.workloads == WorkloadDns::Off || !mounts::is_supported(keeper).await {
             return;
         }
-        let ip = resolvers::of_processes(me);
+        let ip = resolvers::process_address(me);
         if let Err(error) = self.listen(ip) {
-            tracing::info!(%error, "processes ask what this host asks for names");
+            tracing::info!(%error, "cannot serve DNS to processes; they use the host's resolver");
             return;
         }
-        self.resolvers.here_for_processes(ip);
+        self.resolvers.set_process_server(ip);
         self.forward_all();
         self.read_host();
     }
 
-    /// Listens where containers reach this host, once that is known. Where it cannot, they ask what their engine says.
+    /// Listens on the bridge address, once that is known. If that fails, containers use their engine's resolver.
     pub(crate) fn serve_containers(&mut self, bridge: Option<IpAddr>) {
         let (WorkloadDns::Auto, Some(ip)) = (self.workloads, bridge) else { return };
-        // Once: an address that another program has now will hardly be free later.
+        // Try only once: a port that another program holds is unlikely to become free.
         self.workloads = WorkloadDns::At(ip);
         if let Err(error) = self.listen(ip) {
-            tracing::info!(%error, "containers do not ask this node for names; --workload-dns says where they could, or off");
+            tracing::info!(%error, "cannot serve DNS to containers; set --workload-dns to another address, or to off");
             return;
         }
-        self.told(ip);
+        self.set_container_address(ip);
         self.read_host();
     }
 
-    /// Says that this node takes part in the service network. Running containers keep their `resolv.conf` until the
-    /// first map tells which of them are attached.
+    /// Notes that this node takes part in the service network. Running containers keep their `resolv.conf` until the
+    /// first map shows which of them are attached.
     pub(crate) fn expect_network(&self) {
         self.resolvers.expect_network();
     }
@@ -189,7 +192,7 @@ impl Names {
         if !listen_addresses::covers(self.server.addresses(), at)
             && let Err(error) = self.server.listen_early(at)
         {
-            tracing::warn!(%error, "containers cannot ask this node for names in the service network");
+            tracing::warn!(%error, "cannot serve DNS to containers in the service network");
             return false;
         }
         if self.follows.is_none() {
@@ -198,19 +201,20 @@ impl Names {
         true
     }
 
-    /// Listens on port 53 there, if it does not yet.
+    /// Listens on port 53 of `ip`, unless the server already does.
     fn listen(&mut self, ip: IpAddr) -> Result<(), DnsError> {
         let at = SocketAddr::new(ip, resolvers::PORT);
         if listen_addresses::covers(self.server.addresses(), at) { Ok(()) } else { self.server.listen(at) }
     }
 
-    /// Containers ask here.
-    fn told(&mut self, ip: IpAddr) {
-        self.resolvers.here(ip);
+    /// Makes `ip` the name server of containers.
+    fn set_container_address(&mut self, ip: IpAddr) {
+        self.resolvers.set_container_server(ip);
         self.forward_all();
     }
 
-    /// Who asks here asks for all names there are: workloads have no other server.
+    /// Forwards all other zones to the host's resolvers, unless an upstream covers them. Workloads have no other
+    /// server.
     fn forward_all(&mut self) {
         if self.forward.iter().all(|upstream| upstream.zone.is_some()) {
             self.follows = Some(Vec::new());
@@ -218,7 +222,7 @@ impl Names {
         }
     }
 
-    /// Asks whom the host asks now, besides those named for a zone: networks change while an agent runs.
+    /// Updates the upstreams from the host's current resolvers, because networks change while an agent runs.
     fn follow_host(&mut self) {
         let Some(known) = &mut self.follows else { return };
         let servers = resolvers::upstreams(&host_conf(), || conf(BEHIND_RESOLVED));
@@ -238,13 +242,13 @@ impl Names {
         self.pending.add(change);
     }
 
-    /// When changes wait to be published, if any do.
+    /// When the pending changes are due to be published; none if there are none.
     pub(crate) fn next(&self) -> Option<Instant> {
         (!self.pending.is_empty()).then_some(self.publish_at)
     }
 
-    /// Publishes all changes as one snapshot, at the end of a turn, if it is time to. The zone's names are answered
-    /// once the node has come up, and then with all that it knows.
+    /// Publishes all pending changes as one snapshot, if the pause is over. Called at the end of a turn. The server
+    /// starts to answer for the zone when the node has come up, with all changes up to then.
     pub(crate) fn publish(&mut self, has_come_up: bool) {
         let (comes_up, began) = (has_come_up && !self.knows_zone, clock::now());
         if !self.pending.is_empty() && (comes_up || began >= self.publish_at) {
@@ -254,78 +258,80 @@ impl Names {
         }
         if comes_up {
             self.knows_zone = true;
-            self.server.knows_zone();
-            self.resolvers.come_up();
+            self.server.mark_zone_ready();
+            self.resolvers.mark_up();
         }
     }
 
-    /// Looks at the round trips to other nodes, and whom the host asks for names, if it is time to.
+    /// Refreshes the round-trip times to other nodes and the host's resolvers, if that is due.
     pub(crate) fn measure(&mut self, now: Instant, round_trips: impl FnOnce() -> BTreeMap<NodeId, Duration>) {
         if now >= self.measure_at {
             self.measure_at = now + MEASURE_EVERY;
-            self.server.measure(&round_trips());
-            self.server.delegate(self.answering());
+            self.server.set_round_trips(&round_trips());
+            self.server.set_name_servers(self.answering());
             self.follow_host();
         }
     }
 
-    /// Addresses of nodes at which servers of the zone answer on port 53: those of this one where it listens, and those of others
-    /// where they were seen to answer.
+    /// The node addresses that serve the zone on port 53: this node's own, and those of other nodes that answered a
+    /// probe.
     fn answering(&self) -> BTreeSet<IpAddr> {
         let zone = self.server.zone();
         let listens =
             |ip: &IpAddr| listen_addresses::covers(self.server.addresses(), SocketAddr::new(*ip, resolvers::PORT));
-        zone.own().filter(listens).chain(self.resolvers.answering()).collect()
+        zone.own_addresses().filter(listens).chain(self.resolvers.answering()).collect()
     }
 
-    /// Answers given so far.
+    /// Counters of the answers so far.
     pub(crate) fn answers(&self) -> DnsAnswers {
         self.server.answers()
     }
 
-    /// Where it listens, and for which zone.
+    /// The listen addresses and the zone's name.
     pub(crate) fn served(&self) -> (&[SocketAddr], &str) {
         (self.server.addresses(), &self.domain)
     }
 
-    /// The cluster's id, as the zone tells it.
+    /// The cluster's id, as in the zone's TXT record.
     pub(crate) fn cluster(&self) -> &str {
         &self.cluster
     }
 
-    /// All names as they are answered now.
+    /// The zone that the server currently answers from.
     pub(crate) fn zone(&self) -> Arc<Zone> {
         self.server.zone()
     }
 
-    /// What stands at a name, and which allocations are left out of it and why, as JSON.
+    /// Explains the records at a name, and which allocations are excluded and why, as JSON.
     pub(crate) fn explain(&self, node: &Node, typed: &str) -> Vec<u8> {
         let zone = self.server.zone();
-        let name = zone.typed(typed);
+        let name = zone.parse_input(typed);
         let (standing, records) = zone.describe(&name);
-        let (meant, choice) = (zone.service_of(&name), zone.choice(&name));
+        let (target, choice) = (zone.service_of(&name), zone.explain(&name));
         let left_out = |instance: &Instance| choice.why_not(instance).map(str::to_owned);
         let explained = Explained {
             name: name.to_string(),
             standing: match standing {
-                Standing::Exists => "exists",
-                Standing::Nothing => "nothing",
-                Standing::NotOurs if self.server.forwards(&name) => "forwarded",
-                Standing::NotOurs => "refused",
+                NameStatus::Exists => "exists",
+                NameStatus::Nothing => "nothing",
+                NameStatus::NotOurs if self.server.forwards(&name) => "forwarded",
+                NameStatus::NotOurs => "refused",
             },
             records: records.iter().map(ToString::to_string).collect(),
-            service: meant.as_ref().map(|(service, stack)| format!("{stack}/{service}")),
-            instances: meant.map(|(service, stack)| query::named(node, &service, &stack, left_out)).unwrap_or_default(),
+            service: target.as_ref().map(|(service, stack)| format!("{stack}/{service}")),
+            instances: target
+                .map(|(service, stack)| query::named(node, &service, &stack, left_out))
+                .unwrap_or_default(),
         };
         crate::api::read::json(&explained)
     }
 
     pub(crate) async fn stop(self) {
-        self.server.stop(GOODBYE).await;
+        self.server.stop(STOP_TIMEOUT).await;
     }
 }
 
-/// After a snapshot that took so long to make.
+/// The pause after a snapshot that took `took` to build.
 fn pause(took: Duration) -> Duration {
     took.saturating_mul(PAUSE).min(LONGEST_PAUSE)
 }
@@ -349,50 +355,50 @@ mod tests {
         Settings { dns: vec!["127.0.0.1:0".parse().unwrap()], ..Settings::of_test(Path::new("none")) }
     }
 
-    fn started(settings: &Settings) -> Names {
+    fn started(settings: &Settings) -> NameServer {
         let resolvers = Arc::new(Resolvers::new(&settings.domain));
-        Names::start(settings, ClusterId([1; 16]), NodeId([1; 16]), Seed(1), resolvers).unwrap()
+        NameServer::start(settings, ClusterId([1; 16]), NodeId([1; 16]), Seed(1), resolvers).unwrap()
     }
 
     #[tokio::test]
-    async fn other_nodes_workloads_are_served_on_port_53_unless_somebody_says_where_to_listen() {
-        let (told, untold) = (settings(), Settings { dns: Vec::new(), ..settings() });
-        let off = Settings { workload_dns: WorkloadDns::Off, ..untold.clone() };
-        let mut names = started(&told);
+    async fn node_address_serves_port_53_unless_listen_addresses_are_configured() {
+        let (configured, default) = (settings(), Settings { dns: Vec::new(), ..settings() });
+        let off = Settings { workload_dns: WorkloadDns::Off, ..default.clone() };
+        let mut names = started(&configured);
         let mut serves = |settings: &Settings, own: IpAddr| {
             names.serve_others(settings, own);
             names.served().0.contains(&SocketAddr::new(own, 53))
         };
         let (own, loopback) = (host::own_address(None), [127, 0, 53, 4].into());
-        assert!(!serves(&told, own) && !serves(&off, own) && !serves(&untold, loopback));
-        if !serves(&untold, own) {
-            dunlin_test_host::left_out(
-                "other_nodes_workloads_are_served_on_port_53_unless_somebody_says_where_to_listen",
+        assert!(!serves(&configured, own) && !serves(&off, own) && !serves(&default, loopback));
+        if !serves(&default, own) {
+            dunlin_test_host::skip_test(
+                "node_address_serves_port_53_unless_listen_addresses_are_configured",
                 "port 53 cannot be opened: not root, no network, or another server there?",
             );
         }
     }
 
     #[tokio::test]
-    async fn the_host_s_resolvers_are_asked_for_zones_that_nobody_was_named_for() {
+    async fn zones_without_an_upstream_are_forwarded_to_host_resolvers() {
         if resolvers::servers(&host_conf()).is_empty() {
-            return dunlin_test_host::left_out(
-                "the_host_s_resolvers_are_asked_for_zones_that_nobody_was_named_for",
+            return dunlin_test_host::skip_test(
+                "zones_without_an_upstream_are_forwarded_to_host_resolvers",
                 "this host has no resolver",
             );
         }
-        let forwards = |names: &Names, name| names.server.forwards(&Fqdn::parse(name));
+        let forwards = |names: &NameServer, name| names.server.forwards(&Fqdn::parse(name));
         for (upstream, before) in [("corp.example=192.0.2.53", false), ("192.0.2.53", true)] {
             let mut names = started(&Settings { dns_forward: vec![upstream.parse().unwrap()], ..settings() });
             assert!(forwards(&names, "host.corp.example") && forwards(&names, "example.org") == before);
-            names.told([127, 0, 0, 1].into());
+            names.set_container_address([127, 0, 0, 1].into());
             assert!(forwards(&names, "host.corp.example") && forwards(&names, "example.org"));
-            assert_eq!(names.follows.is_some(), !before, "who was named for all zones is asked alone");
+            assert_eq!(names.follows.is_some(), !before, "a catch-all upstream replaces the host's resolvers");
         }
     }
 
     #[tokio::test]
-    async fn changes_wait_for_the_pause_after_a_snapshot_but_not_beyond_the_moment_at_which_the_node_comes_up() {
+    async fn changes_wait_for_the_pause_unless_the_node_comes_up() {
         let mut names = started(&settings());
         let node = |n: u8| NameChange::Node {
             node: NodeId([n; 16]),
@@ -401,11 +407,11 @@ mod tests {
             second: None,
             labels: BTreeMap::new(),
         };
-        let knows = |names: &Names, n: u8| names.zone().has_node_at([192, 0, 2, n].into());
+        let knows = |names: &NameServer, n: u8| names.zone().has_node_at([192, 0, 2, n].into());
         names.change(node(1));
         names.publish(false);
         assert!(knows(&names, 1) && names.next().is_none());
-        // Longer than it takes to get there.
+        // Far enough in the future that the test cannot reach it.
         let later = clock::now() + Duration::from_secs(3_600);
         names.publish_at = later;
         names.change(node(2));
@@ -416,13 +422,13 @@ mod tests {
     }
 
     #[test]
-    fn names_wait_a_quarter_of_a_second_at_most_however_long_the_last_snapshot_took() {
+    fn pause_after_a_snapshot_is_at_most_250_ms() {
         let ms = Duration::from_millis;
         assert_eq!([0, 2, 100, 3_600_000].map(|took| pause(ms(took))), [0, 18, 250, 250].map(ms));
     }
 
     #[test]
-    fn of_its_own_networks_only_the_host_itself_may_ask() {
+    fn host_addresses_do_not_include_their_subnets() {
         let (own, here, beside) = (host::addresses(), [127, 0, 0, 1].into(), [127, 0, 0, 9].into());
         assert!(own.contains(&here) && !own.contains(&beside));
     }

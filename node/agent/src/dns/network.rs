@@ -12,7 +12,7 @@ use dunlin_network::{Location, NetworkMap};
 pub(super) struct PoolServers {
     /// This host's pool address; none if its server cannot listen there.
     pub(super) here: Option<IpAddr>,
-    /// Another host's pool address. A question reaches it through the tunnel, with the container's own address.
+    /// Another host's pool address. A query reaches it through the tunnel, with the container's own source address.
     pub(super) elsewhere: Option<IpAddr>,
     /// This node's containers that have an address in the pool.
     pub(super) attached: BTreeSet<AllocId>,
@@ -23,7 +23,7 @@ pub(super) struct PoolServers {
 impl PoolServers {
     /// The servers for a new map. The second server stays as long as its host is up, or no other host is.
     pub(super) fn next(&self, map: &NetworkMap, me: NodeId, here: Option<IpAddr>) -> Self {
-        // Each node begins behind its own id, which spreads the load.
+        // Each node starts the search after its own id, which spreads the load.
         let ring = map.hosts.range(me..).chain(map.hosts.range(..me)).filter(|(node, _)| **node != me);
         let up = ring.filter(|(_, host)| !host.is_down).filter_map(|(_, host)| host.pool_address().map(IpAddr::V4));
         let kept = up.clone().find(|address| Some(*address) == self.elsewhere);

@@ -1,11 +1,13 @@
-//! What workloads are told to ask for names: this node's server on an address that containers reach, and another node's, so
-//! that an agent's restart costs no answer.
+//! Chooses the name servers of workloads: this node's server, and another node's so that lookups survive an agent
+//! restart.
 //!
-//! Containers get both with the search path of their stack, and so do processes of the host where they can see a `resolv.conf`
-//! of their own (`keeper::mounts`). Elsewhere these ask what the host asks, and get the search path through their
-//! environment if that knows this cluster's names. Whoever has a file of our making hears of another node that answers later.
+//! Containers get both servers and the search path of their stack. So do processes that can have their own
+//! `resolv.conf` (`keeper::mounts`). Other processes use the host's resolver, and get the search path in their
+//! environment if that resolver knows the cluster's zone. Generated files are updated when another node's server is
+//! found later.
 //!
-//! Never: a server that was not seen to answer for this cluster, nor one in place of the engine's own if there is none of ours.
+//! Workloads only get servers that have answered for this cluster. If this node has no server for containers, they keep
+//! the engine's.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -26,41 +28,41 @@ use tokio::time::{sleep, timeout};
 
 use dunlin_core::contract::StartSpec;
 
-use crate::api::call::Door;
+use crate::api::call::LoopHandle;
 use crate::dns::host_conf;
 use crate::dns::listen_addresses;
 use crate::dns::network::PoolServers;
 use crate::status::doctor::{Serves, ask_for_cluster};
 
-/// What clients of `resolv.conf` ask: it has no way to say another.
+/// The DNS port. `resolv.conf` cannot name another one.
 pub(crate) const PORT: u16 = 53;
-/// How often another node's server is looked for, or looked at.
-const LOOK: Duration = Duration::from_secs(30);
-/// The first times: a new flock's nodes come up together, and within some ten seconds.
-const FIRST_LOOK: Duration = Duration::from_secs(2);
-const SOON: usize = 6;
-/// How long a start waits for the first of them.
-const FIRST_PATIENCE: Duration = Duration::from_millis(500);
-/// Nodes that are asked at one look.
-const MOST_ASKED: usize = 4;
+/// How often the servers of other nodes are probed.
+const PROBE_INTERVAL: Duration = Duration::from_secs(30);
+/// The interval of the first probes, because the nodes of a new cluster come up within about ten seconds.
+const FIRST_INTERVAL: Duration = Duration::from_secs(2);
+const FIRST_ROUNDS: usize = 6;
+/// How long the start of a workload waits for the first probe.
+const FIRST_PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+/// Maximum number of nodes that one round probes.
+const MAX_PROBED: usize = 4;
 /// Where systemd-resolved listens for this host.
 pub(crate) const STUBS: [IpAddr; 2] =
     [IpAddr::V4(Ipv4Addr::new(127, 0, 0, 53)), IpAddr::V4(Ipv4Addr::new(127, 0, 0, 54))];
-/// For workloads: a name with a dot is asked as it is. glibc passes over a silent server after the time-out. For musl it is
-/// the time of the whole lookup, so it has to cover a slow answer of a forwarded question.
+/// Resolver options for workloads. A name with a dot is tried unchanged first. glibc skips a silent server after the
+/// timeout. musl uses the timeout for the whole lookup, so it must cover a slow forwarded query.
 const OPTIONS: [&str; 2] = ["ndots:1", "timeout:3"];
-/// glibc's for what stands in `resolv.conf` otherwise.
+/// The environment variable that overrides the search path in glibc.
 const SEARCH_VARIABLE: &str = "LOCALDOMAIN";
 
-/// Where containers shall find this node's DNS. Processes find it on the loopback network, if anywhere.
+/// Where containers reach this node's DNS server. Processes reach it on loopback, if at all.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum WorkloadDns {
-    /// Nowhere: containers ask what their engine gives them, processes what the host asks.
+    /// Nowhere: containers use their engine's resolver, and processes use the host's.
     Off,
-    /// Containers on the address by which the engine's own network reaches this host, if port 53 can be had there.
+    /// On the host's address in the engine's default network, if port 53 is free there.
     #[default]
     Auto,
-    /// Containers on this address.
+    /// On this address.
     At(IpAddr),
 }
 
@@ -82,16 +84,16 @@ impl fmt::Display for ResolvConf {
 
 #[derive(Debug, Default)]
 struct Found {
-    /// Where containers ask this node.
+    /// The address at which containers query this node.
     here: Option<IpAddr>,
-    /// Where processes do.
-    of_processes: Option<IpAddr>,
+    /// The address at which processes query this node.
+    for_processes: Option<IpAddr>,
     /// Where this node listens.
     listens: Vec<SocketAddr>,
-    /// The host's own search path, if whom the host asks first knows this cluster's names: this node, or a resolver that was
-    /// seen to pass the zone on.
+    /// The host's search path, if the host's first resolver knows the cluster's zone: it is this node, or forwards the
+    /// zone.
     host: Option<Vec<String>>,
-    /// Addresses of other nodes at which servers were seen to answer, port 53.
+    /// The addresses of other nodes that answered a probe on port 53.
     answering: BTreeSet<IpAddr>,
     /// The servers of containers in the service network.
     pool: PoolServers,
@@ -99,24 +101,24 @@ struct Found {
     is_map_pending: bool,
 }
 
-/// Known to the drivers and to who looks for servers.
+/// The name servers for workloads. The drivers read them, and the probe task updates them.
 #[derive(Debug)]
 pub struct Resolvers {
     zone: String,
     found: Mutex<Found>,
-    /// Where another node's server answers.
+    /// The address of another node's server.
     elsewhere: watch::Sender<Option<IpAddr>>,
-    /// The node has come up: it knows whom there is to ask.
+    /// Signals that the node has come up and knows its peers.
     up: Notify,
-    /// Another node's server was found, or nobody's is there.
-    looked: Notify,
-    /// Somebody waited for that.
+    /// Signals that another node's server was found, or that there is none.
+    probed: Notify,
+    /// Set once a start has waited for `probed`.
     waited: OnceCell<()>,
     clients: Arc<ClientUpstreams>,
 }
 
 impl Resolvers {
-    /// None are known yet.
+    /// Creates an instance with no known servers.
     #[must_use]
     pub fn new(zone: &str) -> Self {
         Self {
@@ -124,7 +126,7 @@ impl Resolvers {
             found: Mutex::default(),
             elsewhere: watch::Sender::default(),
             up: Notify::new(),
-            looked: Notify::new(),
+            probed: Notify::new(),
             waited: OnceCell::new(),
             clients: Arc::default(),
         }
@@ -137,58 +139,58 @@ impl Resolvers {
     }
 
     fn found(&self) -> MutexGuard<'_, Found> {
-        // Fields that are each right by themselves.
+        // Each field is valid on its own, so a poisoned lock is harmless.
         self.found.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// This node's server answers containers there, port 53.
-    pub fn here(&self, address: IpAddr) {
+    /// Sets the address at which this node serves containers on port 53.
+    pub fn set_container_server(&self, address: IpAddr) {
         self.found().here = Some(address);
-        // Those that an earlier agent started may ask elsewhere.
+        // Containers that an earlier agent started may have another address in their files.
         self.elsewhere.send_modify(|_| {});
     }
 
-    /// This node's server answers processes of the host there, port 53, and they can have a `resolv.conf` of their own.
-    pub fn here_for_processes(&self, address: IpAddr) {
-        self.found().of_processes = Some(address);
+    /// Sets the address at which this node serves processes on port 53. They can have their own `resolv.conf`.
+    pub fn set_process_server(&self, address: IpAddr) {
+        self.found().for_processes = Some(address);
     }
 
-    /// Another node's server answers there, port 53, or none does.
-    pub fn elsewhere(&self, address: Option<IpAddr>) {
+    /// Sets or clears the address of another node's server on port 53.
+    pub fn set_second_server(&self, address: Option<IpAddr>) {
         self.elsewhere.send_if_modified(|known| replace(known, address) != address);
     }
 
-    /// Where servers of other nodes were seen to answer, port 53.
+    /// The addresses of other nodes that answered a probe on port 53.
     pub(crate) fn answering(&self) -> BTreeSet<IpAddr> {
         self.found().answering.clone()
     }
 
-    /// Changes whenever what runs has to be told of other servers, and has changed at first.
-    pub(crate) fn hear_of_elsewhere(&self) -> watch::Receiver<Option<IpAddr>> {
+    /// Returns a receiver that fires whenever running workloads need other name servers, and once at the start.
+    pub(crate) fn watch_servers(&self) -> watch::Receiver<Option<IpAddr>> {
         let mut news = self.elsewhere.subscribe();
         news.mark_changed();
         news
     }
 
-    /// The node has come up, and may start what others ran.
-    pub(crate) fn come_up(&self) {
+    /// Notes that the node has come up, and may take over replicas from other nodes.
+    pub(crate) fn mark_up(&self) {
         self.up.notify_one();
     }
 
-    /// Waits until another node's server was looked for: many programs read but once whom to ask. Not for long, since those who are
-    /// asked may be silent, and only once.
-    pub(crate) async fn first_look(&self) {
-        if self.is_asked() {
+    /// Waits for the first probe of other nodes' servers, because many programs read `resolv.conf` only once. Waits
+    /// only once and briefly, because the probed nodes may be silent.
+    pub(crate) async fn wait_for_first_probe(&self) {
+        if self.serves_workloads() {
             let wait = async || {
-                let _either = timeout(FIRST_PATIENCE, self.looked.notified()).await;
+                let _either = timeout(FIRST_PROBE_TIMEOUT, self.probed.notified()).await;
             };
             self.waited.get_or_init(wait).await;
         }
     }
 
-    fn is_asked(&self) -> bool {
+    fn serves_workloads(&self) -> bool {
         let found = self.found();
-        found.here.or(found.of_processes).is_some()
+        found.here.or(found.for_processes).is_some()
     }
 
     /// True if this node's server has a socket at exactly this address.
@@ -196,23 +198,24 @@ impl Resolvers {
         self.found().listens.contains(&at)
     }
 
-    /// Reads the host's `resolv.conf`: whether it asks a server that listens there.
+    /// Records this node's listen addresses, and checks whether the host's `resolv.conf` (`text`) points to one of
+    /// them.
     pub(crate) fn read_host(&self, listens: &[SocketAddr], text: &str) {
         self.found().listens = listens.to_vec();
-        self.saw_host(text, false);
+        self.update_host(text, false);
     }
 
-    /// What the host's `resolv.conf` says, and whether the first server there has told this cluster's name.
-    fn saw_host(&self, text: &str, answers: bool) {
+    /// Updates the host's search path from its `resolv.conf`. `answers` is true if its first server knows this cluster.
+    fn update_host(&self, text: &str, answers: bool) {
         let mut found = self.found();
         let knows_us =
             servers(text).first().is_some_and(|first| answers || listen_addresses::is_ours(&found.listens, *first));
         found.host = knows_us.then(|| search(text));
     }
 
-    /// Asks the host's own resolver for this cluster.
-    async fn look_at_host(&self, text: &str, cluster: &str) {
-        self.saw_host(text, host_knows(text, &self.zone, cluster).await);
+    /// Probes whether the host's resolver knows this cluster.
+    async fn probe_host(&self, text: &str, cluster: &str) {
+        self.update_host(text, host_knows(text, &self.zone, cluster).await);
     }
 
     fn search(&self, stack: &StackName) -> String {
@@ -235,9 +238,9 @@ impl Resolvers {
         }
     }
 
-    /// The address at which processes ask this node, if they do.
+    /// The address at which processes query this node, if they do.
     pub(super) fn process_server(&self) -> Option<IpAddr> {
-        self.found().of_processes
+        self.found().for_processes
     }
 
     /// True if the container has an address in the service network.
@@ -245,8 +248,8 @@ impl Resolvers {
         self.found().pool.attached.contains(&alloc)
     }
 
-    /// The `resolv.conf` of a new container; none if it cannot ask this node, so that its engine knows better.
-    pub(crate) fn of_container(
+    /// The `resolv.conf` of a new container. None if it cannot reach this node's server and keeps the engine's.
+    pub(crate) fn conf_for_container(
         &self,
         alloc: AllocId,
         stack: &StackName,
@@ -257,7 +260,7 @@ impl Resolvers {
         let (here, elsewhere) = if found.pool.attached.contains(&alloc) {
             (found.pool.here.or(found.here), found.pool.elsewhere)
         } else if options.contains(&ContainerOption::HostNetwork) {
-            (found.of_processes.or(found.here), elsewhere)
+            (found.for_processes.or(found.here), elsewhere)
         } else {
             (found.here, elsewhere)
         };
@@ -269,8 +272,8 @@ impl Resolvers {
         self.found().is_map_pending
     }
 
-    /// What a process of the stack shall see in place of the host's `resolv.conf`; none if it sees the host's.
-    pub(crate) fn of_process(&self, stack: &StackName) -> Option<ResolvConf> {
+    /// The `resolv.conf` of a process of the stack. None if processes use the host's file.
+    pub(crate) fn conf_for_process(&self, stack: &StackName) -> Option<ResolvConf> {
         let here = self.process_server()?;
         Some(self.conf(here, *self.elsewhere.borrow(), stack))
     }
@@ -278,36 +281,36 @@ impl Resolvers {
     fn conf(&self, here: IpAddr, elsewhere: Option<IpAddr>, stack: &StackName) -> ResolvConf {
         let servers = [here].iter().chain(&elsewhere).map(ToString::to_string).collect();
         let options = OPTIONS.map(str::to_owned).to_vec();
-        // The host's path does not follow: glibc goes on to it after SERVFAIL and empty answers too, while an agent starts or a service
-        // is not ready, and there a bare name is a stranger's.
+        // Leave out the host's search path. glibc also tries it after SERVFAIL and empty answers, as while an agent
+        // starts or a service is not ready. A bare name would then resolve to an unrelated host.
         ResolvConf { servers, search: vec![self.search(stack)], options }
     }
 
-    /// Tells a process that sees the host's `resolv.conf` the search path of its stack, unless its author did. How it asks is the
-    /// host's matter: that has the servers.
-    pub(crate) fn tell_process(&self, spec: &mut StartSpec) {
+    /// Puts the stack's search path into the environment of a process that uses the host's `resolv.conf`, unless the
+    /// specification sets one. Servers and options remain the host's.
+    pub(crate) fn set_search_path(&self, spec: &mut StartSpec) {
         if let Workload::Exec(_) = spec.workload {
-            self.tell(&spec.replica.service.stack, &mut spec.environment);
+            self.add_search_path(&spec.replica.service.stack, &mut spec.environment);
         }
     }
 
-    fn tell(&self, stack: &StackName, environment: &mut BTreeMap<String, String>) {
+    fn add_search_path(&self, stack: &StackName, environment: &mut BTreeMap<String, String>) {
         let found = self.found();
-        let Some(host) = found.host.as_ref().filter(|_| found.of_processes.is_none()) else { return };
+        let Some(host) = found.host.as_ref().filter(|_| found.for_processes.is_none()) else { return };
         let path = std::iter::once(self.search(stack)).chain(host.iter().cloned()).collect::<Vec<_>>().join(" ");
         environment.entry(SEARCH_VARIABLE.to_owned()).or_insert(path);
     }
 }
 
-/// Where processes of this host ask this node: unlike an engine's network always there, and no other agent's after a restart of
-/// both. Not in 127.0.0.0/16, where other programs are.
-pub(crate) fn of_processes(me: NodeId) -> IpAddr {
-    // An id is a hash.
+/// The loopback address at which processes query this node. Unlike an engine's network, it always exists, and two
+/// agents on a host do not swap it when they restart. It avoids 127.0.0.0/16, which other programs use.
+pub(crate) fn process_address(me: NodeId) -> IpAddr {
+    // A node id is a hash, so its first bytes are uniformly distributed.
     let [a, b, c, ..] = me.0;
     Ipv4Addr::new(127, a % 254 + 1, b, c).into()
 }
 
-/// Whether the first server of a `resolv.conf`, the one that the host asks, tells this cluster's name.
+/// True if the first server of a `resolv.conf` answers for this cluster.
 pub(crate) async fn host_knows(text: &str, zone: &str, cluster: &str) -> bool {
     match servers(text).first() {
         Some(first) => ask_for_cluster(*first, zone, cluster).await.is_some(),
@@ -325,17 +328,17 @@ pub(crate) fn servers(text: &str) -> Vec<SocketAddr> {
     text.lines().filter_map(named).collect()
 }
 
-/// `192.0.2.53`, or `fe80::1%eth0`; none of an interface that is not there.
+/// Parses `192.0.2.53` or `fe80::1%eth0`. None if the interface does not exist.
 fn server(text: &str) -> Option<SocketAddr> {
     let Some((ip, interface)) = text.split_once('%') else { return Some(SocketAddr::new(text.parse().ok()?, PORT)) };
     let scope = if_nametoindex(interface).ok().or_else(|| interface.parse().ok())?;
     Some(SocketAddrV6::new(ip.parse().ok()?, PORT, 0, scope).into())
 }
 
-/// The resolvers that the host asks.
+/// The resolvers that the host uses.
 ///
-/// Only the stub of systemd-resolved knows which link serves which zone (the split DNS of a VPN). But it may forward to
-/// this node in turn, so the servers that it lists in a file of its own are the fallback.
+/// Only the stub of systemd-resolved knows which link serves which zone (the split DNS of a VPN). But it may forward
+/// back to this node, so the servers in its own file are the fallback.
 pub(crate) fn upstreams(host: &str, of_resolved: impl FnOnce() -> String) -> Vec<Upstream> {
     let named = servers(host);
     let is_stub = !named.is_empty() && named.iter().all(|at| STUBS.contains(&at.ip()));
@@ -345,7 +348,7 @@ pub(crate) fn upstreams(host: &str, of_resolved: impl FnOnce() -> String) -> Vec
     all.map(|(address, is_fallback)| Upstream { zone: None, address, is_fallback }).collect()
 }
 
-/// Its search path: the last `search` or `domain` counts (resolv.conf(5)).
+/// The search path of a `resolv.conf`. The last `search` or `domain` line counts (resolv.conf(5)).
 fn search(text: &str) -> Vec<String> {
     let mut path = Vec::new();
     for line in text.lines() {
@@ -357,105 +360,110 @@ fn search(text: &str) -> Vec<String> {
     path
 }
 
-/// Finds other nodes whose servers answer on port 53 of their own addresses, and others once these are silent; and sees whether the
-/// host's own resolver knows this cluster's names.
-pub(crate) async fn look(door: Door, resolvers: Arc<Resolvers>, cluster: String) {
+/// Keeps probing for other nodes that serve DNS on port 53, and checks whether the host's resolver knows this cluster.
+pub(crate) async fn probe(handle: LoopHandle, resolvers: Arc<Resolvers>, cluster: String) {
     let at_host = async {
-        for looks in 1.. {
-            resolvers.look_at_host(&host_conf(), &cluster).await;
-            sleep(pause(looks)).await;
+        for round in 1.. {
+            resolvers.probe_host(&host_conf(), &cluster).await;
+            sleep(pause(round)).await;
         }
     };
-    // Beside each other: the host's resolver may be silent.
+    // Run both concurrently, because the host's resolver may be silent.
     tokio::select! {
-        () = look_elsewhere(door, &resolvers, &cluster) => {}
+        () = probe_peers(handle, &resolvers, &cluster) => {}
         () = at_host => {}
     }
 }
 
-/// After so many looks.
-const fn pause(looks: usize) -> Duration {
-    if looks < SOON { FIRST_LOOK } else { LOOK }
+/// The pause after this many rounds.
+const fn pause(round: usize) -> Duration {
+    if round < FIRST_ROUNDS { FIRST_INTERVAL } else { PROBE_INTERVAL }
 }
 
-async fn look_elsewhere(door: Door, resolvers: &Resolvers, cluster: &str) {
-    let (mut is_up, mut told) = (false, None);
-    for looks in 1_usize.. {
-        let Ok(zone) = door.zone().await else { return };
-        let others = whom_to_ask(zone.others(), &resolvers.answering(), told, looks);
-        told = ask_others(&others, resolvers, cluster, told).await;
-        // A node that joins knows nobody until it has come up.
-        if is_up || told.is_some() {
-            resolvers.looked.notify_one();
+async fn probe_peers(handle: LoopHandle, resolvers: &Resolvers, cluster: &str) {
+    let (mut is_up, mut chosen) = (false, None);
+    for round in 1_usize.. {
+        let Ok(zone) = handle.zone().await else { return };
+        let others = select_probe_targets(zone.peer_addresses(), &resolvers.answering(), chosen, round);
+        chosen = probe_nodes(&others, resolvers, cluster, chosen).await;
+        // A joining node knows no peers until it has come up.
+        if is_up || chosen.is_some() {
+            resolvers.probed.notify_one();
         }
-        is_up |= timeout(pause(looks), resolvers.up.notified()).await.is_ok();
+        is_up |= timeout(pause(round), resolvers.up.notified()).await.is_ok();
     }
 }
 
-/// The server that workloads are told of.
-type Told = Option<(IpAddr, Serves)>;
+/// The other node's server that workloads use as their second one.
+type Chosen = Option<(IpAddr, Serves)>;
 
-/// Of all other nodes those that answer, and in the places that these leave the rest in turns. One place is left as
-/// long as workloads are told of none that serves all names: who answers at its second address only is none for them,
-/// however many there are.
-fn whom_to_ask(
+/// Selects the nodes for a round of probes: those that answered before, then the others in rotation.
+///
+/// One place stays free for the rotation until the chosen server serves all names. Otherwise nodes that answer only on
+/// their second address, which workloads cannot use, could fill all places.
+fn select_probe_targets(
     mut others: Vec<(IpAddr, Option<IpAddr>)>,
     answering: &BTreeSet<IpAddr>,
-    told: Told,
-    looks: usize,
+    chosen: Chosen,
+    round: usize,
 ) -> Vec<(IpAddr, Option<IpAddr>)> {
-    // Whom they are told of comes first, and so is asked each time.
-    others.sort_by_key(|(first, _)| told.is_none_or(|(told, _)| told != *first));
+    // Sort the chosen server first, so that every round probes it.
+    others.sort_by_key(|(first, _)| chosen.is_none_or(|(chosen, _)| chosen != *first));
     let answers = |(first, second): &(IpAddr, Option<IpAddr>)| {
         answering.contains(first) || second.is_some_and(|second| answering.contains(&second))
     };
-    // Those that answer are kept: the zone names them, and workloads are told of one.
-    let mut places = MOST_ASKED - usize::from(told.is_none_or(|(_, serves)| serves < Serves::All));
+    // Keep the nodes that answer: the zone lists them, and workloads use one of them.
+    let mut places = MAX_PROBED - usize::from(chosen.is_none_or(|(_, serves)| serves < Serves::All));
     let (mut asked, mut rest): (Vec<_>, Vec<_>) = others.into_iter().partition(|node| {
         let is_kept = places > 0 && answers(node);
         places -= usize::from(is_kept);
         is_kept
     });
-    let free = MOST_ASKED - asked.len();
+    let free = MAX_PROBED - asked.len();
     if !rest.is_empty() {
-        let by = looks.wrapping_mul(free) % rest.len();
+        let by = round.wrapping_mul(free) % rest.len();
         rest.rotate_left(by);
     }
     asked.extend(rest);
-    asked.truncate(MOST_ASKED);
+    asked.truncate(MAX_PROBED);
     asked
 }
 
-/// Asks nodes at all of their addresses, and notes where servers answer. Takes whom workloads were told of, and gives
-/// whom they are told of now: one that refuses names of other zones only where no other answers, since they have no
-/// other server while this node's agent is away.
-async fn ask_others(others: &[(IpAddr, Option<IpAddr>)], resolvers: &Resolvers, cluster: &str, mut told: Told) -> Told {
-    // Workloads ask where nodes are reached first: not each has a way to the other family.
+/// Probes all addresses of the given nodes, and records which ones answer. Takes the server chosen so far and returns
+/// the new choice. A server that refuses other zones is the last resort, because workloads have no other server while
+/// this node's agent is down.
+async fn probe_nodes(
+    others: &[(IpAddr, Option<IpAddr>)],
+    resolvers: &Resolvers,
+    cluster: &str,
+    mut chosen: Chosen,
+) -> Chosen {
+    // Workloads get only main addresses, because they may have no route to the other IP family.
     let firsts: Vec<IpAddr> = others.iter().map(|(first, _)| *first).collect();
     let addresses: Vec<IpAddr> = others.iter().flat_map(|(first, second)| [Some(*first), *second]).flatten().collect();
     let asked = addresses.into_iter().map(|ip| async move {
         ask_for_cluster(SocketAddr::new(ip, PORT), &resolvers.zone, cluster).await.map(|serves| (ip, serves))
     });
-    let mut answers = stream::iter(asked).buffer_unordered(2 * MOST_ASKED);
+    let mut answers = stream::iter(asked).buffer_unordered(2 * MAX_PROBED);
     let mut answering = BTreeMap::new();
     while let Some(answer) = answers.next().await {
         let Some((ip, serves)) = answer else { continue };
         answering.insert(ip, serves);
-        if firsts.contains(&ip) && told.is_none_or(|(_, before)| before < serves) {
-            told = Some((ip, serves));
-            resolvers.elsewhere(Some(ip));
+        if firsts.contains(&ip) && chosen.is_none_or(|(_, before)| before < serves) {
+            chosen = Some((ip, serves));
+            resolvers.set_second_server(Some(ip));
             if serves == Serves::All {
-                // Who waits for the first one does not wait for those that are silent.
-                resolvers.looked.notify_one();
+                // Wake waiting starts now, instead of after the timeouts of silent nodes.
+                resolvers.probed.notify_one();
             }
         }
     }
-    let stays = told.filter(|(ip, serves)| answering.get(ip) == Some(serves));
+    let stays = chosen.filter(|(ip, serves)| answering.get(ip) == Some(serves));
     let others = firsts.iter().filter_map(|ip| Some((*ip, *answering.get(ip)?)));
-    let told = stays.or_else(|| others.max_by_key(|(_, serves)| *serves));
-    resolvers.elsewhere(told.map(|(ip, _)| ip));
+    let chosen = stays.or_else(|| others.max_by_key(|(_, serves)| *serves));
+    resolvers.set_second_server(chosen.map(|(ip, _)| ip));
     resolvers.found().answering = answering.into_keys().collect();
-    told
+    chosen
 }
 
 #[cfg(test)]
@@ -478,51 +486,56 @@ mod tests {
     }
 
     #[test]
-    fn a_container_asks_this_node_then_another_and_nobody_if_there_is_none() {
+    fn container_gets_this_node_then_another_or_keeps_the_engine_resolver() {
         let resolvers = Resolvers::new("dunlin.internal");
-        resolvers.elsewhere(Some("192.0.2.7".parse().unwrap()));
-        assert_eq!(resolvers.of_container(AllocId(1), &shop(), &[]), None, "it cannot ask here");
-        resolvers.here("172.17.0.1".parse().unwrap());
-        let told = resolvers.of_container(AllocId(1), &shop(), &[]).unwrap();
-        assert_eq!(told.servers, ["172.17.0.1", "192.0.2.7"]);
-        assert_eq!(told.search, ["shop.dunlin.internal"]);
-        assert_eq!(told.options, ["ndots:1", "timeout:3"]);
+        resolvers.set_second_server(Some("192.0.2.7".parse().unwrap()));
+        assert_eq!(
+            resolvers.conf_for_container(AllocId(1), &shop(), &[]),
+            None,
+            "this node has no server for containers"
+        );
+        resolvers.set_container_server("172.17.0.1".parse().unwrap());
+        let conf = resolvers.conf_for_container(AllocId(1), &shop(), &[]).unwrap();
+        assert_eq!(conf.servers, ["172.17.0.1", "192.0.2.7"]);
+        assert_eq!(conf.search, ["shop.dunlin.internal"]);
+        assert_eq!(conf.options, ["ndots:1", "timeout:3"]);
     }
 
     #[test]
-    fn a_process_with_a_file_of_its_own_asks_as_containers_do() {
+    fn process_with_own_resolv_conf_gets_the_same_lines_as_a_container() {
         let resolvers = Resolvers::new("dunlin.internal");
-        resolvers.here("172.17.0.1".parse().unwrap());
-        // Nothing of the host's follows, whatever that knows.
-        resolvers.saw_host(HOST, true);
-        assert_eq!(resolvers.of_process(&shop()), None, "it sees the host's");
-        resolvers.here_for_processes("127.74.5.3".parse().unwrap());
-        let text = || resolvers.of_process(&shop()).unwrap().to_string();
+        resolvers.set_container_server("172.17.0.1".parse().unwrap());
+        // The host's search path is left out, even if the host knows the zone.
+        resolvers.update_host(HOST, true);
+        assert_eq!(resolvers.conf_for_process(&shop()), None, "it uses the host's file");
+        resolvers.set_process_server("127.74.5.3".parse().unwrap());
+        let text = || resolvers.conf_for_process(&shop()).unwrap().to_string();
         assert_eq!(text(), "nameserver 127.74.5.3\nsearch shop.dunlin.internal\noptions ndots:1 timeout:3\n");
-        resolvers.elsewhere(Some("192.0.2.7".parse().unwrap()));
+        resolvers.set_second_server(Some("192.0.2.7".parse().unwrap()));
         assert!(text().starts_with("nameserver 127.74.5.3\nnameserver 192.0.2.7\nsearch shop.dunlin.internal\n"));
         let mut environment = BTreeMap::new();
-        resolvers.tell(&shop(), &mut environment);
+        resolvers.add_search_path(&shop(), &mut environment);
         assert_eq!(environment, BTreeMap::new());
     }
 
     #[test]
-    fn each_node_has_a_loopback_address_of_its_own_where_others_have_none() {
-        let of = |a: u8, b: u8| of_processes(NodeId([a, b, 9, 4, 4, 4, 4, 4, 4, 4, 4, 4, 4, 4, 4, 4])).to_string();
+    fn process_server_address_derives_from_node_id_and_avoids_127_0() {
+        let of = |a: u8, b: u8| process_address(NodeId([a, b, 9, 4, 4, 4, 4, 4, 4, 4, 4, 4, 4, 4, 4, 4])).to_string();
         assert_eq!([of(73, 5), of(0, 0), of(255, 255)], ["127.74.5.9", "127.1.0.9", "127.2.255.9"]);
         assert_eq!(of(253, 255), "127.254.255.9");
     }
 
     #[test]
-    fn each_node_is_asked_in_its_turn_however_many_answer_already() {
+    fn every_node_is_probed_in_turn_however_many_answer() {
         for (nodes, answer) in (1..=12_u8).flat_map(|nodes| (0..4).map(move |answer| (nodes, answer))) {
             let at = |n: u8| IpAddr::from([192, 0, 2, n]);
             let all: Vec<_> = (0..nodes).map(|n| (at(n), None)).collect();
             let answering: BTreeSet<IpAddr> = (0..answer.min(nodes)).map(at).collect();
-            let looks = (1..=usize::from(nodes)).map(|looks| whom_to_ask(all.clone(), &answering, None, looks));
+            let rounds =
+                (1..=usize::from(nodes)).map(|round| select_probe_targets(all.clone(), &answering, None, round));
             let mut asked = BTreeSet::new();
-            for look in looks {
-                assert!(look.len() <= MOST_ASKED && answering.iter().all(|ip| look.contains(&(*ip, None))));
+            for look in rounds {
+                assert!(look.len() <= MAX_PROBED && answering.iter().all(|ip| look.contains(&(*ip, None))));
                 asked.extend(look);
             }
             assert_eq!(asked.len(), all.len(), "{answer} of {nodes} answer");
@@ -530,42 +543,42 @@ mod tests {
     }
 
     #[test]
-    fn whom_workloads_can_ask_is_found_where_many_answer_at_their_second_address_only() {
+    fn rotation_continues_while_nodes_answer_only_on_their_second_address() {
         let at = |n: u8| IpAddr::from([192, 0, 2, n]);
         for nodes in 1..=12_u8 {
             let all: Vec<_> = (0..nodes).map(|n| (at(n), Some(at(100 + n)))).collect();
             let (mut answering, mut asked) = (BTreeSet::new(), BTreeSet::new());
-            for looks in 1..=2 * all.len() {
-                let look = whom_to_ask(all.clone(), &answering, None, looks);
-                assert!(look.len() <= MOST_ASKED);
+            for round in 1..=2 * all.len() {
+                let look = select_probe_targets(all.clone(), &answering, None, round);
+                assert!(look.len() <= MAX_PROBED);
                 answering = look.iter().filter_map(|(_, second)| *second).collect();
                 asked.extend(look);
             }
             assert_eq!(asked.len(), all.len());
-            // Once they are told of one, all that answer stay.
-            let look = whom_to_ask(all, &answering, Some((at(0), Serves::All)), 1);
+            // Once a server is chosen, all answering nodes keep their places.
+            let look = select_probe_targets(all, &answering, Some((at(0), Serves::All)), 1);
             assert!(look.iter().all(|(_, second)| second.is_some_and(|second| answering.contains(&second))));
         }
     }
 
     #[test]
-    fn who_serves_all_names_is_looked_for_while_workloads_are_told_of_one_that_does_not() {
+    fn rotation_continues_while_the_chosen_server_refuses_other_zones() {
         let at = |n: u8| IpAddr::from([192, 0, 2, n]);
-        for (nodes, told) in (1..=12_u8).flat_map(|nodes| (0..nodes).map(move |told| (nodes, at(told)))) {
+        for (nodes, chosen) in (1..=12_u8).flat_map(|nodes| (0..nodes).map(move |chosen| (nodes, at(chosen)))) {
             let all: Vec<_> = (0..nodes).map(|n| (at(n), None)).collect();
-            let (mut answering, mut asked) = (BTreeSet::from([told]), BTreeSet::new());
-            for looks in 1..=2 * all.len() {
-                let look = whom_to_ask(all.clone(), &answering, Some((told, Serves::Zone)), looks);
-                assert!(look.len() <= MOST_ASKED && look.contains(&(told, None)));
+            let (mut answering, mut asked) = (BTreeSet::from([chosen]), BTreeSet::new());
+            for round in 1..=2 * all.len() {
+                let look = select_probe_targets(all.clone(), &answering, Some((chosen, Serves::Zone)), round);
+                assert!(look.len() <= MAX_PROBED && look.contains(&(chosen, None)));
                 answering = look.iter().map(|(first, _)| *first).collect();
                 asked.extend(look);
             }
-            assert_eq!(asked.len(), all.len(), "{told}");
+            assert_eq!(asked.len(), all.len(), "{chosen}");
         }
     }
 
     #[test]
-    fn the_nodes_of_a_flock_do_not_all_ask_the_same_few() {
+    fn probes_are_spread_evenly_over_the_cluster() {
         use dunlin_gossip::model::NodeName;
         use dunlin_names::NameChange;
         let mut zone = Zone::new("dunlin.internal", "c1", 1);
@@ -580,41 +593,41 @@ mod tests {
         }
         let mut asked: BTreeMap<IpAddr, usize> = BTreeMap::new();
         for n in 1..=100 {
-            let others = zone.clone().seen_from(NodeId([n; 16])).others();
+            let others = zone.clone().seen_from(NodeId([n; 16])).peer_addresses();
             assert_eq!(others.len(), 99);
-            for (first, _) in whom_to_ask(others, &BTreeSet::new(), None, 1) {
+            for (first, _) in select_probe_targets(others, &BTreeSet::new(), None, 1) {
                 *asked.entry(first).or_default() += 1;
             }
         }
-        assert!(asked.len() == 100 && asked.values().all(|by| *by == MOST_ASKED), "{asked:?}");
+        assert!(asked.len() == 100 && asked.values().all(|by| *by == MAX_PROBED), "{asked:?}");
     }
 
-    /// Goes as far as it can without a pause; true if it has ended.
+    /// Polls the future once. True if it has completed.
     async fn step(future: Pin<&mut impl Future<Output = ()>>) -> bool {
         let mut future = future;
         poll_fn(|context| Poll::Ready(future.as_mut().poll(context).is_ready())).await
     }
 
     #[tokio::test]
-    async fn a_container_waits_for_a_look_that_comes_at_once_and_again_when_the_node_has_come_up() {
+    async fn start_waits_for_the_probe_that_runs_when_the_node_comes_up() {
         let resolvers = Arc::new(Resolvers::new("dunlin.internal"));
-        resolvers.here("172.17.0.1".parse().unwrap());
-        let (door, mut calls) = Door::new();
-        let mut looking = pin!(look(door, Arc::clone(&resolvers), "c1".to_owned()));
-        let mut waiting = pin!(resolvers.first_look());
+        resolvers.set_container_server("172.17.0.1".parse().unwrap());
+        let (handle, mut calls) = LoopHandle::new();
+        let mut looking = pin!(probe(handle, Arc::clone(&resolvers), "c1".to_owned()));
+        let mut waiting = pin!(resolvers.wait_for_first_probe());
         assert!(!step(waiting.as_mut()).await);
         let alone = Arc::new(Zone::new("dunlin.internal", "c1", 1));
         for look in ["at once", "come up"] {
             assert!(!step(looking.as_mut()).await);
             let Some(Call::Zone(back)) = futures_util::FutureExt::now_or_never(calls.next()).flatten() else {
-                panic!("it does not ask whom there is: {look}")
+                panic!("no request for the zone: {look}")
             };
             back.send(Arc::clone(&alone)).unwrap();
-            resolvers.come_up();
+            resolvers.mark_up();
             assert!(!step(looking.as_mut()).await);
         }
         assert!(step(waiting.as_mut()).await, "nobody else is there");
-        assert!(step(pin!(resolvers.first_look())).await, "once is enough");
+        assert!(step(pin!(resolvers.wait_for_first_probe())).await, "once is enough");
     }
 
     #[test]
@@ -641,21 +654,21 @@ mod tests {
     }
 
     #[test]
-    fn a_process_is_told_where_to_search_and_nothing_else() {
+    fn process_environment_gets_only_the_search_path() {
         let resolvers = Resolvers::new("dunlin.internal");
-        let told = |mut environment: BTreeMap<String, String>| {
-            resolvers.tell(&shop(), &mut environment);
+        let environment_of = |mut environment: BTreeMap<String, String>| {
+            resolvers.add_search_path(&shop(), &mut environment);
             environment
         };
-        assert_eq!(told(BTreeMap::new()), BTreeMap::new(), "the host does not know the zone");
-        resolvers.saw_host(HOST, true);
+        assert_eq!(environment_of(BTreeMap::new()), BTreeMap::new(), "the host does not know the zone");
+        resolvers.update_host(HOST, true);
         let of = |path: &str| BTreeMap::from([("LOCALDOMAIN".to_owned(), path.to_owned())]);
-        assert_eq!(told(BTreeMap::new()), of("shop.dunlin.internal b.example c.example"));
-        assert_eq!(told(of("own.example")), of("own.example"));
+        assert_eq!(environment_of(BTreeMap::new()), of("shop.dunlin.internal b.example c.example"));
+        assert_eq!(environment_of(of("own.example")), of("own.example"));
     }
 
     #[test]
-    fn the_host_s_search_path_is_known_only_if_whom_it_asks_first_knows_the_zone() {
+    fn host_search_path_is_used_only_if_its_first_resolver_knows_the_zone() {
         let resolvers = Resolvers::new("dunlin.internal");
         resolvers.read_host(&["127.0.0.53:53".parse().unwrap()], HOST);
         assert_eq!(resolvers.found().host.as_deref(), Some(&["b.example".to_owned(), "c.example".to_owned()][..]));
@@ -663,19 +676,19 @@ mod tests {
             resolvers.read_host(&[listens.parse().unwrap()], HOST);
             assert_eq!(resolvers.found().host, None, "{listens}");
         }
-        // systemd-resolved, dnsmasq and their like pass the zone on.
-        resolvers.saw_host(HOST, true);
+        // systemd-resolved, dnsmasq and similar resolvers forward the zone.
+        resolvers.update_host(HOST, true);
         assert!(resolvers.found().host.is_some());
-        resolvers.saw_host("search a.example\n", true);
-        assert_eq!(resolvers.found().host, None, "it asks nobody");
+        resolvers.update_host("search a.example\n", true);
+        assert_eq!(resolvers.found().host, None, "the host has no resolver");
     }
 
-    /// An address of this host that nobody else has.
+    /// A loopback address that no other test process uses.
     fn at(n: u8) -> IpAddr {
         IpAddr::from([127, u8::try_from(std::process::id() % 200 + 10).unwrap(), 53, n])
     }
 
-    /// A server on port 53 there; none if that cannot be opened.
+    /// Starts a server on port 53 of `at(n)`. None if the port cannot be opened.
     fn serve(n: u8, cluster: &str, forward: Vec<Upstream>) -> Option<DnsServer> {
         let listen = vec![SocketAddr::new(at(n), PORT)];
         let config = DnsConfig::new(listen, "dunlin.internal", cluster, dunlin_gossip::rng::Seed(1));
@@ -683,14 +696,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn servers_of_other_nodes_are_known_by_their_answers_at_either_address() {
+    async fn probe_finds_servers_on_either_address_of_a_node() {
         use dunlin_gossip::model::NodeName;
         use dunlin_names::NameChange;
         // Three nodes: one answers at its second address only, one for another cluster, one at its first.
         let servers = (serve(12, "c1", vec![]), serve(21, "c2", vec![]), serve(31, "c1", vec![]));
         let (Some(_second), Some(_stranger), Some(first)) = servers else {
-            return dunlin_test_host::left_out(
-                "servers_of_other_nodes_are_known_by_their_answers_at_either_address",
+            return dunlin_test_host::skip_test(
+                "probe_finds_servers_on_either_address_of_a_node",
                 "port 53 cannot be opened: not root?",
             );
         };
@@ -705,48 +718,48 @@ mod tests {
             });
         }
         let resolvers = Resolvers::new("dunlin.internal");
-        let told = ask_others(&zone.others(), &resolvers, "c1", None).await;
+        let chosen = probe_nodes(&zone.peer_addresses(), &resolvers, "c1", None).await;
         assert_eq!(resolvers.answering(), [at(12), at(31)].into());
-        assert_eq!(*resolvers.elsewhere.borrow(), Some(at(31)), "workloads ask where nodes are reached first");
+        assert_eq!(*resolvers.elsewhere.borrow(), Some(at(31)), "workloads get only main addresses");
         first.stop(Duration::from_secs(5)).await;
-        assert_eq!(ask_others(&zone.others(), &resolvers, "c1", told).await, None);
+        assert_eq!(probe_nodes(&zone.peer_addresses(), &resolvers, "c1", chosen).await, None);
         assert_eq!((resolvers.answering(), *resolvers.elsewhere.borrow()), ([at(12)].into(), None));
     }
 
     #[tokio::test]
-    async fn workloads_are_told_of_a_server_that_refuses_other_names_only_while_no_other_answers() {
+    async fn server_that_refuses_other_zones_is_the_last_resort() {
         let Some(_refuses) = serve(41, "c1", vec![]) else {
-            return dunlin_test_host::left_out(
-                "workloads_are_told_of_a_server_that_refuses_other_names_only_while_no_other_answers",
+            return dunlin_test_host::skip_test(
+                "server_that_refuses_other_zones_is_the_last_resort",
                 "port 53 cannot be opened: not root?",
             );
         };
         let (resolvers, others) = (Resolvers::new("dunlin.internal"), [41, 51].map(|n| (at(n), None)));
-        let told = ask_others(&others, &resolvers, "c1", None).await;
-        assert_eq!(told, Some((at(41), Serves::Zone)));
+        let chosen = probe_nodes(&others, &resolvers, "c1", None).await;
+        assert_eq!(chosen, Some((at(41), Serves::Zone)));
         let upstream = Upstream { zone: None, address: SocketAddr::new(at(61), PORT), is_fallback: false };
         let forwards = serve(51, "c1", vec![upstream]).expect("port 53 as before");
-        let told = ask_others(&others, &resolvers, "c1", told).await;
-        assert_eq!((told, *resolvers.elsewhere.borrow()), (Some((at(51), Serves::All)), Some(at(51))));
+        let chosen = probe_nodes(&others, &resolvers, "c1", chosen).await;
+        assert_eq!((chosen, *resolvers.elsewhere.borrow()), (Some((at(51), Serves::All)), Some(at(51))));
         forwards.stop(Duration::from_secs(5)).await;
-        let told = ask_others(&others, &resolvers, "c1", told).await;
-        assert_eq!((told, *resolvers.elsewhere.borrow()), (Some((at(41), Serves::Zone)), Some(at(41))));
+        let chosen = probe_nodes(&others, &resolvers, "c1", chosen).await;
+        assert_eq!((chosen, *resolvers.elsewhere.borrow()), (Some((at(41), Serves::Zone)), Some(at(41))));
     }
 
     #[tokio::test]
-    async fn the_host_s_resolver_is_asked_whether_it_knows_this_cluster() {
+    async fn host_resolver_is_probed_for_this_cluster() {
         // `resolv.conf` has no ports.
-        let Some(_passes_it_on) = serve(2, "c1", vec![]) else {
-            return dunlin_test_host::left_out(
-                "the_host_s_resolver_is_asked_whether_it_knows_this_cluster",
+        let Some(_forwarder) = serve(2, "c1", vec![]) else {
+            return dunlin_test_host::skip_test(
+                "host_resolver_is_probed_for_this_cluster",
                 "port 53 cannot be opened: not root?",
             );
         };
         let (resolvers, text) =
             (Resolvers::new("dunlin.internal"), format!("nameserver {}\nsearch a.example\n", at(2)));
-        resolvers.look_at_host(&text, "c2").await;
+        resolvers.probe_host(&text, "c2").await;
         assert_eq!(resolvers.found().host, None, "another cluster's");
-        resolvers.look_at_host(&text, "c1").await;
+        resolvers.probe_host(&text, "c1").await;
         assert_eq!(resolvers.found().host.as_deref(), Some(&["a.example".to_owned()][..]));
     }
 }

@@ -1,9 +1,11 @@
-//! Control groups: bounds for a workload, and a handle on all of its processes.
+//! Control groups enforce a workload's limits and track all of its processes.
 //!
-//! One group an allocation, `dunlin/<cluster>/<node>/<alloc>`: on the unified hierarchy (v2), where its controllers are
-//! there, as high up as the agent may; else below the agent's own groups on the cpu, memory and pids hierarchies of v1.
-//! Where none can be made (an ordinary user, a read-only mount) workloads run without; the agent says so once. Plain files
-//! and synchronous, since keepers use this too.
+//! Each allocation has one group, `dunlin/<cluster>/<node>/<alloc>`. If the unified hierarchy (v2) has the needed
+//! controllers, the group is created there, as high up as the agent is allowed. Otherwise it is created below the
+//! agent's own groups in the cpu, memory and pids hierarchies of v1.
+//!
+//! If no group can be created (an ordinary user, a read-only mount), workloads run without one and the agent warns
+//! once. The module uses plain synchronous file I/O, because keepers use it too.
 
 use std::fs;
 use std::io::{self, Write as _};
@@ -18,7 +20,7 @@ use nix::unistd::Pid;
 pub(super) const PERIOD_US: u64 = 100_000;
 const CONTROLLERS: [&str; 3] = ["cpu", "memory", "pids"];
 
-/// What a workload may take at most; zero means no bound.
+/// A workload's resource limits. Zero means no limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Bounds {
     pub(crate) limits: Resources,
@@ -27,26 +29,26 @@ pub(crate) struct Bounds {
 }
 
 impl Bounds {
-    /// The controllers without which they would be nothing but words.
+    /// The controllers that are needed to enforce these limits.
     fn needs(&self) -> impl Iterator<Item = &'static str> {
         let needed = [self.limits.cpu_milli > 0, self.limits.memory_bytes > 0, self.pids > 0];
         CONTROLLERS.into_iter().zip(needed).filter(|(_, is_needed)| *is_needed).map(|(controller, _)| controller)
     }
 }
 
-/// How control groups are made on this host.
+/// The control group hierarchies that this host provides.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Cgroups {
     /// The unified hierarchy, below this directory.
     V2(PathBuf),
-    /// One hierarchy a controller: its name and the directory below which to work.
+    /// One hierarchy per controller: the controller's name, and the directory below which groups are created.
     V1(Vec<(&'static str, PathBuf)>),
-    /// None, and why.
+    /// Control groups are unavailable, for this reason.
     None(String),
 }
 
 impl Cgroups {
-    /// What this host offers to this process; tries it by making a directory.
+    /// Detects the hierarchies that this process can use, by creating a test directory.
     #[must_use]
     pub(crate) fn detect() -> Self {
         let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
@@ -87,10 +89,10 @@ impl Cgroups {
         }
     }
 
-    /// Finds the place in the unified hierarchy, and tries to make a directory in each.
+    /// Finds the base directory in the unified hierarchy, and checks that each base directory is writable.
     fn prepare(self, own: &str) -> Result<Self, String> {
         match self {
-            Self::V2(mount) => place(&mount, &below(&mount, own_path(own, ""))).map(Self::V2),
+            Self::V2(mount) => find_base(&mount, &below(&mount, own_path(own, ""))).map(Self::V2),
             Self::V1(bases) => {
                 for (_, base) in &bases {
                     try_dir(base).map_err(|error| format!("{}: {error}", base.display()))?;
@@ -101,7 +103,7 @@ impl Cgroups {
         }
     }
 
-    /// Makes the group of an allocation with its bounds. Gives its directories, one a hierarchy.
+    /// Creates an allocation's group and sets its limits. Returns its directories, one per hierarchy.
     pub(crate) fn make(
         &self,
         cluster: ClusterId,
@@ -111,20 +113,20 @@ impl Cgroups {
     ) -> Result<Vec<PathBuf>, String> {
         let relative = PathBuf::from("dunlin").join(cluster.to_string()).join(node.to_string());
         let leaf = self.leaf(&relative, alloc);
-        let tell = |path: &Path| {
+        let with_path = |path: &Path| {
             let path = path.to_owned();
             move |error: io::Error| format!("control group {}: {error}", path.display())
         };
         match self {
             Self::V2(base) => {
-                // Once more: systemd takes controllers away from its groups when the last unit that needs them goes.
-                enable(base).map_err(tell(base))?;
+                // Enable them again: systemd disables a controller when the last unit that needs it stops.
+                enable(base).map_err(with_path(base))?;
                 let dir = base.join(&leaf);
-                make_dir(&dir).map_err(tell(&dir))?;
+                make_dir(&dir).map_err(with_path(&dir))?;
                 for ancestor in ["dunlin".into(), PathBuf::from("dunlin").join(cluster.to_string()), relative] {
-                    enable(&base.join(&ancestor)).map_err(tell(&ancestor))?;
+                    enable(&base.join(&ancestor)).map_err(with_path(&ancestor))?;
                 }
-                bound_v2(&dir, bounds).map_err(tell(&dir))?;
+                bound_v2(&dir, bounds).map_err(with_path(&dir))?;
                 Ok(vec![dir])
             }
             Self::V1(bases) => {
@@ -135,8 +137,8 @@ impl Cgroups {
                 let mut dirs = Vec::new();
                 for (controller, base) in bases {
                     let dir = base.join(&leaf);
-                    make_dir(&dir).map_err(tell(&dir))?;
-                    bound_v1(controller, &dir, bounds).map_err(tell(&dir))?;
+                    make_dir(&dir).map_err(with_path(&dir))?;
+                    bound_v1(controller, &dir, bounds).map_err(with_path(&dir))?;
                     dirs.push(dir);
                 }
                 Ok(dirs)
@@ -145,8 +147,9 @@ impl Cgroups {
         }
     }
 
-    /// The group of an allocation below this path. Nothing of it runs yet: if somebody is in there, an agent on a copy
-    /// of this node's data directory runs the same on this host, and whoever ends one of the two ends its whole group.
+    /// The path of an allocation's group below `below`. The allocation has not started yet, so a populated group
+    /// belongs to a duplicate node on this host. Then another name is used, because stopping a workload kills its whole
+    /// group.
     fn leaf(&self, below: &Path, alloc: AllocId) -> PathBuf {
         let leaf = below.join(alloc.to_string());
         let groups: Vec<PathBuf> = match self {
@@ -158,35 +161,35 @@ impl Cgroups {
     }
 }
 
-/// The way into control groups, opened before it is needed: between fork and exec there may be nothing but system calls.
+/// Open `cgroup.procs` files for joining groups between fork and exec, where only system calls are allowed.
 #[derive(Debug)]
-pub(crate) struct Entrance {
-    doors: Vec<fs::File>,
-    /// True if whoever cannot enter must not run.
+pub(crate) struct CgroupJoiner {
+    procs_files: Vec<fs::File>,
+    /// True if a process that cannot join must not run.
     required: bool,
 }
 
-impl Entrance {
-    /// Into these; without one that cannot be entered, unless it is `required`.
+impl CgroupJoiner {
+    /// Opens these groups. One that cannot be opened is skipped, or is an error if `required` is set.
     pub(crate) fn open(groups: &[PathBuf], required: bool) -> Result<Self, String> {
-        let mut doors = Vec::new();
+        let mut procs_files = Vec::new();
         for group in groups {
             match fs::OpenOptions::new().write(true).open(group.join("cgroup.procs")) {
-                Ok(door) => doors.push(door),
+                Ok(file) => procs_files.push(file),
                 Err(error) if required => {
                     return Err(format!("its limits cannot be enforced: {}: {error}", group.display()));
                 }
                 Err(_) => {}
             }
         }
-        Ok(Self { doors, required })
+        Ok(Self { procs_files, required })
     }
 
-    /// Takes in the process that calls this.
+    /// Moves the calling process into the groups.
     pub(crate) fn enter(&self) -> io::Result<()> {
-        for mut door in &self.doors {
-            // "0" is who writes.
-            if let (Err(error), true) = (door.write_all(b"0"), self.required) {
+        for mut file in &self.procs_files {
+            // "0" means the writing process.
+            if let (Err(error), true) = (file.write_all(b"0"), self.required) {
                 return Err(error);
             }
         }
@@ -201,7 +204,7 @@ pub(crate) fn kill_all(groups: &[PathBuf]) {
             continue;
         }
         for pid in members(group) {
-            // Gone already is as good.
+            // The process may have exited already.
             let _gone = kill(Pid::from_raw(pid), Signal::SIGKILL);
         }
     }
@@ -222,7 +225,7 @@ pub(crate) fn has_oom_kill(groups: &[PathBuf]) -> bool {
     files.filter_map(|file| fs::read_to_string(file).ok()).any(|text| text.lines().any(counts_kill))
 }
 
-/// Removes empty groups, and the directories above them that this leaves empty.
+/// Removes empty groups, and their parent directories if those become empty.
 pub(crate) fn remove(groups: &[PathBuf]) {
     for group in groups {
         if fs::remove_dir(group).is_err_and(|error| error.kind() != io::ErrorKind::NotFound) {
@@ -242,7 +245,7 @@ fn members(group: &Path) -> Vec<i32> {
     text.lines().filter_map(|line| line.parse().ok()).collect()
 }
 
-// A keeper that ends may just remove an empty parent: try again.
+// Retries, because an exiting keeper may remove an empty parent directory at the same time.
 fn make_dir(dir: &Path) -> io::Result<()> {
     let mut last = Ok(());
     for _ in 0..5 {
@@ -254,24 +257,24 @@ fn make_dir(dir: &Path) -> io::Result<()> {
     last
 }
 
-/// Finds out whether groups can be made here, and leaves none behind.
+/// Checks that groups can be created here, and removes the test directory.
 fn try_dir(base: &Path) -> io::Result<()> {
     let dir = base.join("dunlin");
     make_dir(&dir)?;
-    // Another agent of this host may have its own in it.
+    // Another agent on this host may have groups in it.
     let _in_use = fs::remove_dir(dir);
     Ok(())
 }
 
-/// The highest directory on the way to this process's own group below which groups can have controllers.
+/// Finds the highest ancestor of this process's group that can enable controllers for its children.
 ///
-/// Never the own group: one that has passed controllers on takes no process, so that a service manager could not start the
-/// next agent in it while workloads live below. Only where the own group is all there is (a container's) does this process
-/// step aside into a leaf.
-fn place(mount: &Path, own: &Path) -> Result<PathBuf, String> {
+/// The agent's own group is not used: a group that has enabled controllers for children accepts no process, so a
+/// service manager could not restart the agent in it while workloads run. If the own group is the root, as in a
+/// container, this process moves into a leaf group instead.
+fn find_base(mount: &Path, own: &Path) -> Result<PathBuf, String> {
     let usable = |dir: &Path| enable(dir).and_then(|()| try_dir(dir));
     if own == mount {
-        let tried = usable(mount).or_else(|_| step_aside(mount).and_then(|()| usable(mount)));
+        let tried = usable(mount).or_else(|_| move_to_leaf(mount).and_then(|()| usable(mount)));
         return tried.map(|()| mount.to_owned()).map_err(|error| format!("{}: {error}", mount.display()));
     }
     let above: Vec<&Path> = own.ancestors().skip(1).take_while(|dir| dir.starts_with(mount)).collect();
@@ -289,7 +292,7 @@ fn enable(dir: &Path) -> io::Result<()> {
     fs::write(dir.join("cgroup.subtree_control"), "+cpu +memory +pids")
 }
 
-fn step_aside(base: &Path) -> io::Result<()> {
+fn move_to_leaf(base: &Path) -> io::Result<()> {
     let leaf = base.join("dunlin-agent");
     make_dir(&leaf)?;
     fs::write(leaf.join("cgroup.procs"), std::process::id().to_string())
@@ -322,12 +325,12 @@ fn bound_v1(controller: &str, dir: &Path, Bounds { limits, pids }: &Bounds) -> i
     }
 }
 
-/// The kernel takes no quota below a millisecond.
+/// The CPU quota in microseconds per period. The kernel accepts none below a millisecond.
 pub(super) fn quota(cpu_milli: u64) -> u64 {
     cpu_milli.saturating_mul(PERIOD_US / 1_000).max(1_000)
 }
 
-/// The path of this process in the hierarchy with this controller; the unified one has an empty list.
+/// This process's path in the hierarchy of this controller. The empty name selects the unified hierarchy.
 fn own_path<'a>(own: &'a str, controller: &str) -> &'a str {
     own.lines()
         .find_map(|line| {
@@ -357,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hybrid_host_is_used_by_its_old_hierarchies() {
+    fn hybrid_host_uses_v1_hierarchies() {
         let mounts = "cgroup /nowhere/cpu cgroup rw,cpu,cpuacct 0 0\ncgroup /nowhere/memory cgroup rw,memory 0 0\n\
                       cgroup2 /nowhere/unified cgroup2 rw 0 0\n";
         let expected = vec![("cpu", "/nowhere/cpu".into()), ("memory", "/nowhere/memory/slice/x".into())];
@@ -365,7 +368,7 @@ mod tests {
         assert!(matches!(Cgroups::find("proc /proc proc rw 0 0\n", OWN), Cgroups::None(_)));
     }
 
-    /// A directory that looks like a unified hierarchy in which these groups refuse controllers.
+    /// A mock unified hierarchy, in which the `refusing` groups cannot enable controllers.
     fn hierarchy(groups: &str, refusing: &[&str]) -> tempfile::TempDir {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir_all(dir.path().join(groups)).unwrap();
@@ -382,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn groups_are_made_as_high_up_as_may_be_and_never_below_the_agent_s_own() {
+    fn base_is_highest_usable_ancestor_and_never_own_group() {
         const UNIT: &str = "system.slice/dunlin.service";
         let host = hierarchy(UNIT, &[]);
         for own in ["/system.slice/dunlin.service", "/system.slice/dunlin.service/dunlin-agent", "/dunlin-agent"] {
@@ -393,11 +396,11 @@ mod tests {
         let delegated = hierarchy(UNIT, &["", "system.slice"]);
         let Cgroups::None(reason) = detected(&delegated, "/system.slice/dunlin.service") else { panic!("a place") };
         assert!(reason.contains("above the agent's own") && reason.contains("system.slice: "), "{reason}");
-        assert_eq!(fs::read_dir(delegated.path().join(UNIT)).unwrap().count(), 0, "the unit's group is as it was");
+        assert_eq!(fs::read_dir(delegated.path().join(UNIT)).unwrap().count(), 0, "the unit's group is unchanged");
     }
 
     #[test]
-    fn the_agent_steps_aside_only_where_its_own_group_is_all_there_is() {
+    fn agent_moves_to_leaf_only_if_own_group_is_root() {
         let (open, closed) = (hierarchy("", &[]), hierarchy("", &[""]));
         assert_eq!(detected(&open, "/"), Cgroups::V2(open.path().into()));
         assert!(!open.path().join("dunlin-agent").exists());
@@ -407,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn controllers_that_were_taken_away_are_had_back_for_the_next_group() {
+    fn disabled_controllers_are_enabled_again_for_next_group() {
         let host = hierarchy("system.slice/dunlin.service", &[]);
         let groups = detected(&host, "/system.slice/dunlin.service");
         let control = host.path().join("cgroup.subtree_control");
@@ -417,18 +420,18 @@ mod tests {
     }
 
     #[test]
-    fn who_runs_the_same_on_a_copy_has_a_group_of_its_own() {
+    fn duplicate_node_gets_separate_group() {
         let host = hierarchy("system.slice/dunlin.service", &[]);
         let groups = detected(&host, "/system.slice/dunlin.service");
         let make = || groups.make(ClusterId([1; 16]), NodeId([2; 16]), AllocId(7), &Bounds::default()).unwrap();
         let first = make();
-        assert_eq!(make(), first, "nobody is in there");
+        assert_eq!(make(), first, "an empty group is reused");
         fs::write(first[0].join("cgroup.procs"), "4242\n").unwrap();
         assert_ne!(make(), first);
     }
 
     #[test]
-    fn bounds_are_written_in_both_versions_or_refused_where_they_would_be_words() {
+    fn limits_are_written_for_v1_and_v2_or_rejected_without_controller() {
         let dir = tempfile::tempdir().unwrap();
         let bounds = Bounds { limits: Resources { cpu_milli: 500, memory_bytes: 4_096 }, pids: 9 };
         bound_v2(dir.path(), &bounds).unwrap();
@@ -443,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quota_is_never_below_what_the_kernel_takes() {
+    fn quota_is_at_least_kernel_minimum() {
         assert_eq!(quota(1_500), 150_000);
         assert_eq!(quota(1), 1_000);
     }

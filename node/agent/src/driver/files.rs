@@ -1,6 +1,7 @@
-//! Where the drivers keep their files: `DATA/allocs/<alloc>/` with `log`, `work/` and one directory an attempt. Of a container there is
-//! only the last, with its `resolv.conf`, and `work/` with its configs and secrets. For a process `work` is a
-//! link to its replica's directory ([`directories`]).
+//! The drivers' files: `DATA/allocs/<alloc>/` holds `log`, `work/` and one directory per attempt.
+//!
+//! A container has only the last attempt's directory, with its `resolv.conf`, and `work/` holds its configs and
+//! secrets. For a process, `work` is a link to its replica's directory ([`directories`]).
 
 mod directories;
 
@@ -16,29 +17,29 @@ use dunlin_gossip::model::AllocId;
 
 use crate::keeper::record::{self, KeepSpec, SPEC};
 
-/// Logs of so many forgotten allocations are kept; the oldest go first. So do containers that ended for good.
+/// How many forgotten allocations keep their logs, and how many ended containers are kept. The oldest go first.
 pub(super) const KEPT_LOGS: usize = 64;
 
 /// The directories of one node's allocations.
 #[derive(Clone, Debug)]
-pub(super) struct Place {
+pub(super) struct AllocDirs {
     root: PathBuf,
     data: String,
     cluster: String,
     node: String,
-    /// Held while directories come or go: one that is half made looks like one that was forgotten.
+    /// Held while directories are created or pruned, because a half-created one looks like a forgotten one.
     changing: Arc<Mutex<()>>,
 }
 
-/// The last attempt of a process, as its files tell.
+/// The last attempt of a process, as found on disk.
 #[derive(Clone, Debug)]
-pub(super) struct Found {
+pub(super) struct ProcessAttempt {
     pub(super) alloc: AllocId,
     pub(super) attempt: u32,
     pub(super) spec: KeepSpec,
 }
 
-impl Place {
+impl AllocDirs {
     pub(super) fn new(data_dir: &Path, cluster: ClusterId, node: NodeId) -> io::Result<Self> {
         // Absolute, since keepers change their directory.
         let root = std::path::absolute(data_dir)?.join("allocs");
@@ -48,11 +49,11 @@ impl Place {
         Ok(Self { root, data, cluster: cluster.to_string(), node: node.to_string(), changing: Arc::default() })
     }
 
-    fn change(&self) -> MutexGuard<'_, ()> {
+    fn lock_changes(&self) -> MutexGuard<'_, ()> {
         self.changing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The data directory, by device and inode: in containers many agents have theirs at the same path.
+    /// Identifies the data directory by device and inode. Paths are not unique among agents in containers.
     pub(super) fn data(&self) -> &str {
         &self.data
     }
@@ -69,12 +70,12 @@ impl Place {
         self.alloc(alloc).join("work")
     }
 
-    /// The folder of the writable copies of files that travel ([`super::container::copies`]).
+    /// The folder of the writable copies of shipped files ([`super::container::copies`]).
     pub(super) fn copies(&self) -> PathBuf {
         self.root.with_file_name("files")
     }
 
-    /// The folder of the notes on data that is arriving ([`super::container::arrivals`]).
+    /// The folder of the markers for data that is being restored ([`super::container::arrivals`]).
     pub(super) fn arriving(&self) -> PathBuf {
         self.root.with_file_name("arriving")
     }
@@ -83,14 +84,14 @@ impl Place {
         self.alloc(alloc).join("log")
     }
 
-    /// Who it all belongs to: cluster and node, in hexadecimal.
+    /// The ids of the cluster and the node that own these files, in hexadecimal.
     pub(super) fn owner(&self) -> (String, String) {
         (self.cluster.clone(), self.node.clone())
     }
 
-    /// Makes room for an attempt and removes what earlier ones left, secrets included.
+    /// Creates an attempt's directory, and removes those of earlier attempts with their secrets.
     pub(super) fn make(&self, alloc: AllocId, attempt: u32) -> io::Result<PathBuf> {
-        let _alone = self.change();
+        let _lock = self.lock_changes();
         self.make_attempt(alloc, attempt)
     }
 
@@ -104,7 +105,7 @@ impl Place {
         Ok(dir)
     }
 
-    /// Removes everything of an allocation but its logs and its replica's directory, and the oldest logs beyond the bound.
+    /// Removes an allocation's files, except its logs and its replica's directory. Then prunes the oldest logs.
     pub(super) fn forget(&self, alloc: AllocId) -> io::Result<()> {
         for number in self.attempts(alloc) {
             fs::remove_dir_all(self.attempt(alloc, number))?;
@@ -113,8 +114,8 @@ impl Place {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
-        // Not before: what a process leaves may take minutes to remove.
-        let _alone = self.change();
+        // Lock only now: removing a process's files may take minutes.
+        let _lock = self.lock_changes();
         self.prune(KEPT_LOGS)
     }
 
@@ -129,7 +130,7 @@ impl Place {
             .collect();
         forgotten.sort_by(|a, b| b.cmp(a));
         for (touched, alloc) in forgotten.into_iter().enumerate().filter_map(|(n, old)| {
-            // What never wrote anything leaves nothing.
+            // An allocation without a log is always removed.
             (n >= keep || old.0 == SystemTime::UNIX_EPOCH).then_some(old)
         }) {
             tracing::debug!(?alloc, ?touched, "old logs removed");
@@ -138,27 +139,27 @@ impl Place {
         Ok(())
     }
 
-    /// Everything here that is this node's own.
-    pub(super) fn scan(&self) -> Vec<Found> {
+    /// Finds the last attempt of each process allocation that belongs to this node.
+    pub(super) fn scan(&self) -> Vec<ProcessAttempt> {
         self.allocs().filter_map(|alloc| self.find(alloc)).collect()
     }
 
-    /// The last attempt of an allocation, if it is this node's own.
-    pub(super) fn find(&self, alloc: AllocId) -> Option<Found> {
+    /// The last attempt of a process allocation, if it belongs to this node.
+    pub(super) fn find(&self, alloc: AllocId) -> Option<ProcessAttempt> {
         let attempt = self.attempts(alloc).into_iter().max()?;
         let dir = self.attempt(alloc, attempt);
         match record::read::<KeepSpec>(&dir, SPEC) {
             Ok(Some(spec)) if spec.cluster == self.cluster && spec.node == self.node => {
-                Some(Found { alloc, attempt, spec })
+                Some(ProcessAttempt { alloc, attempt, spec })
             }
             Ok(Some(spec)) => {
-                tracing::warn!(dir = %dir.display(), cluster = spec.cluster, node = spec.node, "not this node's: left alone");
+                tracing::warn!(dir = %dir.display(), cluster = spec.cluster, node = spec.node, "skipped: another node's");
                 None
             }
-            // A container's, or an agent ended before it had written what to run: nothing ran.
+            // This is a container, or the agent exited before it wrote the spec and so started nothing.
             Ok(None) => None,
             Err(error) => {
-                tracing::warn!(dir = %dir.display(), %error, "what ran here cannot be read: left alone");
+                tracing::warn!(dir = %dir.display(), %error, "ignoring an allocation with an unreadable spec");
                 None
             }
         }
@@ -166,7 +167,7 @@ impl Place {
 
     /// True while the allocation is known here (its logs may outlive it).
     pub(super) fn is_known(&self, alloc: AllocId) -> bool {
-        // Attempts come and go, this directory stays from the first start until the allocation is forgotten.
+        // Unlike attempt directories, this one exists from the first start until the allocation is forgotten.
         self.work(alloc).symlink_metadata().is_ok()
     }
 
@@ -191,58 +192,58 @@ pub(super) fn make_private(dir: &Path) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    fn place(dir: &Path) -> Place {
-        Place::new(dir, ClusterId([1; 16]), NodeId([2; 16])).unwrap()
+    fn dirs(dir: &Path) -> AllocDirs {
+        AllocDirs::new(dir, ClusterId([1; 16]), NodeId([2; 16])).unwrap()
     }
 
     #[test]
-    fn an_earlier_attempt_goes_when_the_next_comes_and_logs_stay_to_the_bound() {
+    fn new_attempt_removes_earlier_one_and_logs_stay_until_pruned() {
         let dir = tempfile::tempdir().unwrap();
-        let place = place(dir.path());
+        let dirs = dirs(dir.path());
         let alloc = AllocId(7);
-        place.make(alloc, 1).unwrap();
-        place.make(alloc, 2).unwrap();
-        assert_eq!(place.attempts(alloc), [2]);
-        fs::write(place.log(alloc), "x").unwrap();
-        place.forget(alloc).unwrap();
-        assert!(place.log(alloc).exists() && !place.is_known(alloc));
-        place.prune(0).unwrap();
-        assert!(!place.alloc(alloc).exists());
+        dirs.make(alloc, 1).unwrap();
+        dirs.make(alloc, 2).unwrap();
+        assert_eq!(dirs.attempts(alloc), [2]);
+        fs::write(dirs.log(alloc), "x").unwrap();
+        dirs.forget(alloc).unwrap();
+        assert!(dirs.log(alloc).exists() && !dirs.is_known(alloc));
+        dirs.prune(0).unwrap();
+        assert!(!dirs.alloc(alloc).exists());
     }
 
     #[test]
-    fn what_is_made_while_others_are_forgotten_stays() {
+    fn new_directory_survives_concurrent_pruning() {
         let dir = tempfile::tempdir().unwrap();
-        let place = place(dir.path());
+        let dirs = dirs(dir.path());
         let forgetting = std::thread::spawn({
-            let place = place.clone();
-            move || (0..200).for_each(|_| place.forget(AllocId(1)).unwrap())
+            let dirs = dirs.clone();
+            move || (0..200).for_each(|_| dirs.forget(AllocId(1)).unwrap())
         });
         for n in 2..502 {
-            let attempt = place.make(AllocId(n), 1).unwrap();
-            assert!(place.is_known(AllocId(n)) && attempt.is_dir(), "{n}");
+            let attempt = dirs.make(AllocId(n), 1).unwrap();
+            assert!(dirs.is_known(AllocId(n)) && attempt.is_dir(), "{n}");
         }
         forgetting.join().unwrap();
     }
 
     #[test]
-    fn a_data_directory_is_known_by_itself_and_not_by_its_path() {
+    fn data_directory_is_identified_by_inode_not_path() {
         let dir = tempfile::tempdir().unwrap();
         let [path, moved] = ["data", "moved"].map(|name| dir.path().join(name));
-        let first = place(&path);
+        let first = dirs(&path);
         fs::rename(&path, &moved).unwrap();
-        assert_eq!(place(&moved).data(), first.data());
-        assert_ne!(place(&path).data(), first.data());
+        assert_eq!(dirs(&moved).data(), first.data());
+        assert_ne!(dirs(&path).data(), first.data());
     }
 
     #[test]
-    fn strangers_and_torn_files_are_left_alone() {
+    fn scan_ignores_missing_and_truncated_specs() {
         let dir = tempfile::tempdir().unwrap();
-        let place = place(dir.path());
-        let path = place.make(AllocId(7), 1).unwrap();
-        assert!(place.scan().is_empty());
+        let dirs = dirs(dir.path());
+        let path = dirs.make(AllocId(7), 1).unwrap();
+        assert!(dirs.scan().is_empty());
         fs::write(path.join(SPEC), "{").unwrap();
-        assert!(place.scan().is_empty());
+        assert!(dirs.scan().is_empty());
         assert!(path.exists());
     }
 }

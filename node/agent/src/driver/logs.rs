@@ -1,4 +1,4 @@
-//! Reads a workload's log from its files: from the start or the last lines, on through rotations, at will for ever.
+//! Reads a process's log files from the start or from the last lines, across rotations, and can follow them.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
@@ -10,25 +10,25 @@ use bytes::Bytes;
 use dunlin_gossip::model::AllocId;
 use tokio::sync::mpsc;
 
-use super::files::Place;
-use crate::keeper::rotated;
+use super::files::AllocDirs;
+use crate::keeper::rotated_path;
 
-/// Read at a time.
+/// Bytes per read.
 const CHUNK: usize = 32 * 1024;
-/// How often a follower looks for more.
-const LOOK: Duration = Duration::from_millis(100);
+/// How often a follower polls for new output.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Sends the log of an exec allocation until its end, or, following, until the allocation is forgotten or nobody listens.
-pub(super) async fn send(place: Place, alloc: AllocId, follow: bool, tail: Option<usize>, to: mpsc::Sender<Bytes>) {
-    let mut cursor = Some(Cursor::new(place.log(alloc)));
+/// Sends an exec allocation's log. With `follow`, continues until it is forgotten or the receiver is dropped.
+pub(super) async fn send(dirs: AllocDirs, alloc: AllocId, follow: bool, tail: Option<usize>, to: mpsc::Sender<Bytes>) {
+    let mut cursor = Some(Cursor::new(dirs.log(alloc)));
     let mut first = Some(tail);
     while let Some(mut here) = cursor.take() {
-        let (start, place) = (first.take(), place.clone());
+        let (start, dirs) = (first.take(), dirs.clone());
         let step = tokio::task::spawn_blocking(move || {
-            // Asked before reading: what is written before an allocation is forgotten is read.
-            let known = place.is_known(alloc);
+            // Check before reading, so that output written before the allocation is forgotten is not missed.
+            let known = dirs.is_known(alloc);
             if let Some(tail) = start {
-                here.begin(tail)?;
+                here.seek_start(tail)?;
             }
             let chunk = here.read()?;
             io::Result::Ok((here, chunk, known))
@@ -43,7 +43,7 @@ pub(super) async fn send(place: Place, alloc: AllocId, follow: bool, tail: Optio
             Ok(Ok((here, _, known))) if follow && known => {
                 tokio::select! {
                     () = to.closed() => return,
-                    () = tokio::time::sleep(LOOK) => {}
+                    () = tokio::time::sleep(POLL_INTERVAL) => {}
                 }
                 cursor = Some(here);
             }
@@ -57,7 +57,7 @@ pub(super) async fn send(place: Place, alloc: AllocId, follow: bool, tail: Optio
     }
 }
 
-/// A place in a log that rotates under it.
+/// A read position in a log that may be rotated meanwhile.
 #[derive(Debug)]
 struct Cursor {
     path: PathBuf,
@@ -69,10 +69,10 @@ impl Cursor {
         Self { path, file: None }
     }
 
-    /// Goes to the start, or to the last so many lines.
-    fn begin(&mut self, tail: Option<usize>) -> io::Result<()> {
+    /// Seeks to the start of the log, or to its last `tail` lines.
+    fn seek_start(&mut self, tail: Option<usize>) -> io::Result<()> {
         let new = open(&self.path)?;
-        let mut old = open(&rotated(&self.path))?;
+        let mut old = open(&rotated_path(&self.path))?;
         if same(new.as_ref(), old.as_ref())? {
             // Rotated between the two calls: it is the same file.
             old = None;
@@ -97,7 +97,7 @@ impl Cursor {
         Ok(())
     }
 
-    /// The next bytes; none at the end for now.
+    /// Reads the next bytes. Empty at the current end of the log.
     fn read(&mut self) -> io::Result<Vec<u8>> {
         loop {
             let Some(file) = self.file.as_mut() else {
@@ -115,13 +115,13 @@ impl Cursor {
             if same(Some(file), Some(&newest))? {
                 return Ok(chunk);
             }
-            // Rotated. Its writer closed the old file before it made the new one, so this is its end.
+            // The log was rotated. The writer closed the old file before creating the new one, so this is its end.
             let rest = read_some(file)?;
             if !rest.is_empty() {
                 return Ok(rest);
             }
-            let older = open(&rotated(&self.path))?;
-            // Rotated more than once: what lies between is gone, go on with the oldest there is.
+            let older = open(&rotated_path(&self.path))?;
+            // After several rotations the files in between are gone. Continue with the oldest one left.
             self.file = if same(Some(file), older.as_ref())? { Some(newest) } else { older.or(Some(newest)) };
         }
     }
@@ -147,7 +147,7 @@ fn read_some(file: &mut File) -> io::Result<Vec<u8>> {
     Ok(chunk)
 }
 
-/// Goes to the start of the last `wanted` lines; gives how many there are of them.
+/// Seeks to the start of the last `wanted` lines, and returns how many it found.
 fn seek_last_lines(file: &mut File, wanted: usize) -> io::Result<usize> {
     let length = file.seek(SeekFrom::End(0))?;
     if wanted == 0 || length == 0 {
@@ -162,7 +162,7 @@ fn seek_last_lines(file: &mut File, wanted: usize) -> io::Result<usize> {
         file.read_exact(&mut block)?;
         for (at, byte) in block.iter().enumerate().rev() {
             let after = start + at as u64 + 1;
-            // The last line's own end begins no line.
+            // The final newline does not start another line.
             if *byte == b'\n' && after < length {
                 found += 1;
                 if found == wanted {
@@ -195,15 +195,15 @@ mod tests {
 
     fn cursor(path: &Path, tail: Option<usize>) -> Cursor {
         let mut cursor = Cursor::new(path.to_owned());
-        cursor.begin(tail).unwrap();
+        cursor.seek_start(tail).unwrap();
         cursor
     }
 
     #[test]
-    fn the_last_lines_are_found_across_both_files() {
+    fn tail_spans_current_and_rotated_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("log");
-        fs::write(rotated(&path), "1\n2\n3\n").unwrap();
+        fs::write(rotated_path(&path), "1\n2\n3\n").unwrap();
         fs::write(&path, "4\n5\n").unwrap();
         assert_eq!(all(&mut cursor(&path, None)), "1\n2\n3\n4\n5\n");
         assert_eq!(all(&mut cursor(&path, Some(1))), "5\n");
@@ -216,26 +216,26 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_goes_on_through_a_rotation_without_a_gap() {
+    fn reader_continues_across_rotation_without_gap() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("log");
         fs::write(&path, "1\n").unwrap();
         let mut cursor = cursor(&path, None);
         assert_eq!(all(&mut cursor), "1\n");
         fs::write(&path, "1\n2\n").unwrap();
-        fs::rename(&path, rotated(&path)).unwrap();
+        fs::rename(&path, rotated_path(&path)).unwrap();
         fs::write(&path, "3\n").unwrap();
         assert_eq!(all(&mut cursor), "2\n3\n");
-        // Twice at once: the middle is gone, the end is there.
-        fs::rename(&path, rotated(&path)).unwrap();
+        // Rotate twice between two reads: the reader continues with the files that are left.
+        fs::rename(&path, rotated_path(&path)).unwrap();
         fs::write(&path, "4\n").unwrap();
-        fs::rename(&path, rotated(&path)).unwrap();
+        fs::rename(&path, rotated_path(&path)).unwrap();
         fs::write(&path, "5\n").unwrap();
         assert_eq!(all(&mut cursor), "4\n5\n");
     }
 
     #[test]
-    fn a_log_that_is_not_there_yet_is_empty_and_then_read() {
+    fn missing_log_is_empty_until_it_is_created() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("log");
         let mut cursor = cursor(&path, Some(5));

@@ -1,11 +1,11 @@
-//! The drivers: what really starts and stops allocations on this node, behind the core's contract
-//! ([`DriverCommand`] in, [`DriverEvent`] out).
+//! The drivers start and stop allocations on this node. They implement the core's contract: [`DriverCommand`] in,
+//! [`DriverEvent`] out.
 //!
-//! [`Drivers`] hands each command to its allocation's own task; no command waits for another allocation's. Processes run
-//! under keepers ([`crate::keeper`], [`process`]), containers under an engine. Everything that runs belongs to one node
-//! of one cluster and says so (in its specification, its labels, its control group): nothing else is ever touched.
+//! [`Drivers`] passes each command to its allocation's task, so allocations never wait for each other. Processes run
+//! under keepers ([`crate::keeper`], [`process`]), and containers under an engine. Each workload is marked with its
+//! cluster and node, in its spec, labels and control group. The drivers touch nothing else.
 //!
-//! Never here: decisions. What to restart, when, with which back-off, and what a failed probe means is the core's.
+//! The drivers make no decisions. The core decides on restarts, back-off and the meaning of a failed probe.
 
 pub(crate) mod cgroup;
 mod container;
@@ -28,7 +28,7 @@ use std::time::{Duration, Instant};
 use std::{fmt, io};
 
 use bytes::Bytes;
-use dunlin_core::contract::{Adopted, DriverCommand, DriverEvent, ProbeOutcome, StartSpec, Trial};
+use dunlin_core::contract::{Adopted, DriverCommand, DriverEvent, ProbeOutcome, ProbeRequest, StartSpec};
 use dunlin_core::lease::terms::LEASE;
 use dunlin_gossip::id::{ClusterId, NodeId};
 use dunlin_gossip::model::{AllocId, DriverKind, Probe, StopPolicy};
@@ -38,70 +38,71 @@ use tokio::sync::{Semaphore, mpsc, watch};
 
 use container::adopt::find_containers;
 use container::engine::Engine;
-pub(crate) use container::engine::LOOKUP;
+pub(crate) use container::engine::LOOKUP_TIMEOUT;
 use container::guard::Guards;
 pub use container::network::EngineObstacle;
 pub(crate) use container::network::{NetworkLink, remove_docker_networks};
-use container::task::Container;
-use files::Place;
+use container::task::ContainerTask;
+use files::AllocDirs;
 pub use ports::PublishOn;
-pub(crate) use ports::{Publisher, listened_at};
-use process::Exec;
-use process::runner::{Runner, Taken};
-use tasks::{Books, New};
+pub(crate) use ports::{Publisher, listen_address};
+use process::ProcessDriver;
+use process::runner::{AdoptedProcess, Runner};
+use tasks::{NewTask, TaskTable};
 use usage::Meter;
 
 use crate::dns::resolvers::Resolvers;
 use crate::host::gpus::Gpu;
 use crate::keeper::mounts;
 
-/// Commands that probe at a time; more wait for their turn. The other kinds are but a socket each.
+/// The maximum number of concurrent command probes. HTTP and TCP probes cost only a socket and are not limited.
 const MAX_PROBES: usize = 64;
-/// What a probe may take beyond its own time: to find what it is about, and to kill what takes too long. The core waits
-/// half a second longer than that time.
-const AROUND_PROBE: Duration = Duration::from_millis(400);
-/// What the agent's start waits for an engine: a node that says nothing for longer is held for dead.
-const FIRST_LOOK: Duration = Duration::from_secs(1);
-/// What earlier agents left is found out for so long, that first look included, whatever keepers, processes and the
-/// engine are at. Until the core hears what runs it renews no lease and restarts nothing, so that this is less than a
-/// lease lasts.
-const ADOPTING: Duration = Duration::from_secs(5);
-const _: () = assert!(ADOPTING.as_millis() < LEASE.as_millis() && FIRST_LOOK.as_millis() < ADOPTING.as_millis());
-/// How often the engine is looked for.
-const LOOK_FOR_ENGINE: Duration = Duration::from_secs(5);
-/// How often it is looked at what allocations use.
-const MEASURE: Duration = Duration::from_secs(15);
-/// At each so manieth look containers that nobody claims are removed (such as could not be when they were forgotten).
-const LOOKS_PER_SWEEP: u32 = 12;
-/// Allocations that are adopted at a time.
+/// Time beyond a probe's timeout for finding its target and killing a command that runs too long. The core waits half a
+/// second beyond the timeout.
+const PROBE_MARGIN: Duration = Duration::from_millis(400);
+/// How long agent startup waits for the engine. A node that stays silent for longer is considered dead.
+const FIRST_PING_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time limit for adopting the workloads of earlier agents, including the first engine ping. It must be shorter
+/// than a lease: until adoption is complete, the core renews no lease and restarts nothing.
+const ADOPTION_TIMEOUT: Duration = Duration::from_secs(5);
+const _: () = assert!(
+    ADOPTION_TIMEOUT.as_millis() < LEASE.as_millis() && FIRST_PING_TIMEOUT.as_millis() < ADOPTION_TIMEOUT.as_millis()
+);
+/// How often the engine is pinged.
+const ENGINE_POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// How often the resource usage of allocations is sampled.
+const USAGE_INTERVAL: Duration = Duration::from_secs(15);
+/// Unclaimed containers are removed once per this many engine pings. A failed removal leaves such containers.
+const POLLS_PER_SWEEP: u32 = 12;
+/// The maximum number of allocations that are adopted concurrently.
 const MAX_ADOPTING: usize = 32;
-/// Pieces of a log on their way to a reader that is slow.
+/// The number of log chunks that are buffered for a slow reader.
 const LOG_QUEUE: usize = 16;
 
-/// What the drivers need to know.
+/// The configuration of the drivers.
 #[derive(Clone, Debug)]
 pub struct DriversConfig {
     /// Files are kept below `allocs` in this directory.
     pub data_dir: PathBuf,
-    /// Whose workloads these are.
+    /// The cluster that owns the workloads.
     pub cluster: ClusterId,
-    /// Whose workloads these are.
+    /// The node that owns the workloads.
     pub node: NodeId,
-    /// The program that has the hidden `keep` subcommand: this one (`std::env::current_exe`).
+    /// The program with the hidden `keep` subcommand, normally `std::env::current_exe`.
     pub keeper: PathBuf,
-    /// The GPUs of this host, by number; none if they were declared instead of found.
+    /// The GPUs of this host, by number. Empty if they were declared instead of detected.
     pub gpus: Vec<Gpu>,
-    /// What workloads are told to ask for names.
+    /// The name servers for workloads.
     pub resolvers: Arc<Resolvers>,
-    /// Where the agent itself listens; unspecified: everywhere.
+    /// The address that the agent listens on. Unspecified means all addresses.
     pub bind: IpAddr,
     /// Where containers publish ports that name no address.
     pub publish_on: PublishOn,
 }
 
-/// What an allocation's task is told.
+/// A command for one allocation's task.
 #[derive(Debug)]
-enum Order {
+enum TaskCommand {
     Start(Box<StartSpec>),
     Stop(StopPolicy),
     Extend(dunlin_gossip::time::Instant),
@@ -109,14 +110,14 @@ enum Order {
 }
 
 struct Shared {
-    exec: Arc<Exec>,
+    exec: Arc<ProcessDriver>,
     engine: Arc<Engine>,
     guards: Arc<Guards>,
-    engine_answers: AtomicBool,
+    is_engine_up: AtomicBool,
     resolvers: Arc<Resolvers>,
     bind: IpAddr,
-    books: Mutex<Books>,
-    /// Whether the books are open.
+    table: Mutex<TaskTable>,
+    /// True once adoption is complete and the task table accepts commands.
     is_open: watch::Sender<bool>,
     probes: Semaphore,
     sessions: Arc<Semaphore>,
@@ -124,7 +125,7 @@ struct Shared {
     runtime: Handle,
 }
 
-/// The drivers of one node. Dropping them ends their tasks and leaves everything running, for the next to adopt.
+/// The drivers of one node. Dropping them stops their tasks but leaves workloads running for the next agent to adopt.
 pub struct Drivers {
     shared: Arc<Shared>,
 }
@@ -136,16 +137,16 @@ impl fmt::Debug for Drivers {
 }
 
 impl Drivers {
-    /// Starts them and begins to look for what earlier agents left; `events` gets [`DriverEvent::Adopted`] exactly once,
-    /// before anything else.
+    /// Starts the drivers and the adoption of earlier agents' workloads. `events` receives [`DriverEvent::Adopted`]
+    /// exactly once, before any other event.
     ///
     /// # Errors
-    /// If the directory for the allocations' files cannot be made.
+    /// If the directory for the allocations' files cannot be created.
     pub async fn start(config: DriversConfig, events: mpsc::Sender<DriverEvent>) -> io::Result<Self> {
         Self::start_with_engine(config, container::engine::host_from_environment(), events).await
     }
 
-    /// The same with the container engine at this address (`unix:///path`), whatever `DOCKER_HOST` says.
+    /// Starts the drivers with the container engine at this address (`unix:///path`), ignoring `DOCKER_HOST`.
     ///
     /// # Errors
     /// As [`Self::start`].
@@ -155,270 +156,271 @@ impl Drivers {
         events: mpsc::Sender<DriverEvent>,
     ) -> io::Result<Self> {
         let DriversConfig { data_dir, cluster, node, keeper, gpus, resolvers, bind, publish_on } = config;
-        let place = Place::new(&data_dir, cluster, node)?;
+        let dirs = AllocDirs::new(&data_dir, cluster, node)?;
         let guards = Arc::new(Guards::new(&data_dir, keeper.clone(), engine.clone())?);
-        let engine = Engine::new(cluster, node, engine, gpus, Arc::clone(&resolvers), place.clone(), publish_on);
+        let engine = Engine::new(cluster, node, engine, gpus, Arc::clone(&resolvers), dirs.clone(), publish_on);
         let engine = Arc::new(engine);
-        let exec = Arc::new(Exec::new(place, cluster, node, keeper, Arc::clone(&engine), events.clone()));
-        let engine_answers = AtomicBool::new(engine.look(FIRST_LOOK).await);
+        let exec = Arc::new(ProcessDriver::new(dirs, cluster, node, keeper, Arc::clone(&engine), events.clone()));
+        let is_engine_up = AtomicBool::new(engine.ping(FIRST_PING_TIMEOUT).await);
         let shared = Arc::new(Shared {
             exec,
             engine,
             guards,
-            engine_answers,
+            is_engine_up,
             resolvers,
             bind,
-            books: Mutex::new(Books::new()),
+            table: Mutex::new(TaskTable::new()),
             is_open: watch::Sender::new(false),
             probes: Semaphore::new(MAX_PROBES),
             sessions: Arc::new(Semaphore::new(session::MAX_SESSIONS)),
             events,
             runtime: Handle::current(),
         });
-        shared.runtime.spawn(attend(Arc::downgrade(&shared)));
+        shared.runtime.spawn(adopt_and_monitor(Arc::downgrade(&shared)));
         shared.runtime.spawn(measure(Arc::downgrade(&shared)));
         Ok(Self { shared })
     }
 
-    /// Takes a command; never waits. What it leads to comes as events.
+    /// Accepts a command without blocking. Results arrive as events.
     pub fn command(&self, command: DriverCommand) {
         match command {
             DriverCommand::Start(mut spec) => {
-                self.shared.resolvers.tell_process(&mut spec);
-                ports::settle(&mut spec, self.shared.bind);
-                self.shared.order(spec.alloc, Order::Start(spec));
+                self.shared.resolvers.set_search_path(&mut spec);
+                ports::set_listen_addresses(&mut spec, self.shared.bind);
+                self.shared.dispatch(spec.alloc, TaskCommand::Start(spec));
             }
-            DriverCommand::Stop { alloc, stop } => self.shared.order(alloc, Order::Stop(stop)),
+            DriverCommand::Stop { alloc, stop } => self.shared.dispatch(alloc, TaskCommand::Stop(stop)),
             DriverCommand::Fetch { alloc, image, may_pull } => {
                 let shared = Arc::clone(&self.shared);
                 self.shared.runtime.spawn(async move {
                     let outcome = shared.engine.fetch(&image, may_pull).await;
-                    shared.tell(DriverEvent::Fetched { alloc, image, outcome }).await;
+                    shared.emit(DriverEvent::Fetched { alloc, image, outcome }).await;
                 });
             }
             DriverCommand::Attach { alloc, attempt, address } => {
                 let shared = Arc::clone(&self.shared);
                 self.shared.runtime.spawn(async move {
                     let outcome = shared.engine.attach(alloc, attempt, address).await;
-                    shared.tell(DriverEvent::Attached { alloc, attempt, address, outcome }).await;
+                    shared.emit(DriverEvent::Attached { alloc, attempt, address, outcome }).await;
                 });
             }
-            DriverCommand::Extend { alloc, until } => self.shared.order(alloc, Order::Extend(until)),
+            DriverCommand::Extend { alloc, until } => self.shared.dispatch(alloc, TaskCommand::Extend(until)),
             DriverCommand::Clear { alloc } => {
-                let over = self.shared.books().clear(alloc);
-                over.into_iter().for_each(|over| self.shared.order(over, Order::Forget));
+                let ended = self.shared.table().clear(alloc);
+                ended.into_iter().for_each(|ended| self.shared.dispatch(ended, TaskCommand::Forget));
             }
-            DriverCommand::Forget { alloc } => self.shared.order(alloc, Order::Forget),
+            DriverCommand::Forget { alloc } => self.shared.dispatch(alloc, TaskCommand::Forget),
             DriverCommand::Probe { alloc, token, trial } => {
-                let Trial { probe, ports, address, timeout } = *trial;
-                let address = ports::seen_from_here(address, self.shared.bind);
+                let ProbeRequest { probe, ports, address, timeout } = *trial;
+                let address = ports::probe_address(address, self.shared.bind);
                 let target = probe::Target { ports, address, found: None, mounts: None };
                 let shared = Arc::clone(&self.shared);
                 self.shared.runtime.spawn(async move {
                     let outcome = shared.probe(alloc, &probe, target, timeout).await;
-                    shared.tell(DriverEvent::Probed { alloc, token, outcome }).await;
+                    shared.emit(DriverEvent::Probed { alloc, token, outcome }).await;
                 });
             }
         }
     }
 
-    /// The drivers that answer now.
+    /// The drivers that are currently available.
     #[must_use]
     pub fn kinds(&self) -> Vec<DriverKind> {
         self.shared.kinds()
     }
 
-    /// The address by which containers reach this host; none while no engine says.
+    /// The address at which containers reach this host. None until an engine has reported it.
     #[must_use]
     pub fn bridge(&self) -> Option<IpAddr> {
         self.shared.engine.bridge()
     }
 
-    /// Removes a volume of the container engine with its data. That it is not there is as good.
+    /// Removes a volume of the container engine, with its data. Succeeds if the volume does not exist.
     ///
     /// # Errors
-    /// Why the engine did not do it, such as since a container has it.
+    /// The engine's reason for refusing, for example that a container uses the volume.
     pub async fn remove_volume(&self, name: &str) -> Result<(), String> {
         self.shared.engine.remove_volume(name).await
     }
 
-    /// The output of an allocation, errors in between as they came, over all of its runs as far back as it is kept: all
-    /// of it or the last lines. The channel closes at the end; following, when the allocation has ended for good.
+    /// Streams the retained output of all runs of an allocation, or its last `tail` lines, with standard error
+    /// interleaved. The channel closes at the end of the output or, with `follow`, when the allocation has ended for
+    /// good.
     #[must_use]
     pub fn logs(&self, alloc: AllocId, follow: bool, tail: Option<usize>) -> mpsc::Receiver<Bytes> {
         let (to, from) = mpsc::channel(LOG_QUEUE);
-        let (engine, place) = (Arc::clone(&self.shared.engine), self.shared.exec.place.clone());
+        let (engine, dirs) = (Arc::clone(&self.shared.engine), self.shared.exec.dirs.clone());
         let (drivers, mut is_open) = (Arc::downgrade(&self.shared), self.shared.is_open.subscribe());
         self.shared.runtime.spawn(async move {
-            // Until then a container would be taken for a process that has said nothing.
+            // Before adoption is complete, a container would be mistaken for a process without output.
             if is_open.wait_for(|is_open| *is_open).await.is_err() {
                 return;
             }
-            let kind = drivers.upgrade().and_then(|shared| shared.books().kind(alloc));
+            let kind = drivers.upgrade().and_then(|shared| shared.table().kind(alloc));
             match kind {
                 Some(DriverKind::Docker) => {
-                    let goes_on =
-                        move || follow && drivers.upgrade().is_some_and(|shared| !shared.books().is_over(alloc));
-                    container::task::send(engine, alloc, goes_on, tail, to).await;
+                    let is_following =
+                        move || follow && drivers.upgrade().is_some_and(|shared| !shared.table().has_ended(alloc));
+                    container::task::send(engine, alloc, is_following, tail, to).await;
                 }
-                Some(DriverKind::Exec) | None => logs::send(place, alloc, follow, tail, to).await,
+                Some(DriverKind::Exec) | None => logs::send(dirs, alloc, follow, tail, to).await,
             }
         });
         from
     }
 }
 
-/// Adopts, then watches whether the engine comes or goes.
-async fn attend(drivers: Weak<Shared>) {
+/// Adopts existing workloads, then monitors whether the engine is available.
+async fn adopt_and_monitor(drivers: Weak<Shared>) {
     let Some(shared) = drivers.upgrade() else { return };
     let (exec, engine, guards) = (Arc::clone(&shared.exec), Arc::clone(&shared.engine), Arc::clone(&shared.guards));
     drop(shared);
-    // As whoever started the drivers saw it.
+    // The address that the caller of `Drivers::start` has seen.
     let mut bridge = engine.bridge();
-    let until = tokio::time::Instant::now() + ADOPTING.saturating_sub(FIRST_LOOK);
+    let until = tokio::time::Instant::now() + ADOPTION_TIMEOUT.saturating_sub(FIRST_PING_TIMEOUT);
     let (processes, containers) = tokio::join!(find_processes(exec, until), find_containers(&engine, &guards, until));
     let Some(shared) = drivers.upgrade() else { return };
-    shared.take_over(processes, containers, until).await;
+    shared.finish_adoption(processes, containers, until).await;
     drop(shared);
-    let mut looks = 0_u32;
+    let mut polls = 0_u32;
     loop {
         let Some(shared) = drivers.upgrade() else { return };
-        let (answers, is_met) = (engine.client().is_ok(), engine.bridge() != bridge);
+        let (is_up, has_bridge_changed) = (engine.client().is_ok(), engine.bridge() != bridge);
         bridge = engine.bridge();
-        let changed = shared.engine_answers.swap(answers, Ordering::Relaxed) != answers;
-        looks = looks.wrapping_add(1);
-        if answers && (changed || looks.is_multiple_of(LOOKS_PER_SWEEP)) {
+        let changed = shared.is_engine_up.swap(is_up, Ordering::Relaxed) != is_up;
+        polls = polls.wrapping_add(1);
+        if is_up && (changed || polls.is_multiple_of(POLLS_PER_SWEEP)) {
             shared.remove_unknown().await;
         }
-        if changed && answers {
-            tracing::info!("the container engine answers");
+        if changed && is_up {
+            tracing::info!("the container engine is available");
         } else if changed {
             tracing::warn!("the container engine does not answer: this node takes no containers");
         }
-        if changed || is_met {
-            shared.tell(DriverEvent::Drivers(shared.kinds())).await;
+        if changed || has_bridge_changed {
+            shared.emit(DriverEvent::Drivers(shared.kinds())).await;
         }
         drop(shared);
-        tokio::time::sleep(LOOK_FOR_ENGINE).await;
-        engine.look(container::engine::PING).await;
+        tokio::time::sleep(ENGINE_POLL_INTERVAL).await;
+        engine.ping(container::engine::PING_TIMEOUT).await;
     }
 }
 
-/// Tells what allocations use, as long as the drivers are there.
+/// Reports the resource usage of allocations until the drivers are dropped.
 async fn measure(drivers: Weak<Shared>) {
     let mut meter = Meter::default();
     loop {
-        tokio::time::sleep(MEASURE).await;
+        tokio::time::sleep(USAGE_INTERVAL).await;
         let Some(shared) = drivers.upgrade() else { return };
-        let known = shared.books().all();
+        let known = shared.table().all();
         let of = |kind| known.iter().filter(move |(_, is)| *is == kind).map(|(alloc, _)| *alloc);
-        let (place, processes) = (shared.exec.place.clone(), of(DriverKind::Exec).collect());
-        let looked = tokio::task::spawn_blocking(move || usage::of_processes(&place, processes)).await;
-        let mut seen = looked.unwrap_or_default();
+        let (dirs, processes) = (shared.exec.dirs.clone(), of(DriverKind::Exec).collect());
+        let sampled = tokio::task::spawn_blocking(move || usage::sample_processes(&dirs, processes)).await;
+        let mut samples = sampled.unwrap_or_default();
         for alloc in of(DriverKind::Docker) {
-            seen.extend(shared.engine.used(alloc).await.map(|used| (alloc, used)));
+            samples.extend(shared.engine.sample_usage(alloc).await.map(|used| (alloc, used)));
         }
         let now = Instant::now();
-        for (alloc, seen) in seen {
-            if let Some(used) = meter.used(alloc, seen, now) {
-                shared.tell(DriverEvent::Used { alloc, used }).await;
+        for (alloc, sample) in samples {
+            if let Some(used) = meter.add_sample(alloc, sample, now) {
+                shared.emit(DriverEvent::Used { alloc, used }).await;
             }
         }
-        meter.keep(&known.into_iter().map(|(alloc, _)| alloc).collect());
+        meter.retain(&known.into_iter().map(|(alloc, _)| alloc).collect());
     }
 }
 
-async fn find_processes(exec: Arc<Exec>, until: tokio::time::Instant) -> Vec<Taken> {
+async fn find_processes(exec: Arc<ProcessDriver>, until: tokio::time::Instant) -> Vec<AdoptedProcess> {
     let scanner = Arc::clone(&exec);
     let found = tokio::task::spawn_blocking(move || scanner.scan()).await.unwrap_or_default();
     let taken = futures_util::stream::iter(found).map(|found| Runner::adopt(Arc::clone(&exec), found, until));
     taken.buffer_unordered(MAX_ADOPTING).collect().await
 }
 
-/// Takes a task off the books, unless an order waits for it.
-fn retire(shared: &Arc<Shared>) -> impl Fn(AllocId, &mpsc::UnboundedReceiver<Order>) -> bool + Send + use<> {
+/// Returns a callback that removes a task from the table, unless a command is queued for it.
+fn retire(shared: &Arc<Shared>) -> impl Fn(AllocId, &mpsc::UnboundedReceiver<TaskCommand>) -> bool + Send + use<> {
     let shared = Arc::downgrade(shared);
-    move |alloc, orders| shared.upgrade().is_none_or(|shared| shared.books().retire(alloc, orders))
+    move |alloc, commands| shared.upgrade().is_none_or(|shared| shared.table().retire(alloc, commands))
 }
 
 impl Shared {
-    fn books(&self) -> MutexGuard<'_, Books> {
-        // The books are whole between any two statements that hold the lock.
-        self.books.lock().unwrap_or_else(PoisonError::into_inner)
+    fn table(&self) -> MutexGuard<'_, TaskTable> {
+        // A poisoned lock is safe to use: the table is consistent between any two statements.
+        self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn kinds(&self) -> Vec<DriverKind> {
-        let docker = self.engine_answers.load(Ordering::Relaxed).then_some(DriverKind::Docker);
+        let docker = self.is_engine_up.load(Ordering::Relaxed).then_some(DriverKind::Docker);
         [DriverKind::Exec].into_iter().chain(docker).collect()
     }
 
-    /// Every task is on the books before these are opened, and the core hears of it before the task says anything.
-    async fn take_over(
+    /// Registers all adopted tasks before it opens the table, and reports them to the core before any of them runs.
+    async fn finish_adoption(
         self: &Arc<Self>,
-        processes: Vec<Taken>,
-        containers: Vec<container::engine::Found>,
+        processes: Vec<AdoptedProcess>,
+        containers: Vec<container::engine::ContainerInfo>,
         until: tokio::time::Instant,
     ) {
         let mut adopted = Vec::new();
         let mut runners = Vec::new();
         let mut tasks = Vec::new();
-        for Taken { runner, alloc, attempt, exit } in processes {
+        for AdoptedProcess { runner, alloc, attempt, exit } in processes {
             adopted.push(Adopted { alloc, attempt, instance: None, network_address: None, exit });
-            runners.push((runner, self.books().enlist(alloc, DriverKind::Exec)));
+            runners.push((runner, self.table().register(alloc, DriverKind::Exec)));
         }
         let taken = futures_util::stream::iter(containers).map(|found| self.container(found.alloc).adopt(found, until));
         for (task, found) in taken.buffer_unordered(MAX_ADOPTING).collect::<Vec<_>>().await {
-            tasks.push((task, self.books().enlist(found.alloc, DriverKind::Docker)));
+            tasks.push((task, self.table().register(found.alloc, DriverKind::Docker)));
             adopted.push(found);
         }
         adopted.sort_by_key(|adopted| adopted.alloc);
-        self.tell(DriverEvent::Adopted(adopted)).await;
+        self.emit(DriverEvent::Adopted(adopted)).await;
         for (runner, inbox) in runners {
             self.runtime.spawn(runner.run(inbox, retire(self)));
         }
         for (task, inbox) in tasks {
             self.runtime.spawn(task.run(inbox, retire(self)));
         }
-        let new = self.books().open();
+        let new = self.table().open();
         self.is_open.send_replace(true);
-        new.into_iter().for_each(|new| self.employ(new));
+        new.into_iter().for_each(|new| self.spawn_task(new));
     }
 
-    /// Containers that could not be seen when the list was told, or not be removed when they were forgotten: nobody
-    /// claims them. A container's task is on the books before there is a container, so none is taken for unknown.
+    /// Removes containers that no task owns: those that adoption missed or whose removal failed. A task is registered
+    /// before its container is created, so a new container is never removed by mistake.
     async fn remove_unknown(&self) {
         let found = match self.engine.list(None).await {
             Ok(found) => found,
             Err(failure) => {
-                tracing::warn!(?failure, "containers that nobody claims are not told");
+                tracing::warn!(?failure, "cannot list containers to remove unclaimed ones");
                 return;
             }
         };
         self.engine.remove_revived(&found).await;
         let removals = futures_util::stream::iter(found).for_each_concurrent(MAX_ADOPTING, async |found| {
-            let known = self.books().kind(found.alloc) == Some(DriverKind::Docker);
+            let known = self.table().kind(found.alloc) == Some(DriverKind::Docker);
             if !known && self.engine.stop_and_remove(&found).await {
-                tracing::warn!(alloc = %found.alloc, "a container that nobody claims was stopped and removed");
+                tracing::warn!(alloc = %found.alloc, "stopped and removed an unclaimed container");
             }
         });
         removals.await;
     }
 
-    fn container(&self, alloc: AllocId) -> Container {
-        Container::new(Arc::clone(&self.engine), Arc::clone(&self.guards), self.events.clone(), alloc)
+    fn container(&self, alloc: AllocId) -> ContainerTask {
+        ContainerTask::new(Arc::clone(&self.engine), Arc::clone(&self.guards), self.events.clone(), alloc)
     }
 
-    async fn tell(&self, event: DriverEvent) {
-        // Without a listener the agent is ending.
+    async fn emit(&self, event: DriverEvent) {
+        // Sending fails only while the agent is shutting down.
         let _ending = self.events.send(event).await;
     }
 
-    fn order(self: &Arc<Self>, alloc: AllocId, order: Order) {
-        let new = self.books().order(alloc, order);
-        new.into_iter().for_each(|new| self.employ(new));
+    fn dispatch(self: &Arc<Self>, alloc: AllocId, command: TaskCommand) {
+        let new = self.table().dispatch(alloc, command);
+        new.into_iter().for_each(|new| self.spawn_task(new));
     }
 
-    fn employ(self: &Arc<Self>, New { alloc, kind, inbox }: New) {
+    fn spawn_task(self: &Arc<Self>, NewTask { alloc, kind, inbox }: NewTask) {
         match kind {
             DriverKind::Exec => {
                 self.runtime.spawn(Runner::new(Arc::clone(&self.exec), alloc).run(inbox, retire(self)));
@@ -434,31 +436,31 @@ impl Shared {
         alloc: AllocId,
         probe: &Probe,
         mut target: probe::Target,
-        patience: Duration,
+        time_limit: Duration,
     ) -> ProbeOutcome {
-        let kind = self.books().kind(alloc);
+        let kind = self.table().kind(alloc);
         if let (Probe::Command(argv), Some(DriverKind::Docker)) = (probe, kind) {
-            let tried = self.engine.check_inside(alloc, argv, patience).await;
+            let tried = self.engine.check_inside(alloc, argv, time_limit).await;
             return tried.map_or_else(|why| ProbeOutcome::Failed(probe::one_line(&why)), |()| ProbeOutcome::Passed);
         }
-        let tried = tokio::time::timeout(patience.saturating_add(AROUND_PROBE), async {
+        let tried = tokio::time::timeout(time_limit.saturating_add(PROBE_MARGIN), async {
             let _turn = match probe {
                 Probe::Command(_) => Some(self.probes.acquire().await),
                 Probe::Http { .. } | Probe::Tcp { .. } => None,
             };
             if matches!(probe, Probe::Command(_)) {
-                let place = self.exec.place.clone();
+                let dirs = self.exec.dirs.clone();
                 let look = move || {
-                    let found = place.find(alloc)?;
-                    Some((mounts::of(&place.attempt(alloc, found.attempt)), found))
+                    let found = dirs.find(alloc)?;
+                    Some((mounts::open_namespace(&dirs.attempt(alloc, found.attempt)), found))
                 };
                 if let Ok(Some((mounts, found))) = tokio::task::spawn_blocking(look).await {
                     (target.mounts, target.found) = (mounts, Some(found));
                 }
             }
-            probe::run(probe, &target, patience).await
+            probe::run(probe, &target, time_limit).await
         });
-        tried.await.unwrap_or_else(|_| ProbeOutcome::Failed(format!("no answer within {patience:?}")))
+        tried.await.unwrap_or_else(|_| ProbeOutcome::Failed(format!("no answer within {time_limit:?}")))
     }
 }
 

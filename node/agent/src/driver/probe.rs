@@ -1,4 +1,4 @@
-//! Health probes: one try each, always answered within its time.
+//! Health probes. Each is a single attempt that always returns a result within its timeout.
 
 use std::ffi::CString;
 use std::fs::File;
@@ -19,45 +19,45 @@ use tokio::net::TcpStream;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use super::files::Found;
+use super::files::ProcessAttempt;
 use crate::host::open_files;
 use crate::keeper::reap::signal_group;
 
-/// A status line is shorter than this.
+/// The maximum length of an HTTP status line.
 const MAX_STATUS_LINE: usize = 1024;
 /// An HTTP answer is read up to this size. A guess: larger than any page.
 const MAX_ANSWER: usize = 16 << 20;
 /// An HTTP answer counts as complete after this silence: its server may ignore `Connection: close`. A guess.
 const ANSWER_PAUSE: Duration = Duration::from_secs(1);
-/// What is kept of a command's output, to say what went wrong.
+/// Bytes of a command's output that are kept for the failure message.
 const MAX_OUTPUT: usize = 4096;
-/// A reason is one line of at most so many characters.
+/// The maximum number of characters in a failure message, which is one line.
 const MAX_DETAIL: usize = 200;
-/// What a command still has to say after its end.
-const LAST_WORDS: Duration = Duration::from_millis(20);
+/// How long to read a command's remaining output after it has exited.
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(20);
 
-/// What is probed.
+/// The target of a probe.
 #[derive(Debug)]
 pub(super) struct Target {
     pub(super) ports: Vec<PublishedPort>,
     pub(super) address: IpAddr,
-    /// The environment and directory of an exec allocation; none when there is no such thing.
-    pub(super) found: Option<Found>,
-    /// Its mounts, if it has its own.
+    /// The attempt of an exec allocation, for its environment and directory. None if there is no such attempt.
+    pub(super) found: Option<ProcessAttempt>,
+    /// The allocation's mount namespace, if it has its own.
     pub(super) mounts: Option<File>,
 }
 
-/// Tries once.
-pub(super) async fn run(probe: &Probe, target: &Target, patience: Duration) -> ProbeOutcome {
+/// Runs a probe once.
+pub(super) async fn run(probe: &Probe, target: &Target, time_limit: Duration) -> ProbeOutcome {
     let tried = match probe {
-        Probe::Http { port, path } => timeout(patience, http(target, port, path, patience)).await,
-        Probe::Tcp { port } => timeout(patience, tcp(target, port)).await,
-        Probe::Command(argv) => command(argv, target, patience).await,
+        Probe::Http { port, path } => timeout(time_limit, http(target, port, path, time_limit)).await,
+        Probe::Tcp { port } => timeout(time_limit, tcp(target, port)).await,
+        Probe::Command(argv) => command(argv, target, time_limit).await,
     };
     match tried {
         Ok(Ok(())) => ProbeOutcome::Passed,
         Ok(Err(text)) => ProbeOutcome::Failed(one_line(&text)),
-        Err(_) => ProbeOutcome::Failed(format!("no answer within {patience:?}")),
+        Err(_) => ProbeOutcome::Failed(format!("no answer within {time_limit:?}")),
     }
 }
 
@@ -74,7 +74,7 @@ async fn tcp(target: &Target, port: &str) -> Result<(), String> {
     connect(target, port).await.map(drop)
 }
 
-async fn http(target: &Target, port: &str, path: &str, patience: Duration) -> Result<(), String> {
+async fn http(target: &Target, port: &str, path: &str, time_limit: Duration) -> Result<(), String> {
     let (mut stream, address) = connect(target, port).await?;
     let broken = |error: std::io::Error| format!("{address}{path}: {error}");
     let request = format!(
@@ -91,7 +91,7 @@ async fn http(target: &Target, port: &str, path: &str, patience: Duration) -> Re
         line.extend_from_slice(piece.get(..count).unwrap_or_default());
     }
     // The verdict does not wait for the body.
-    tokio::spawn(timeout(patience, read_rest_and_close(stream)));
+    tokio::spawn(timeout(time_limit, read_rest_and_close(stream)));
     match status_code(&line) {
         Some(200..400) => Ok(()),
         Some(code) => Err(format!("{address}{path} answered {code}")),
@@ -101,8 +101,8 @@ async fn http(target: &Target, port: &str, path: &str, patience: Duration) -> Re
 
 /// Reads an answer to its end, so that the server sees no broken pipe, and leaves no TIME_WAIT at the server's port.
 ///
-/// The side that closes first keeps TIME_WAIT for a minute, and a server without `SO_REUSEADDR` cannot restart meanwhile.
-/// A reset after the server's close prevents that. A server that has not closed gets an ordinary close.
+/// The side that closes first keeps TIME_WAIT for a minute, and a server without `SO_REUSEADDR` cannot restart
+/// meanwhile. A reset after the server's close prevents that. A server that has not closed gets an ordinary close.
 async fn read_rest_and_close(mut stream: TcpStream) {
     let (mut piece, mut left) = (vec![0; 16 * 1024], MAX_ANSWER);
     while left > 0 {
@@ -122,42 +122,42 @@ fn status_code(answer: &[u8]) -> Option<u16> {
     std::str::from_utf8(rest.get(..3)?).ok()?.parse().ok()
 }
 
-/// Runs a program with the allocation's environment, in its directory; ends it, children included, at the time-out.
+/// Runs a program in the allocation's environment and directory. Kills it and its children at the timeout.
 async fn command(
     argv: &[String],
     target: &Target,
-    patience: Duration,
+    time_limit: Duration,
 ) -> Result<Result<(), String>, tokio::time::error::Elapsed> {
     let Some(found) = &target.found else {
         return Ok(Err("a command cannot be run inside this allocation: use an http or tcp probe".into()));
     };
-    let mut command = match beside(argv, found, target.mounts.as_ref()) {
+    let mut command = match command_in_context(argv, found, target.mounts.as_ref()) {
         Ok(command) => command,
         Err(why) => return Ok(Err(why)),
     };
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0);
     if let Some(user) = &found.spec.user {
         // SAFETY: between fork and exec it makes system calls only.
-        unsafe { command.pre_exec(user.taking()) };
+        unsafe { command.pre_exec(user.switch_hook()) };
     }
     let mut child = match command.spawn() {
         Ok(child) => child,
         Err(error) => return Ok(Err(format!("{}: {error}", argv.first().map_or("", String::as_str)))),
     };
-    // Killed with all of its group when this ends, however it ends: before the child is reaped its number is its own.
-    let group = Group(child.id());
+    // Kills the process group on every return path. Until the child is reaped, its id cannot be reused.
+    let group = KillGroupOnDrop(child.id());
     let (mut output, mut errors) = (child.stdout.take(), child.stderr.take());
-    let mut said = Vec::new();
-    let mut complained = Vec::new();
-    let ended = timeout(patience, async {
+    let mut stdout = Vec::new();
+    let mut stderr = Vec::new();
+    let ended = timeout(time_limit, async {
         let read = async {
-            tokio::join!(collect(output.as_mut(), &mut said), collect(errors.as_mut(), &mut complained));
+            tokio::join!(collect(output.as_mut(), &mut stdout), collect(errors.as_mut(), &mut stderr));
         };
         tokio::pin!(read);
         let status = tokio::select! {
             status = child.wait() => {
                 // A grandchild may hold the pipes open.
-                let _open = timeout(LAST_WORDS, &mut read).await;
+                let _open = timeout(DRAIN_TIMEOUT, &mut read).await;
                 status
             }
             () = &mut read => child.wait().await,
@@ -176,12 +176,16 @@ async fn command(
         (None, Some(signal)) => format!("was killed by signal {signal}"),
         (None, None) => "ended in an unknown way".to_owned(),
     };
-    Ok(Err(failed(&how, if complained.is_empty() { &said } else { &complained })))
+    Ok(Err(failure_message(&how, if stderr.is_empty() { &stdout } else { &stderr })))
 }
 
-/// A program that finds all as the process of an allocation does: its environment, its directory, its mounts. Whoever
-/// starts it makes it the user that the process is.
-pub(super) fn beside(argv: &[String], found: &Found, mounts: Option<&File>) -> Result<Command, String> {
+/// Builds a command with the environment, directory and mounts of an allocation's process. The caller has to switch to
+/// the process's user.
+pub(super) fn command_in_context(
+    argv: &[String],
+    found: &ProcessAttempt,
+    mounts: Option<&File>,
+) -> Result<Command, String> {
     let (program, arguments) = argv.split_first().ok_or("the command is empty")?;
     let mut command = Command::new(program);
     command.args(arguments).env_clear().envs(&found.spec.environment).current_dir(&found.spec.working_dir);
@@ -195,25 +199,25 @@ pub(super) fn beside(argv: &[String], found: &Found, mounts: Option<&File>) -> R
     Ok(command)
 }
 
-/// How a command ended that found something wrong, with its last words. Unnamed it would read as the workload's end.
-pub(super) fn failed(how: &str, said: &[u8]) -> String {
-    with_last_line(&format!("the command {how}"), said)
+/// The failure message of a probe command. It names "the command", or it would read as the workload's exit.
+pub(super) fn failure_message(how: &str, output: &[u8]) -> String {
+    with_last_line(&format!("the command {how}"), output)
 }
 
 /// A message about a command, followed by the last line of that command's output.
-pub(super) fn with_last_line(message: &str, said: &[u8]) -> String {
-    let text = String::from_utf8_lossy(said);
+pub(super) fn with_last_line(message: &str, output: &[u8]) -> String {
+    let text = String::from_utf8_lossy(output);
     match text.lines().rev().find(|line| !line.trim().is_empty()) {
         Some(line) => format!("{message}: {}", line.trim()),
         None => message.to_owned(),
     }
 }
 
-/// Has a command see what the allocation sees, names included, from the same directory; or what the host sees, if an earlier agent
-/// could do more than this one.
+/// Makes a command enter the allocation's mount namespace and directory. The command keeps the host's mounts if this
+/// agent has fewer privileges than the one that started the allocation.
 fn enter(command: &mut Command, mounts: &File, dir: &Path) -> std::io::Result<()> {
     let (mounts, dir) = (mounts.try_clone()?, CString::new(dir.as_os_str().as_bytes())?);
-    // SAFETY: between fork and exec two system calls are made, with what was prepared here: no allocation, no lock.
+    // SAFETY: the closure makes two system calls on prepared data, without allocating or locking.
     unsafe {
         command.pre_exec(move || match setns(&mounts, CloneFlags::CLONE_NEWNS) {
             Ok(()) => Ok(chdir(dir.as_c_str())?),
@@ -224,9 +228,9 @@ fn enter(command: &mut Command, mounts: &File, dir: &Path) -> std::io::Result<()
 }
 
 /// Kills a process group when dropped.
-pub(super) struct Group(pub(super) Option<u32>);
+pub(super) struct KillGroupOnDrop(pub(super) Option<u32>);
 
-impl Drop for Group {
+impl Drop for KillGroupOnDrop {
     fn drop(&mut self) {
         if let Some(leader) = self.0 {
             signal_group(leader, Some(Signal::SIGKILL));
@@ -256,7 +260,7 @@ mod tests {
     use dunlin_test_host::wait::until_true;
     use tokio::net::{TcpListener, TcpSocket};
 
-    const SOON: Duration = Duration::from_secs(10);
+    const TIMEOUT: Duration = Duration::from_secs(10);
 
     fn target(port: u16) -> Target {
         let port = PublishedPort {
@@ -284,7 +288,7 @@ mod tests {
 
     async fn get(answer: &'static [u8]) -> ProbeOutcome {
         let port = answering(answer).await;
-        run(&Probe::Http { port: "http".into(), path: "/".into() }, &target(port), SOON).await
+        run(&Probe::Http { port: "http".into(), path: "/".into() }, &target(port), TIMEOUT).await
     }
 
     fn failed_with(outcome: &ProbeOutcome, text: &str) -> bool {
@@ -292,14 +296,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_command_that_may_not_enter_runs_all_the_same() {
+    async fn command_runs_even_if_it_cannot_enter_namespace() {
         let mut command = Command::new("/bin/true");
         enter(&mut command, &File::open("/dev/null").unwrap(), Path::new("/")).unwrap();
         assert!(command.status().await.unwrap().success());
     }
 
     #[tokio::test]
-    async fn http_is_judged_by_its_status_line_alone() {
+    async fn http_result_depends_only_on_status_line() {
         assert_eq!(get(b"HTTP/1.1 204 No Content\r\n").await, ProbeOutcome::Passed);
         assert_eq!(get(b"HTTP/1.0 302 Found\r\n").await, ProbeOutcome::Passed);
         assert!(failed_with(&get(b"HTTP/1.1 503 Down\r\n").await, "503"));
@@ -325,31 +329,34 @@ mod tests {
             stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
             stream
         };
-        let (outcome, mut stream) = tokio::join!(run(&probe, &target, SOON), accept);
+        let (outcome, mut stream) = tokio::join!(run(&probe, &target, TIMEOUT), accept);
         assert_eq!(outcome, ProbeOutcome::Passed);
         stream.write_all(&vec![b'x'; 8 << 20]).await.expect("no broken pipe");
         drop((stream, listener));
-        until_true("the port to be free without SO_REUSEADDR", SOON, async || bind(address.port()).is_ok()).await;
+        until_true("the port to be free without SO_REUSEADDR", TIMEOUT, async || bind(address.port()).is_ok()).await;
     }
 
     #[tokio::test]
-    async fn silence_fails_at_the_time_out() {
+    async fn http_probe_of_silent_server_times_out() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let target = target(listener.local_addr().unwrap().port());
-        let tcp = run(&Probe::Tcp { port: "http".into() }, &target, SOON).await;
+        let tcp = run(&Probe::Tcp { port: "http".into() }, &target, TIMEOUT).await;
         assert_eq!(tcp, ProbeOutcome::Passed);
         let probe = Probe::Http { port: "http".into(), path: "/".into() };
         assert!(failed_with(&run(&probe, &target, Duration::from_millis(50)).await, "no answer within"));
     }
 
     #[test]
-    fn a_failed_command_is_told_from_a_workload_that_ended() {
-        assert_eq!(failed("exited with code 3", b"fine\n not well \n\n"), "the command exited with code 3: not well");
-        assert_eq!(failed("exited with code 3", b"\n"), "the command exited with code 3");
+    fn failure_message_names_command_and_last_output_line() {
+        assert_eq!(
+            failure_message("exited with code 3", b"fine\n not well \n\n"),
+            "the command exited with code 3: not well"
+        );
+        assert_eq!(failure_message("exited with code 3", b"\n"), "the command exited with code 3");
     }
 
     #[tokio::test]
-    async fn a_port_that_is_not_there_is_said() {
-        assert!(failed_with(&run(&Probe::Tcp { port: "x".into() }, &target(1), SOON).await, "no port named"));
+    async fn probe_of_unknown_port_name_fails() {
+        assert!(failed_with(&run(&Probe::Tcp { port: "x".into() }, &target(1), TIMEOUT).await, "no port named"));
     }
 }

@@ -1,10 +1,10 @@
-//! The end of all that agents have started from one data directory, once that has turned out to be a copy: nobody looks
-//! after it any more, and the agent on the other copy runs the same. A host that shuts down ends its processes
-//! in the same way ([`stop_processes`]).
+//! Stops all workloads that were started from one data directory, once it has turned out to belong to a duplicate node.
+//! No agent supervises them any more, and the other agent runs the same ones. A host shutdown stops its processes in
+//! the same way ([`stop_processes`]).
 //!
-//! Never: anything of that other agent, which may be on this very host. Node and allocations are called the same there,
-//! so that this proves nothing. A keeper is ours if it holds the lock in our directory. A container is if its label names
-//! that, unless the other agent is on this host: it has taken over what the engine runs.
+//! This module never touches the other agent's workloads, which may be on the same host with the same node and
+//! allocation ids. A keeper is ours if it holds the lock in our directory. A container is ours if its label names our
+//! data directory, unless the other agent is on this host: then that agent has adopted the containers.
 
 use std::io;
 use std::net::IpAddr;
@@ -18,83 +18,89 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::PublishOn;
 use super::container::engine::{self, Engine, State};
-use super::files::{Found, Place};
+use super::files::{AllocDirs, ProcessAttempt};
 use super::process::link::{Link, try_lock};
 use crate::dns::resolvers::Resolvers;
 use crate::host;
-use crate::keeper::proto::{Ask, Say};
+use crate::keeper::proto::{Reply, Request};
 use crate::keeper::record::KeepSpec;
 
-/// A keeper that lives can be reached within this: it may be just about to listen.
-const PATIENCE: Duration = Duration::from_secs(5);
-/// Between two attempts to reach it.
+/// How long to retry connecting to a live keeper, which may not be listening yet.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The pause between connection attempts.
 const RETRY: Duration = Duration::from_millis(20);
-/// What a keeper has killed after the grace has ended within this.
+/// How long after its grace period a killed workload has to exit.
 const MARGIN: Duration = Duration::from_secs(5);
-/// For a container to end in order, and then to be killed. A guess: only the core knew what its service asks for.
+/// The wait for a container after SIGTERM, and again after SIGKILL. A guess: only the core knew its grace period.
 const GRACE: Duration = Duration::from_secs(30);
 
-/// Comes back once nothing of it runs, or does not end though it was killed. The other agent is at `twin`.
-pub(crate) async fn end_all(data: &Path, cluster: ClusterId, node: NodeId, resolvers: Arc<Resolvers>, twin: IpAddr) {
-    let place = match place_in(data, cluster, node) {
-        Ok(place) => place,
+/// Stops all workloads, and returns once each has exited or has survived SIGKILL. `other` is the other agent's address.
+pub(crate) async fn stop_workloads(
+    data: &Path,
+    cluster: ClusterId,
+    node: NodeId,
+    resolvers: Arc<Resolvers>,
+    other: IpAddr,
+) {
+    let dirs = match open_dirs(data, cluster, node) {
+        Ok(dirs) => dirs,
         Err(error) => {
-            tracing::error!(%error, "what was started from this data directory runs on");
+            tracing::error!(%error, "cannot stop the workloads of this data directory");
             return;
         }
     };
     let host = engine::host_from_environment();
-    let engine = Engine::new(cluster, node, host, Vec::new(), resolvers, place.clone(), PublishOn::default());
-    tokio::join!(stop_all(&place, "its node runs elsewhere, too"), end_containers(&engine, twin));
+    let engine = Engine::new(cluster, node, host, Vec::new(), resolvers, dirs.clone(), PublishOn::default());
+    tokio::join!(stop_all(&dirs, "this is a duplicate node"), stop_containers(&engine, other));
 }
 
 /// Stops all processes that agents started from this data directory. Returns the replicas that did not stop.
 pub(crate) async fn stop_processes(data: &Path, cluster: ClusterId, node: NodeId) -> io::Result<Vec<String>> {
-    Ok(stop_all(&Place::new(data, cluster, node)?, "the host shuts down").await)
+    Ok(stop_all(&AllocDirs::new(data, cluster, node)?, "the host is shutting down").await)
 }
 
 /// Stops all processes at once, each with its own signal and grace period. Returns the replicas that did not stop.
-async fn stop_all(place: &Place, why: &str) -> Vec<String> {
-    let stop = async |Found { alloc, attempt, spec }| {
-        let has_stopped = end_process(place.attempt(alloc, attempt), &spec, why).await;
+async fn stop_all(dirs: &AllocDirs, why: &str) -> Vec<String> {
+    let stop = async |ProcessAttempt { alloc, attempt, spec }| {
+        let has_stopped = stop_process(dirs.attempt(alloc, attempt), &spec, why).await;
         (!has_stopped).then_some(spec.replica)
     };
-    join_all(place.scan().into_iter().map(stop)).await.into_iter().flatten().collect()
+    join_all(dirs.scan().into_iter().map(stop)).await.into_iter().flatten().collect()
 }
 
-fn place_in(data: &Path, cluster: ClusterId, node: NodeId) -> io::Result<Place> {
+fn open_dirs(data: &Path, cluster: ClusterId, node: NodeId) -> io::Result<AllocDirs> {
     if data.join("allocs").is_symlink() {
-        return Err(io::Error::other("`allocs` is a symbolic link, and a copy's leads to what the original runs"));
+        return Err(io::Error::other("`allocs` is a symbolic link and may lead to the other agent's workloads"));
     }
-    Place::new(data, cluster, node)
+    AllocDirs::new(data, cluster, node)
 }
 
-/// True if the process has ended.
-async fn end_process(dir: PathBuf, spec: &KeepSpec, why: &str) -> bool {
-    let Some(mut keeper) = keeper_in(&dir).await else { return !matches!(try_lock(&dir), Ok(None)) };
-    tracing::warn!(replica = spec.replica, "it is stopped, since {why}");
+/// Stops one process. Returns true if it has exited.
+async fn stop_process(dir: PathBuf, spec: &KeepSpec, why: &str) -> bool {
+    let Some(mut keeper) = connect_keeper(&dir).await else { return !matches!(try_lock(&dir), Ok(None)) };
+    tracing::warn!(replica = spec.replica, "stopping the replica, because {why}");
     let ended = async {
-        // Who cannot be told any more is at its end.
-        if keeper.ask(Ask::Stop { signal: spec.stop_signal, grace_ms: spec.stop_grace_ms }).await.is_ok() {
-            while !matches!(keeper.next().await, None | Some(Say::Exited(_) | Say::Failed(_))) {}
+        // If the request cannot be sent, the keeper is already exiting.
+        if keeper.send(Request::Stop { signal: spec.stop_signal, grace_ms: spec.stop_grace_ms }).await.is_ok() {
+            while !matches!(keeper.next().await, None | Some(Reply::Exited(_) | Reply::Failed(_))) {}
         }
     };
-    let patience = Duration::from_millis(spec.stop_grace_ms).saturating_add(MARGIN);
-    let has_ended = timeout(patience, ended).await.is_ok();
+    let time_limit = Duration::from_millis(spec.stop_grace_ms).saturating_add(MARGIN);
+    let has_ended = timeout(time_limit, ended).await.is_ok();
     if !has_ended {
-        tracing::error!(replica = spec.replica, dir = %dir.display(), "it has not ended though it was killed");
+        tracing::error!(replica = spec.replica, dir = %dir.display(), "the replica has not exited after SIGKILL");
     }
     has_ended
 }
 
-/// The keeper that lives in this directory. A copy has none: neither its lock nor its socket leads to the original's.
-async fn keeper_in(dir: &Path) -> Option<Link> {
-    let until = Instant::now() + PATIENCE;
+/// Connects to this directory's keeper. A copied directory has none: its lock and socket are not the original's.
+async fn connect_keeper(dir: &Path) -> Option<Link> {
+    let until = Instant::now() + CONNECT_TIMEOUT;
     while let Ok(None) = try_lock(dir) {
         match Link::connect(dir).await {
             Ok(keeper) => return Some(keeper),
             Err(error) if Instant::now() >= until => {
-                tracing::error!(dir = %dir.display(), %error, "a keeper does not answer: what it keeps runs on");
+                tracing::error!(dir = %dir.display(), %error, "unresponsive keeper; its workload keeps running");
                 return None;
             }
             Err(_) => sleep(RETRY).await,
@@ -103,31 +109,31 @@ async fn keeper_in(dir: &Path) -> Option<Link> {
     None
 }
 
-async fn end_containers(engine: &Engine, twin: IpAddr) {
-    if host::has_address(twin) || !engine.look(engine::PING).await {
+async fn stop_containers(engine: &Engine, other: IpAddr) {
+    if host::has_address(other) || !engine.ping(engine::PING_TIMEOUT).await {
         return;
     }
     match engine.list(None).await {
         Ok(found) => {
             let running = found.iter().filter(|found| found.state == State::Running);
-            join_all(running.map(|found| end_container(engine, found))).await;
+            join_all(running.map(|found| stop_container(engine, found))).await;
         }
-        Err(failure) => tracing::error!(?failure, "containers of this node are not told, and run on"),
+        Err(failure) => tracing::error!(?failure, "cannot list this node's containers, so they keep running"),
     }
 }
 
-async fn end_container(engine: &Engine, engine::Found { id, data, .. }: &engine::Found) {
-    if data != engine.place.data() {
-        tracing::warn!(container = id, "it runs on: an earlier build made it, or an agent on another data directory");
+async fn stop_container(engine: &Engine, engine::ContainerInfo { id, data, .. }: &engine::ContainerInfo) {
+    if data != engine.dirs.data() {
+        tracing::warn!(container = id, "left running: created by an older release or from another data directory");
         return;
     }
-    tracing::warn!(container = id, "it is stopped, since its node runs elsewhere, too");
+    tracing::warn!(container = id, "stopping the container, because this is a duplicate node");
     for signal in ["SIGTERM", "SIGKILL"] {
-        if engine.signal(id, signal).await && timeout(GRACE, engine.end(id)).await.is_ok() {
+        if engine.signal(id, signal).await && timeout(GRACE, engine.wait_for_exit(id)).await.is_ok() {
             return;
         }
     }
-    tracing::error!(container = id, "it has not ended though it was killed");
+    tracing::error!(container = id, "the container has not exited after SIGKILL");
 }
 
 #[cfg(test)]
@@ -141,43 +147,43 @@ mod tests {
     use crate::keeper::record::CONTROL;
 
     #[tokio::test]
-    async fn a_copied_directory_leads_to_no_keeper() {
+    async fn copied_directory_has_no_keeper() {
         let [original, copy] = [(); 2].map(|()| tempfile::tempdir().unwrap());
-        let _lock = try_lock(original.path()).unwrap().expect("nobody has it");
+        let _lock = try_lock(original.path()).unwrap().expect("the lock is free");
         let _keeper = UnixListener::bind(original.path().join(CONTROL)).unwrap();
-        // What `cp -a` leaves of both.
+        // `cp -a` leaves an unlocked file and a socket without a listener.
         drop(try_lock(copy.path()).unwrap());
         drop(UnixListener::bind(copy.path().join(CONTROL)).unwrap());
-        assert!(keeper_in(original.path()).await.is_some());
-        assert!(keeper_in(copy.path()).await.is_none());
+        assert!(connect_keeper(original.path()).await.is_some());
+        assert!(connect_keeper(copy.path()).await.is_none());
     }
 
     #[test]
-    fn a_copied_link_leads_to_no_keeper() {
+    fn symlinked_allocs_directory_is_rejected() {
         let [original, copy] = [(); 2].map(|()| tempfile::tempdir().unwrap());
-        let place = |data: &Path| place_in(data, ClusterId([1; 16]), NodeId([2; 16]));
-        assert!(place(original.path()).is_ok());
+        let dirs = |data: &Path| open_dirs(data, ClusterId([1; 16]), NodeId([2; 16]));
+        assert!(dirs(original.path()).is_ok());
         symlink(original.path().join("allocs"), copy.path().join("allocs")).unwrap();
-        assert!(place(copy.path()).is_err());
+        assert!(dirs(copy.path()).is_err());
     }
 
     #[tokio::test]
-    async fn an_agent_on_the_same_host_keeps_the_containers() {
+    async fn containers_stay_if_duplicate_node_is_on_same_host() {
         let dir = tempfile::tempdir().unwrap();
         let (cluster, node, socket) = (ClusterId([1; 16]), NodeId([2; 16]), dir.path().join("docker.sock"));
         let docker = UnixListener::bind(&socket).unwrap();
         let resolvers = Arc::new(Resolvers::new("dunlin.internal"));
-        let place = Place::new(dir.path(), cluster, node).unwrap();
+        let dirs = AllocDirs::new(dir.path(), cluster, node).unwrap();
         let engine = Engine::new(
             cluster,
             node,
             format!("unix://{}", socket.display()),
             Vec::new(),
             resolvers,
-            place,
+            dirs,
             Default::default(),
         );
-        end_containers(&engine, Ipv4Addr::LOCALHOST.into()).await;
-        assert!(timeout(RETRY, docker.accept()).await.is_err(), "the engine is not even asked");
+        stop_containers(&engine, Ipv4Addr::LOCALHOST.into()).await;
+        assert!(timeout(RETRY, docker.accept()).await.is_err(), "the engine is not contacted");
     }
 }

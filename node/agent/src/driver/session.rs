@@ -1,10 +1,10 @@
-//! Commands that people run inside allocations (`dunlin exec`), each with a client for as long as both want.
+//! Runs `dunlin exec` commands inside allocations, and connects each to its client until one of the two ends.
 //!
-//! Beside a process one runs as if the process had started it: with its environment, directory, mounts and user, and in
-//! its control groups, whose limits hold for it and which end it with the replica, or with the replica's lease. In a
-//! container it is the engine's to run ([`exec`](super::container::exec)).
+//! In a process allocation, a command runs as if the process had started it: with its environment, directory, mounts,
+//! user and control groups. The groups apply the replica's limits, and kill the command when the replica exits or its
+//! lease expires. In a container, the engine runs the command ([`exec`](super::container::exec)).
 //!
-//! Never here: a wait of the agent's loop, or anything that outlives the agent. A command ends with it.
+//! This module never blocks the agent's loop, and no command outlives the agent.
 
 use std::fs::File;
 use std::io;
@@ -30,98 +30,97 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
 use tokio::time::{interval, sleep, timeout};
 
 use super::Drivers;
-use super::cgroup::Entrance;
-use super::files::{Found, Place};
-use super::probe::{self, Group};
+use super::cgroup::CgroupJoiner;
+use super::files::{AllocDirs, ProcessAttempt};
+use super::probe::{self, KillGroupOnDrop};
 use super::process::runner::blocking;
 use super::process::terminal::{self, Ends};
 use crate::api::session::{ExecBody, Frame, Size};
 use crate::keeper::reap::signal_group;
-use crate::keeper::record::{self, Identity, STARTED, Started};
+use crate::keeper::record::{self, Identity, STARTED, StartRecord};
 use crate::keeper::{RunAs, mounts};
 
-/// Commands of clients that run on a node at a time; the next one is refused.
+/// The maximum number of concurrent commands on a node. Further ones are refused.
 pub(super) const MAX_SESSIONS: usize = 64;
-/// Words of a command on their way to a client that is slow.
+/// The number of output frames that are buffered for a slow client.
 const QUEUE: usize = 4;
-/// Read of a command's output at a time.
-const PIECE: usize = 16 * 1024;
-/// How often it is looked whether client and replica are still there, where nothing else says so.
-const LOOK: Duration = Duration::from_secs(5);
-/// Once a command has ended, output that is still on its way comes with pauses shorter than this. What it has left
-/// running may hold it open for ever.
-const LAST_WORDS: Duration = Duration::from_millis(100);
-/// For a command to end by itself once its client has gone.
-const HANG_UP: Duration = Duration::from_secs(2);
-/// Exit codes of shells for what is there and cannot be run, and for what is not there.
+/// Bytes of a command's output per read.
+const CHUNK: usize = 16 * 1024;
+/// How often to check that the client and the replica are still alive.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// After a command has exited, a pause this long ends its output. Its background children may keep the pipe open.
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
+/// How long a command has to exit by itself after its client has disconnected.
+const HANGUP_GRACE: Duration = Duration::from_secs(2);
+/// The exit codes that shells use for a program that is not executable, and for a missing one.
 const CANNOT_RUN: u8 = 126;
 const NOT_FOUND: u8 = 127;
-/// What a command gets as TERM with its terminal, as in Docker.
+/// The default TERM of a command with a terminal, as in Docker.
 const TERM: &str = "xterm";
-/// Why there is nothing beside which a command could run.
-pub(super) const GONE: &str = "its replica does not run there now; dunlin ps";
-/// Why nothing runs beside what has a lease and no control groups: its keeper ends what is its own or in these.
-const OUTLIVES: &str =
+/// The error for an allocation that is not running.
+pub(super) const NOT_RUNNING: &str = "its replica does not run there now; dunlin ps";
+/// The error for a leased process without control groups: its keeper could not kill the command.
+const NEEDS_CGROUPS: &str =
     "a command could outlive its replica's lease, as that node has no control groups; run its agent as root";
 
-/// What a command reads.
+/// A command's standard input.
 pub(super) type Input = Pin<Box<dyn AsyncWrite + Send>>;
 
-/// What the task of a command has of its client.
+/// The channels between a command's task and its client.
 pub(super) struct Client {
-    /// For what the command says; closed once the client has gone.
-    pub(super) says: mpsc::Sender<Frame>,
-    /// The client's terminal.
+    /// Carries the command's output. Closed once the client has disconnected.
+    pub(super) frames: mpsc::Sender<Frame>,
+    /// The size of the client's terminal.
     pub(super) size: watch::Receiver<Size>,
-    _place: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
-/// A command that runs. Whoever drops it ends it.
-pub(crate) struct Running {
+/// A running command. Dropping it kills the command.
+pub(crate) struct RunningCommand {
     input: Input,
     size: watch::Sender<Size>,
-    says: mpsc::Receiver<Frame>,
+    frames: mpsc::Receiver<Frame>,
 }
 
 impl Drivers {
     /// Runs a command inside an allocation.
-    pub(crate) async fn exec(&self, asked: ExecBody) -> Result<Running, String> {
+    pub(crate) async fn exec(&self, request: ExecBody) -> Result<RunningCommand, String> {
         let shared = &self.shared;
         let full = |_| format!("{MAX_SESSIONS} commands of `dunlin exec` run there already; end some");
-        let place = Arc::clone(&shared.sessions).try_acquire_owned().map_err(full)?;
+        let permit = Arc::clone(&shared.sessions).try_acquire_owned().map_err(full)?;
         let mut is_open = shared.is_open.subscribe();
-        // Until then nobody knows what runs it.
+        // The allocation's driver is unknown until adoption is complete.
         if is_open.wait_for(|is_open| *is_open).await.is_err() {
-            return Err(GONE.to_owned());
+            return Err(NOT_RUNNING.to_owned());
         }
-        let alloc = AllocId::parse(&asked.allocation).ok_or(GONE)?;
-        let kind = shared.books().kind(alloc);
-        let (says, hears) = mpsc::channel(QUEUE);
-        let (resize, size) = watch::channel(asked.terminal.unwrap_or_default());
-        let client = Client { says, size, _place: place };
+        let alloc = AllocId::parse(&request.allocation).ok_or(NOT_RUNNING)?;
+        let kind = shared.table().kind(alloc);
+        let (frames, receiver) = mpsc::channel(QUEUE);
+        let (resize, size) = watch::channel(request.terminal.unwrap_or_default());
+        let client = Client { frames, size, _permit: permit };
         let input = match kind {
-            Some(DriverKind::Docker) => shared.engine.exec(alloc, asked, client).await?,
-            Some(DriverKind::Exec) => beside(shared.exec.place.clone(), alloc, asked, client).await?,
-            None => return Err(GONE.to_owned()),
+            Some(DriverKind::Docker) => shared.engine.exec(alloc, request, client).await?,
+            Some(DriverKind::Exec) => exec_in_process(shared.exec.dirs.clone(), alloc, request, client).await?,
+            None => return Err(NOT_RUNNING.to_owned()),
         };
-        Ok(Running { input, size: resize, says: hears })
+        Ok(RunningCommand { input, size: resize, frames: receiver })
     }
 
-    /// Waits a moment for the end of commands in containers. The clients of an agent that ends have gone, and nobody
-    /// after it ends these.
-    pub(crate) async fn hang_up(&self) {
+    /// At shutdown, waits briefly for commands in containers to be killed. Their clients are gone, and no later agent
+    /// would kill them.
+    pub(crate) async fn wait_for_sessions(&self) {
         let all = u32::try_from(MAX_SESSIONS).unwrap_or(u32::MAX);
-        let _in_time = timeout(HANG_UP, self.shared.sessions.acquire_many(all)).await;
+        let _in_time = timeout(HANGUP_GRACE, self.shared.sessions.acquire_many(all)).await;
     }
 }
 
-impl Running {
-    /// Lets a client speak with it until one of the two ends.
+impl RunningCommand {
+    /// Relays between the command and a client until one of the two ends.
     pub(crate) async fn serve(self, client: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) -> io::Result<()> {
-        let Self { input, size, mut says } = self;
-        let tell = async {
+        let Self { input, size, mut frames } = self;
+        let forward = async {
             loop {
-                let frame = match timeout(LOOK, says.recv()).await {
+                let frame = match timeout(POLL_INTERVAL, frames.recv()).await {
                     Ok(Some(frame)) => frame,
                     Ok(None) => return io::Result::Ok(()),
                     Err(_) => Frame::Alive,
@@ -130,21 +129,21 @@ impl Running {
             }
         };
         tokio::select! {
-            told = tell => told,
-            () = hear(client, input, size) => Ok(()),
+            result = forward => result,
+            () = forward_input(client, input, size) => Ok(()),
         }
     }
 }
 
-/// Passes on what a client says, until it goes.
-async fn hear(mut client: impl AsyncRead + Unpin, input: Input, size: watch::Sender<Size>) {
+/// Forwards a client's input and terminal size to the command, until the client disconnects.
+async fn forward_input(mut client: impl AsyncRead + Unpin, input: Input, size: watch::Sender<Size>) {
     let mut input = Some(input);
     while let Ok(frame) = Frame::receive(&mut client).await {
         match frame {
             Frame::Input(bytes) => {
                 let Some(mut open) = input.take() else { continue };
                 if bytes.is_empty() {
-                    // One that has ended needs no end of its input.
+                    // Fails only if the command has already exited.
                     let _gone = open.shutdown().await;
                 } else if open.write_all(&bytes).await.is_ok() {
                     input = Some(open);
@@ -153,38 +152,38 @@ async fn hear(mut client: impl AsyncRead + Unpin, input: Input, size: watch::Sen
             Frame::Size(new) => {
                 size.send_replace(new);
             }
-            // What only a command says.
+            // Clients do not send these frames.
             Frame::Alive | Frame::Output(_) | Frame::Errors(_) | Frame::Ended { .. } => {}
         }
     }
 }
 
-/// Beside what a command is to run.
-struct Company {
-    found: Found,
+/// The running process whose context a command joins.
+struct ExecTarget {
+    found: ProcessAttempt,
     mounts: Option<File>,
     main: Identity,
-    entrance: Entrance,
+    joiner: CgroupJoiner,
 }
 
-impl Company {
-    /// Waits for the disk, and for whoever knows the host's users.
-    fn find(place: &Place, alloc: AllocId, asked: &ExecBody) -> Result<Self, String> {
-        let mut found = place.find(alloc).ok_or(GONE)?;
-        let dir = place.attempt(alloc, found.attempt);
-        let started: Option<Started> = record::read(&dir, STARTED).map_err(|error| error.to_string())?;
-        let main = started.map(|started| started.workload).filter(Identity::is_alive).ok_or(GONE)?;
+impl ExecTarget {
+    /// Blocks on disk I/O and on the host's user database.
+    fn find(dirs: &AllocDirs, alloc: AllocId, request: &ExecBody) -> Result<Self, String> {
+        let mut found = dirs.find(alloc).ok_or(NOT_RUNNING)?;
+        let dir = dirs.attempt(alloc, found.attempt);
+        let started: Option<StartRecord> = record::read(&dir, STARTED).map_err(|error| error.to_string())?;
+        let main = started.map(|started| started.workload).filter(Identity::is_alive).ok_or(NOT_RUNNING)?;
         let spec = &mut found.spec;
-        if let Some(user) = &asked.user {
+        if let Some(user) = &request.user {
             let (user, home) = RunAs::find(user)?;
             spec.user = user;
             spec.environment.insert("HOME".to_owned(), home.display().to_string());
         }
-        if asked.terminal.is_some() {
+        if request.terminal.is_some() {
             spec.environment.entry("TERM".to_owned()).or_insert_with(|| TERM.to_owned());
         }
-        spec.environment.extend(asked.environment.clone());
-        if let Some(dir) = &asked.working_dir {
+        spec.environment.extend(request.environment.clone());
+        if let Some(dir) = &request.working_dir {
             spec.working_dir = spec.working_dir.join(dir);
             if !spec.working_dir.is_dir() {
                 return Err(format!("there is no directory {} on its node", spec.working_dir.display()));
@@ -192,126 +191,130 @@ impl Company {
         }
         let is_leased = spec.lease.is_some();
         if is_leased && spec.cgroups.is_empty() {
-            return Err(OUTLIVES.to_owned());
+            return Err(NEEDS_CGROUPS.to_owned());
         }
-        let entrance = Entrance::open(&spec.cgroups, spec.cgroups_required || is_leased)?;
-        Ok(Self { found, mounts: mounts::of(&dir), main, entrance })
+        let joiner = CgroupJoiner::open(&spec.cgroups, spec.cgroups_required || is_leased)?;
+        Ok(Self { found, mounts: mounts::open_namespace(&dir), main, joiner })
     }
 }
 
-/// Runs a command beside the process of an allocation.
-async fn beside(place: Place, alloc: AllocId, asked: ExecBody, client: Client) -> Result<Input, String> {
-    let find = move || Ok(Company::find(&place, alloc, &asked).map(|company| (company, asked)));
-    let (company, asked) = blocking(find).await.map_err(|error| error.to_string()).flatten()?;
-    let Company { found, mounts, main, entrance } = company;
+/// Runs a command in the context of an allocation's process.
+async fn exec_in_process(dirs: AllocDirs, alloc: AllocId, request: ExecBody, client: Client) -> Result<Input, String> {
+    let find = move || Ok(ExecTarget::find(&dirs, alloc, &request).map(|target| (target, request)));
+    let (target, request) = blocking(find).await.map_err(|error| error.to_string()).flatten()?;
+    let ExecTarget { found, mounts, main, joiner } = target;
     let user = found.spec.user.as_ref();
-    let ends = terminal::open(asked.terminal, user);
+    let ends = terminal::open(request.terminal, user);
     let (ends, [stdin, stdout, stderr]) = ends.map_err(|error| format!("it gets no terminal or pipes: {error}"))?;
-    let mut command = probe::beside(&asked.command, &found, mounts.as_ref())?;
+    let mut command = probe::command_in_context(&request.command, &found, mounts.as_ref())?;
     command.stdin(stdin).stdout(stdout).stderr(stderr);
-    settle(&mut command, entrance, user, asked.terminal.is_some());
-    let begun = command.spawn();
-    // With the ends that are not ours: what it says would have no end.
+    set_up_child(&mut command, joiner, user, request.terminal.is_some());
+    let spawned = command.spawn();
+    // Close our copies of the command's ends, or its output would never reach end of file.
     drop(command);
     let Ends { input, output, errors, terminal } = ends;
-    match begun {
-        Ok(child) => drop(tokio::spawn(attend(child, (output, errors), terminal, main, client))),
+    match spawned {
+        Ok(child) => drop(tokio::spawn(forward_output(child, (output, errors), terminal, main, client))),
         Err(error) => {
             let code = if error.kind() == io::ErrorKind::NotFound { NOT_FOUND } else { CANNOT_RUN };
-            let why = format!("{}: {error}", asked.command.first().map_or("", String::as_str));
-            // There is room: it is the first word.
-            let _said = client.says.try_send(Frame::Ended { code, why });
+            let why = format!("{}: {error}", request.command.first().map_or("", String::as_str));
+            // The channel has room, since this is the first frame.
+            let _sent = client.frames.try_send(Frame::Ended { code, why });
         }
     }
     Ok(Box::pin(input))
 }
 
-/// What becomes of a process before it is the command.
-fn settle(command: &mut Command, entrance: Entrance, user: Option<&RunAs>, has_terminal: bool) {
-    let take_user = user.map(RunAs::taking);
-    // SAFETY: between fork and exec it makes system calls only, with what was prepared here: no allocation, no lock.
+/// Sets up the command's session, terminal, control groups and user between fork and exec.
+fn set_up_child(command: &mut Command, joiner: CgroupJoiner, user: Option<&RunAs>, has_terminal: bool) {
+    let switch_user = user.map(RunAs::switch_hook);
+    // SAFETY: the closure makes only system calls on prepared data, without allocating or locking.
     unsafe {
         command.pre_exec(move || {
             setsid()?;
             if has_terminal {
-                // Of its session, so that Ctrl-C and hanging up reach it.
+                // Make it the controlling terminal, so that Ctrl-C and hangup reach the command.
                 Errno::result(libc::ioctl(libc::STDIN_FILENO, libc::TIOCSCTTY, 0))?;
             }
-            entrance.enter()?;
-            // What the agent was started with is not for others. Old kernels cannot.
+            joiner.enter()?;
+            // Do not pass on descriptors that the agent inherited. Old kernels lack this call.
             let _closed = libc::close_range(3, libc::c_uint::MAX, libc::CLOSE_RANGE_CLOEXEC as libc::c_int);
-            take_user.as_ref().map_or(Ok(()), |take| take())?;
-            // Last, since it is lost with the user. The agent's one thread is as old as the agent.
+            switch_user.as_ref().map_or(Ok(()), |switch| switch())?;
+            // Last, because switching users clears it. It tracks the parent thread, which lives as long as the agent.
             Ok(set_pdeathsig(Signal::SIGKILL)?)
         });
     }
 }
 
-/// Passes on what a command says, until it has ended or its client has gone.
-async fn attend(
+/// Forwards a command's output until it has exited or its client has disconnected.
+async fn forward_output(
     mut child: Child,
     (output, errors): (pipe::Receiver, Option<pipe::Receiver>),
     terminal: Option<File>,
     main: Identity,
     client: Client,
 ) {
-    let Client { says, mut size, _place: place } = client;
+    let Client { frames, mut size, _permit: permit } = client;
     let leader = child.id();
-    // Killed with all of its group when this ends, however it ends, and not reaped before: its number is its own.
-    let group = Group(leader);
+    // Kills the process group on every return path. The child is reaped only afterwards, so its id is not reused.
+    let group = KillGroupOnDrop(leader);
     let signal = |signal| leader.into_iter().for_each(|leader| signal_group(leader, Some(signal)));
-    let said = stream::select(pieces(Some(output), Frame::Output), pieces(errors, Frame::Errors));
-    let mut said = pin!(said);
-    let mut end = pin!(end_of(leader));
-    let (mut looks, mut is_silent, mut has_ended) = (interval(LOOK), false, false);
+    let chunks = stream::select(read_chunks(Some(output), Frame::Output), read_chunks(errors, Frame::Errors));
+    let mut chunks = pin!(chunks);
+    let mut end = pin!(wait_for_exit(leader));
+    let (mut polls, mut is_silent, mut has_ended) = (interval(POLL_INTERVAL), false, false);
     while !(is_silent && has_ended) {
-        let patience = if has_ended { LAST_WORDS } else { Duration::MAX };
+        let time_limit = if has_ended { DRAIN_TIMEOUT } else { Duration::MAX };
         tokio::select! {
-            goes_on = pass_on(&mut said, &says, patience), if !is_silent => is_silent = !goes_on,
+            has_more = forward_chunk(&mut chunks, &frames, time_limit), if !is_silent => is_silent = !has_more,
             () = &mut end, if !has_ended => has_ended = true,
             Ok(()) = size.changed() => {
                 let size = *size.borrow_and_update();
-                // One that has just ended needs none.
+                // Fails only if the command has just exited.
                 let _gone = terminal.as_ref().map(|terminal| terminal::resize(terminal, size));
             }
-            () = says.closed() => break,
-            // Without control groups nobody else ends it with its replica.
-            _ = looks.tick() => if !main.is_alive() { signal(Signal::SIGKILL) },
+            () = frames.closed() => break,
+            // Without control groups, nothing else kills the command when its replica exits.
+            _ = polls.tick() => if !main.is_alive() { signal(Signal::SIGKILL) },
         }
     }
     if has_ended {
         drop(group);
-        // A client that has gone does not ask.
-        let _gone = says.send(last_word(child.wait().await, &main)).await;
+        // Fails only if the client has disconnected.
+        let _gone = frames.send(final_frame(child.wait().await, &main)).await;
     } else {
         signal(Signal::SIGHUP);
-        // An agent that ends does not wait for it, but kills it: others take its work over after a second.
-        drop(place);
-        let _in_time = timeout(HANG_UP, end).await;
+        // Release the permit, so that a stopping agent does not wait: other nodes take over its work after a second.
+        drop(permit);
+        let _in_time = timeout(HANGUP_GRACE, end).await;
     }
 }
 
-/// Until a child has ended. It is not reaped by that.
-async fn end_of(child: Option<u32>) {
+/// Waits until a child has exited, without reaping it.
+async fn wait_for_exit(child: Option<u32>) {
     let Some(child) = child.and_then(|child| i32::try_from(child).ok()) else { return };
     let flags = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
     let mut ends = signal(SignalKind::child());
-    // An end by a signal without a name is told as an error.
+    // Death by a signal that `nix` cannot name is returned as an error, which also ends the loop.
     while waitid(Id::Pid(Pid::from_raw(child)), flags) == Ok(WaitStatus::StillAlive) {
         match &mut ends {
             Ok(ends) => {
-                let _told = ends.recv().await;
+                let _signalled = ends.recv().await;
             }
-            Err(_) => sleep(LAST_WORDS).await,
+            Err(_) => sleep(DRAIN_TIMEOUT).await,
         }
     }
 }
 
-/// Passes on the next piece; false if there is none within this time, or nobody to hear it. Not read before there is room
-/// for it: a client that is slow misses nothing, and holds up nothing but this.
-async fn pass_on(mut said: impl Stream<Item = Frame> + Unpin, says: &mpsc::Sender<Frame>, patience: Duration) -> bool {
-    let Ok(room) = says.reserve().await else { return false };
-    match timeout(patience, said.next()).await {
+/// Forwards the next chunk of output. Returns false if none arrives in time or the client is gone. It reads only once
+/// the channel has room, so a slow client loses nothing and blocks only its own command.
+async fn forward_chunk(
+    mut chunks: impl Stream<Item = Frame> + Unpin,
+    frames: &mpsc::Sender<Frame>,
+    time_limit: Duration,
+) -> bool {
+    let Ok(room) = frames.reserve().await else { return false };
+    match timeout(time_limit, chunks.next()).await {
         Ok(Some(piece)) => {
             room.send(piece);
             true
@@ -320,29 +323,29 @@ async fn pass_on(mut said: impl Stream<Item = Frame> + Unpin, says: &mpsc::Sende
     }
 }
 
-/// What comes out of a pipe or a terminal, whose end is an error.
-fn pieces(from: Option<pipe::Receiver>, frame: fn(Vec<u8>) -> Frame) -> impl Stream<Item = Frame> + Send {
+/// Streams the output of a pipe or a terminal. An error ends the stream, since a terminal has no end of file.
+fn read_chunks(from: Option<pipe::Receiver>, frame: fn(Vec<u8>) -> Frame) -> impl Stream<Item = Frame> + Send {
     stream::unfold(from, move |from| async move {
         let mut from = from?;
-        let mut piece = vec![0; PIECE];
+        let mut piece = vec![0; CHUNK];
         let count = from.read(&mut piece).await.ok().filter(|count| *count > 0)?;
         piece.truncate(count);
         Some((frame(piece), Some(from)))
     })
 }
 
-fn last_word(status: io::Result<ExitStatus>, main: &Identity) -> Frame {
+fn final_frame(status: io::Result<ExitStatus>, main: &Identity) -> Frame {
     let status = match status {
         Ok(status) => status,
         Err(error) => return Frame::Ended { code: 1, why: error.to_string() },
     };
     let code = status.code().or_else(|| status.signal().map(|signal| 128 + signal));
     let is_its_end = status.signal() == Some(libc::SIGKILL) && !main.is_alive();
-    ended(code.map(i64::from), is_its_end)
+    exit_frame(code.map(i64::from), is_its_end)
 }
 
-/// The last word about a command, which may have ended since its replica did.
-pub(super) fn ended(code: Option<i64>, with_replica: bool) -> Frame {
+/// Builds the exit frame of a command. `with_replica` means that it was killed because its replica exited.
+pub(super) fn exit_frame(code: Option<i64>, with_replica: bool) -> Frame {
     let why = if with_replica { "its replica has ended, and the command with it" } else { "" };
     Frame::Ended { code: code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1), why: why.to_owned() }
 }
@@ -360,40 +363,40 @@ mod tests {
     use crate::keeper::record::{KeepSpec, ProcStat, SPEC};
 
     #[tokio::test]
-    async fn who_has_ended_keeps_its_number_until_it_is_reaped() {
+    async fn exited_child_keeps_its_pid_until_reaped() {
         let mut child = Command::new("true").spawn().unwrap();
         let number = child.id().unwrap();
-        end_of(Some(number)).await;
-        assert!(ProcStat::read(number).unwrap().is_dead(), "nobody else can have it");
+        wait_for_exit(Some(number)).await;
+        assert!(ProcStat::read(number).unwrap().is_dead(), "it is a zombie");
         assert!(child.wait().await.unwrap().success());
     }
 
-    /// A command of a shell that has a place among these: its number, and what a client has of it.
-    fn begun(script: &str, places: &Arc<Semaphore>) -> (u32, watch::Sender<Size>, mpsc::Receiver<Frame>) {
+    /// Starts a shell script with one of these permits. Returns its process id and the client's ends of the channels.
+    fn start_script(script: &str, permits: &Arc<Semaphore>) -> (u32, watch::Sender<Size>, mpsc::Receiver<Frame>) {
         let (Ends { output, errors, terminal, .. }, [stdin, stdout, stderr]) = terminal::open(None, None).unwrap();
         let mut command = Command::new("sh");
         command.args(["-c", script]).stdin(stdin).stdout(stdout).stderr(stderr);
-        settle(&mut command, Entrance::open(&[], false).unwrap(), None, false);
+        set_up_child(&mut command, CgroupJoiner::open(&[], false).unwrap(), None, false);
         let child = command.spawn().unwrap();
         drop(command);
         let (leader, main) = (child.id().unwrap(), Identity::of(std::process::id()).unwrap());
-        let ((says, hears), (resize, size)) = (mpsc::channel(1), watch::channel(Size::default()));
-        let client = Client { says, size, _place: Arc::clone(places).try_acquire_owned().unwrap() };
-        tokio::spawn(attend(child, (output, errors), terminal, main, client));
-        (leader, resize, hears)
+        let ((frames, receiver), (resize, size)) = (mpsc::channel(1), watch::channel(Size::default()));
+        let client = Client { frames, size, _permit: Arc::clone(permits).try_acquire_owned().unwrap() };
+        tokio::spawn(forward_output(child, (output, errors), terminal, main, client));
+        (leader, resize, receiver)
     }
 
     #[tokio::test]
-    async fn who_is_slow_to_listen_misses_nothing() {
-        // A pipe has room for so much.
+    async fn slow_client_loses_no_output() {
+        // This much fits into a pipe.
         let script = "head -c 60000 /dev/zero; exit 3";
-        let (leader, _terminal, mut hears) = begun(script, &Arc::new(Semaphore::new(1)));
-        end_of(Some(leader)).await;
-        // Longer than a command would be listened to that says nothing more.
-        sleep(LAST_WORDS * 3).await;
+        let (leader, _terminal, mut receiver) = start_script(script, &Arc::new(Semaphore::new(1)));
+        wait_for_exit(Some(leader)).await;
+        // Wait longer than the drain timeout.
+        sleep(DRAIN_TIMEOUT * 3).await;
         let mut heard = 0;
         let code = loop {
-            match hears.recv().await.unwrap() {
+            match receiver.recv().await.unwrap() {
                 Frame::Output(piece) => heard += piece.len(),
                 Frame::Ended { code, .. } => break code,
                 other => panic!("{other:?}"),
@@ -403,33 +406,33 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_does_not_hang_up_holds_up_no_agent_that_ends() {
-        let places = Arc::new(Semaphore::new(1));
-        let (leader, _terminal, mut hears) = begun("trap '' HUP; echo; exec sleep 1000", &places);
-        hears.recv().await.unwrap();
-        drop(hears);
-        let _place = places.acquire().await.unwrap();
-        assert!(timeout(LAST_WORDS, end_of(Some(leader))).await.is_err(), "it has its time all the same");
+    async fn command_that_ignores_hangup_does_not_block_shutdown() {
+        let permits = Arc::new(Semaphore::new(1));
+        let (leader, _terminal, mut receiver) = start_script("trap '' HUP; echo; exec sleep 1000", &permits);
+        receiver.recv().await.unwrap();
+        drop(receiver);
+        let _permit = permits.acquire().await.unwrap();
+        assert!(timeout(DRAIN_TIMEOUT, wait_for_exit(Some(leader))).await.is_err(), "it still gets its grace period");
     }
 
     #[tokio::test]
-    async fn what_the_agent_was_started_with_is_not_passed_on() {
+    async fn command_does_not_inherit_agent_descriptors() {
         let file = File::open("/").unwrap();
         fcntl(&file, FcntlArg::F_SETFD(FdFlag::empty())).unwrap();
         let mut command = Command::new("test");
         command.args(["!", "-e", &format!("/proc/self/fd/{}", file.as_raw_fd())]);
-        settle(&mut command, Entrance::open(&[], false).unwrap(), None, false);
+        set_up_child(&mut command, CgroupJoiner::open(&[], false).unwrap(), None, false);
         assert!(command.status().await.unwrap().success());
     }
 
     #[test]
-    fn beside_what_has_a_lease_nothing_runs_without_control_groups() {
+    fn exec_in_leased_process_is_refused_without_cgroups() {
         let dir = tempfile::tempdir().unwrap();
-        let place = Place::new(dir.path(), ClusterId([1; 16]), NodeId([2; 16])).unwrap();
-        let (alloc, (cluster, node)) = (AllocId(7), place.owner());
-        let attempt = place.make(alloc, 1).unwrap();
+        let dirs = AllocDirs::new(dir.path(), ClusterId([1; 16]), NodeId([2; 16])).unwrap();
+        let (alloc, (cluster, node)) = (AllocId(7), dirs.owner());
+        let attempt = dirs.make(alloc, 1).unwrap();
         let me = Identity::of(std::process::id()).unwrap();
-        record::write(&attempt, STARTED, &Started { version: 1, keeper: me.clone(), workload: me }).unwrap();
+        record::write(&attempt, STARTED, &StartRecord { version: 1, keeper: me.clone(), workload: me }).unwrap();
         let mut spec = KeepSpec {
             version: 1,
             cluster,
@@ -440,7 +443,7 @@ mod tests {
             argv: vec!["a".to_owned()],
             working_dir: "/".into(),
             environment: BTreeMap::new(),
-            log: place.log(alloc),
+            log: dirs.log(alloc),
             log_max_bytes: 0,
             cgroups: Vec::new(),
             cgroups_required: false,
@@ -450,11 +453,11 @@ mod tests {
             user: None,
             open_files: None,
         };
-        let asked: ExecBody = serde_json::from_str(r#"{"allocation": "7", "command": ["true"]}"#).unwrap();
-        for (lease, refused) in [(None, None), (Some(7), Some(OUTLIVES))] {
+        let request: ExecBody = serde_json::from_str(r#"{"allocation": "7", "command": ["true"]}"#).unwrap();
+        for (lease, refused) in [(None, None), (Some(7), Some(NEEDS_CGROUPS))] {
             spec.lease = lease;
             record::write(&attempt, SPEC, &spec).unwrap();
-            assert_eq!(Company::find(&place, alloc, &asked).err().as_deref(), refused);
+            assert_eq!(ExecTarget::find(&dirs, alloc, &request).err().as_deref(), refused);
         }
     }
 }

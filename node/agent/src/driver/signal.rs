@@ -4,7 +4,7 @@ use std::str::FromStr;
 
 use nix::sys::signal::Signal;
 
-/// The number of `SIGTERM`, `TERM` or `15`.
+/// Parses a signal written as `SIGTERM`, `TERM` or `15`.
 #[must_use]
 pub(super) fn number(name: &str) -> Option<i32> {
     if let Ok(number) = name.parse::<i32>() {
@@ -20,7 +20,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_three_spellings() {
+    fn signal_parses_from_full_name_short_name_or_number() {
         assert_eq!(number("SIGTERM"), Some(15));
         assert_eq!(number("int"), Some(2));
         assert_eq!(number("9"), Some(9));

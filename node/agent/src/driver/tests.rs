@@ -1,4 +1,4 @@
-//! What an agent is told at its start while something of what earlier agents left cannot be found out.
+//! Tests of adoption at agent startup, when the state of earlier workloads is hard or impossible to find out.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -18,9 +18,9 @@ use crate::keeper::record::{self, KeepSpec, SPEC};
 
 const CLUSTER: ClusterId = ClusterId([1; 16]);
 const NODE: NodeId = NodeId([2; 16]);
-/// Less than an engine gets for a single call.
-const PATIENCE: Duration = Duration::from_secs(25);
-/// An engine that is deaf to this fails at once.
+/// Shorter than the timeout of a single engine call.
+const TIMEOUT: Duration = Duration::from_secs(25);
+/// A mock engine that ignores this path returns an error instead of hanging.
 const NETWORKS: &str = "/networks/";
 
 async fn start(dir: &Path, engine: String) -> (Drivers, mpsc::Receiver<DriverEvent>) {
@@ -40,7 +40,7 @@ async fn start(dir: &Path, engine: String) -> (Drivers, mpsc::Receiver<DriverEve
 
 async fn next(events: &mut mpsc::Receiver<DriverEvent>) -> DriverEvent {
     loop {
-        let event = tokio::time::timeout(PATIENCE, events.recv()).await;
+        let event = tokio::time::timeout(TIMEOUT, events.recv()).await;
         match event.expect("no event in time").expect("drivers ended") {
             DriverEvent::Used { .. } => {}
             event => return event,
@@ -48,9 +48,9 @@ async fn next(events: &mut mpsc::Receiver<DriverEvent>) -> DriverEvent {
     }
 }
 
-/// What a keeper has left that died before its workload.
-fn left(place: &Place, alloc: AllocId, group: PathBuf) -> KeepSpec {
-    let (cluster, node) = place.owner();
+/// The spec left by a keeper that died before its workload.
+fn leftover_spec(dirs: &AllocDirs, alloc: AllocId, group: PathBuf) -> KeepSpec {
+    let (cluster, node) = dirs.owner();
     KeepSpec {
         version: 1,
         cluster,
@@ -74,16 +74,16 @@ fn left(place: &Place, alloc: AllocId, group: PathBuf) -> KeepSpec {
 }
 
 #[tokio::test]
-async fn what_does_not_end_though_it_was_killed_holds_up_nobody() {
+async fn unkillable_process_does_not_block_adoption() {
     let dir = tempfile::tempdir().unwrap();
-    // Its own: processes are looked for on the whole host.
+    // Unique to this test process, because orphans are searched for on the whole host.
     let alloc = AllocId(u64::from(std::process::id()));
-    let place = Place::new(dir.path(), CLUSTER, NODE).unwrap();
-    // A directory in place of a control group, with a number that no process has: none ends by being killed.
+    let dirs = AllocDirs::new(dir.path(), CLUSTER, NODE).unwrap();
+    // A plain directory mocks a control group. It lists a process id that does not exist, so killing never empties it.
     let group = dir.path().join("group");
     fs::create_dir(&group).unwrap();
     fs::write(group.join("cgroup.procs"), i32::MAX.to_string()).unwrap();
-    record::write(&place.make(alloc, 1).unwrap(), SPEC, &left(&place, alloc, group.clone())).unwrap();
+    record::write(&dirs.make(alloc, 1).unwrap(), SPEC, &leftover_spec(&dirs, alloc, group.clone())).unwrap();
 
     let (_drivers, mut events) = start(dir.path(), "unix:///nonexistent/docker.sock".to_owned()).await;
     let runs = Adopted { alloc, attempt: 1, instance: None, network_address: None, exit: None };
@@ -92,23 +92,23 @@ async fn what_does_not_end_though_it_was_killed_holds_up_nobody() {
     assert_eq!(next(&mut events).await, DriverEvent::Exited { alloc, attempt: 1, exit: Exit::Lost });
 }
 
-/// The address of an engine that has these containers, and answers all but requests for what begins so.
-fn engine(dir: &Path, containers: Value, deaf_to: &'static str) -> String {
+/// Starts a mock engine with these containers and returns its address. It ignores requests that contain `hangs_on`.
+fn engine(dir: &Path, containers: Value, hangs_on: &'static str) -> String {
     let socket = dir.join("engine.sock");
     let listener = UnixListener::bind(&socket).unwrap();
     let has_failed = Arc::new(AtomicBool::new(false));
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            tokio::spawn(answer(stream, containers.clone(), deaf_to, Arc::clone(&has_failed)));
+            tokio::spawn(answer(stream, containers.clone(), hangs_on, Arc::clone(&has_failed)));
         }
     });
     format!("unix://{}", socket.display())
 }
 
-/// What is told first by a node with such an engine.
-async fn adopted(containers: Value, deaf_to: &'static str) -> DriverEvent {
+/// Returns the first event of drivers that use such a mock engine.
+async fn adopted(containers: Value, hangs_on: &'static str) -> DriverEvent {
     let dir = tempfile::tempdir().unwrap();
-    let (_drivers, mut events) = start(dir.path(), engine(dir.path(), containers, deaf_to)).await;
+    let (_drivers, mut events) = start(dir.path(), engine(dir.path(), containers, hangs_on)).await;
     next(&mut events).await
 }
 
@@ -117,35 +117,35 @@ fn container(id: &str, alloc: AllocId, state: &str) -> Value {
     json!({"Id": id, "State": state, "Labels": labels})
 }
 
-/// Which run of the engine made a container.
+/// The run of the engine that created a container.
 fn run_of(id: &str) -> &'static str {
     if id.starts_with("old") { "earlier" } else { "this" }
 }
 
 /// Answers the one request of a connection.
-async fn answer(mut stream: UnixStream, containers: Value, deaf_to: &str, has_failed: Arc<AtomicBool>) {
-    let mut asked = Vec::new();
-    while !asked.ends_with(b"\r\n\r\n") {
-        if !matches!(stream.read_buf(&mut asked).await, Ok(1..)) {
+async fn answer(mut stream: UnixStream, containers: Value, hangs_on: &str, has_failed: Arc<AtomicBool>) {
+    let mut request = Vec::new();
+    while !request.ends_with(b"\r\n\r\n") {
+        if !matches!(stream.read_buf(&mut request).await, Ok(1..)) {
             return;
         }
     }
-    let asked = String::from_utf8(asked).unwrap();
-    if asked.contains(deaf_to) && deaf_to != NETWORKS {
+    let request = String::from_utf8(request).unwrap();
+    if request.contains(hangs_on) && hangs_on != NETWORKS {
         pending::<()>().await;
     }
-    let fails_once = asked.contains("/containers/busy1/json") && !has_failed.swap(true, Ordering::Relaxed);
-    let (status, body) = if asked.contains("/containers/json") {
+    let fails_once = request.contains("/containers/busy1/json") && !has_failed.swap(true, Ordering::Relaxed);
+    let (status, body) = if request.contains("/containers/json") {
         ("200 OK", containers.to_string())
-    } else if fails_once || asked.contains("/containers/bad") || asked.contains(deaf_to) {
+    } else if fails_once || request.contains("/containers/bad") || request.contains(hangs_on) {
         ("500 Internal Server Error", json!({"message": "its disk fails"}).to_string())
-    } else if asked.contains("/logs?") {
+    } else if request.contains("/logs?") {
         ("200 OK", "a line\n".to_owned())
     } else {
-        // All in one: its version, its network, a container, and the end of that.
+        // One body serves as the engine's version, its network, a container and that container's exit status.
         let status = if containers.to_string().contains("stopped") { "stopped" } else { "exited" };
         let state = json!({"Status": status, "Running": false, "ExitCode": 0, "StartedAt": "2026-03-01T12:00:00Z"});
-        let id = asked.split("/containers/").nth(1).unwrap_or_default();
+        let id = request.split("/containers/").nth(1).unwrap_or_default();
         let config = json!({"Labels": {"dunlin.engine": run_of(id)}});
         let all = json!({"ApiVersion": "1.44", "Id": "this", "State": state, "StatusCode": 0, "Config": config});
         ("200 OK", all.to_string())
@@ -156,12 +156,12 @@ async fn answer(mut stream: UnixStream, containers: Value, deaf_to: &str, has_fa
 }
 
 #[tokio::test]
-async fn an_engine_that_does_not_say_what_runs_holds_up_nobody() {
+async fn engine_that_hangs_on_list_does_not_block_adoption() {
     assert_eq!(adopted(json!([]), "/containers/json").await, DriverEvent::Adopted(Vec::new()));
 }
 
 #[tokio::test]
-async fn states_of_podman_are_read_as_docker_s_nearest() {
+async fn podman_states_map_to_nearest_docker_states() {
     let states = [("c1", "stopped"), ("c2", "running"), ("c3", "initialized"), ("other", "stopped")];
     let listed = (1..).zip(states).map(|(alloc, (id, state))| {
         let mut container = container(id, AllocId(alloc), state);
@@ -175,52 +175,51 @@ async fn states_of_podman_are_read_as_docker_s_nearest() {
 }
 
 #[tokio::test]
-async fn an_engine_that_does_not_say_how_containers_ended_holds_up_nobody() {
-    // It does not answer, or fails at once.
-    for (ids, deaf_to) in [(["c1", "c2", "c3"], "/containers/c"), (["bad1", "bad2", "bad3"], "/nothing")] {
-        // The end of the first one follows. Of the others an engine would say that they ended well.
-        assert_eq!(ends(ids, deaf_to).await, [None, Some(Exit::Lost), Some(Exit::Lost)]);
+async fn engine_that_fails_to_report_exits_does_not_block_adoption() {
+    // The engine either hangs or returns an error.
+    for (ids, hangs_on) in [(["c1", "c2", "c3"], "/containers/c"), (["bad1", "bad2", "bad3"], "/nothing")] {
+        // The first container's exit is reported later. For the other two, the engine would wrongly report success.
+        assert_eq!(adopted_exits(ids, hangs_on).await, [None, Some(Exit::Lost), Some(Exit::Lost)]);
     }
 }
 
 #[tokio::test]
-async fn a_container_that_ended_well_with_its_host_was_not_done() {
-    let ends = ends(["c1", "c2", "c3"], "/nothing").await;
+async fn successful_exit_before_host_reboot_is_reported_as_lost() {
+    let ends = adopted_exits(["c1", "c2", "c3"], "/nothing").await;
     assert_eq!([ends[0], ends[2]], [Some(Exit::Code(0)), Some(Exit::Lost)]);
 }
 
 #[tokio::test]
-async fn a_container_that_ended_well_with_its_engine_was_not_done() {
+async fn successful_exit_before_engine_restart_is_reported_as_lost() {
     for (id, exit) in [("c1", Exit::Code(0)), ("old1", Exit::Lost)] {
-        assert_eq!(ends([id, "c2", "c3"], "/nothing").await[0], Some(exit), "it had ended before");
-        ends_so(container(id, AllocId(1), "running"), "/nothing", exit).await;
+        assert_eq!(adopted_exits([id, "c2", "c3"], "/nothing").await[0], Some(exit), "it exited before adoption");
+        assert_exit_reported(container(id, AllocId(1), "running"), "/nothing", exit).await;
     }
 }
 
 #[tokio::test]
-async fn a_container_is_done_though_its_engine_fails_once_to_say_so() {
-    ends_so(container("busy1", AllocId(1), "running"), "/nothing", Exit::Code(0)).await;
+async fn successful_exit_is_reported_after_one_failed_inspection() {
+    assert_exit_reported(container("busy1", AllocId(1), "running"), "/nothing", Exit::Code(0)).await;
 }
 
 #[tokio::test]
-async fn an_end_that_decides_nothing_is_told_without_asking_again() {
+async fn exit_of_service_container_is_reported_without_inspection() {
     let mut web = container("c1", AllocId(1), "running");
     web["Labels"]["dunlin.engine"] = "".into();
-    ends_so(web, "/containers/c1/json", Exit::Code(0)).await;
+    assert_exit_reported(web, "/containers/c1/json", Exit::Code(0)).await;
 }
 
-/// The container of the first allocation runs as the agent starts, and is told to have ended like this.
-async fn ends_so(container: Value, deaf_to: &'static str, exit: Exit) {
+/// Asserts that the container of allocation 1 is adopted as running, and then reported with this exit.
+async fn assert_exit_reported(container: Value, hangs_on: &'static str, exit: Exit) {
     let (dir, alloc) = (tempfile::tempdir().unwrap(), AllocId(1));
-    let (_drivers, mut events) = start(dir.path(), engine(dir.path(), json!([container]), deaf_to)).await;
+    let (_drivers, mut events) = start(dir.path(), engine(dir.path(), json!([container]), hangs_on)).await;
     let runs = Adopted { alloc, attempt: 1, instance: None, network_address: None, exit: None };
     assert_eq!(next(&mut events).await, DriverEvent::Adopted(vec![runs]));
     assert_eq!(next(&mut events).await, DriverEvent::Exited { alloc, attempt: 1, exit });
 }
 
-/// What is told of three containers: one that has ended, one that was only made, and one that was made in an earlier
-/// boot and has ended.
-async fn ends(ids: [&str; 3], deaf_to: &'static str) -> Vec<Option<Exit>> {
+/// Returns the adopted exits of three containers: one exited, one only created, and one exited in an earlier boot.
+async fn adopted_exits(ids: [&str; 3], hangs_on: &'static str) -> Vec<Option<Exit>> {
     let states = ["exited", "created", "exited"];
     let made = (1..).zip(ids.into_iter().zip(states)).map(|(alloc, (id, state))| container(id, AllocId(alloc), state));
     let mut containers: Vec<Value> = made.collect();
@@ -228,14 +227,14 @@ async fn ends(ids: [&str; 3], deaf_to: &'static str) -> Vec<Option<Exit>> {
     for (container, boot) in containers.iter_mut().zip(boots) {
         container["Labels"]["dunlin.boot"] = boot.into();
     }
-    match adopted(containers.into(), deaf_to).await {
+    match adopted(containers.into(), hangs_on).await {
         DriverEvent::Adopted(all) => all.into_iter().map(|adopted| adopted.exit).collect(),
-        other => panic!("first of all comes the list, not {other:?}"),
+        other => panic!("expected Adopted as the first event, got {other:?}"),
     }
 }
 
 #[tokio::test]
-async fn no_job_starts_while_the_engine_does_not_say_which_run_of_it_this_is() {
+async fn job_does_not_start_while_engine_run_id_is_unknown() {
     let dir = tempfile::tempdir().unwrap();
     let (drivers, mut events) = start(dir.path(), engine(dir.path(), json!([]), NETWORKS)).await;
     assert_eq!(next(&mut events).await, DriverEvent::Adopted(Vec::new()));
@@ -270,31 +269,31 @@ async fn no_job_starts_while_the_engine_does_not_say_which_run_of_it_this_is() {
         may_be_done: true,
         lease: None,
     })));
-    // Not held against the job: it is tried again after a while.
+    // This failure does not count against the job, which is retried later.
     let failure = StartFailure::NoDriver;
     assert_eq!(next(&mut events).await, DriverEvent::StartFailed { alloc, attempt: 1, failure });
 }
 
 #[tokio::test]
-async fn an_agent_that_ends_while_containers_are_removed_leaves_no_secrets_behind() {
+async fn secrets_are_removed_even_if_container_removal_hangs() {
     let (dir, alloc) = (tempfile::tempdir().unwrap(), AllocId(1));
-    let place = Place::new(dir.path(), CLUSTER, NODE).unwrap();
-    place.make(alloc, 1).unwrap();
+    let dirs = AllocDirs::new(dir.path(), CLUSTER, NODE).unwrap();
+    dirs.make(alloc, 1).unwrap();
     let engine = engine(dir.path(), json!([container("c1", alloc, "exited")]), "DELETE /");
     let (drivers, mut events) = start(dir.path(), engine).await;
     assert!(matches!(next(&mut events).await, DriverEvent::Adopted(found) if found.len() == 1));
     drivers.command(DriverCommand::Forget { alloc });
-    until_true("its files to be gone", PATIENCE, async || !place.work(alloc).exists()).await;
+    until_true("its files to be gone", TIMEOUT, async || !dirs.work(alloc).exists()).await;
 }
 
 #[tokio::test]
-async fn the_output_of_a_container_is_found_while_the_agent_starts() {
+async fn container_logs_are_found_during_adoption() {
     let dir = tempfile::tempdir().unwrap();
     let alloc = AllocId(1);
     let engine = engine(dir.path(), json!([container("c1", alloc, "exited")]), "/nothing");
     let (drivers, _events) = start(dir.path(), engine).await;
-    // No task has run since, so that nothing is adopted yet.
+    // No other task has run yet, so adoption is not complete.
     let mut output = drivers.logs(alloc, false, None);
-    let said = tokio::time::timeout(PATIENCE, output.recv()).await.unwrap();
-    assert_eq!(said.as_deref(), Some(b"a line\n".as_slice()));
+    let text = tokio::time::timeout(TIMEOUT, output.recv()).await.unwrap();
+    assert_eq!(text.as_deref(), Some(b"a line\n".as_slice()));
 }

@@ -1,5 +1,5 @@
-//! What allocations use: from their control groups, where they have none from the processes below their keepers, and of
-//! containers from the engine. It is told to this node's core and to nobody else.
+//! Measures the resource usage of allocations. It comes from control groups or, without them, from the keeper's
+//! descendants. For containers it comes from the engine. Only this node's core receives it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -8,44 +8,44 @@ use std::time::Instant;
 
 use dunlin_gossip::model::{AllocId, Resources};
 
-use super::files::Place;
-use crate::keeper::record::{self, STARTED, Started};
+use super::files::AllocDirs;
+use crate::keeper::record::{self, STARTED, StartRecord};
 
-/// The kernel's ticks in times of processes: part of its interface, the same on every Linux.
+/// The unit of process times in `/proc`. It is part of the kernel's interface and the same on every Linux.
 const TICKS_PER_SECOND: u64 = 100;
 
-/// What something has used so far, and holds now.
+/// One measurement of a workload's usage.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Seen {
-    /// Microseconds of processors, since its beginning.
+pub(super) struct Sample {
+    /// Total CPU time since the workload started, in microseconds.
     pub(super) cpu_us: u64,
-    /// Bytes that could not be given back at once.
+    /// Bytes of memory that the kernel cannot reclaim immediately.
     pub(super) memory_bytes: u64,
 }
 
-/// Makes means of sums.
+/// Computes mean CPU usage from cumulative samples.
 #[derive(Debug, Default)]
 pub(super) struct Meter {
     before: BTreeMap<AllocId, (u64, Instant)>,
 }
 
 impl Meter {
-    /// The use since the last look; none at the first, and after a new beginning.
-    pub(super) fn used(&mut self, alloc: AllocId, seen: Seen, now: Instant) -> Option<Resources> {
-        let (cpu_us, at) = self.before.insert(alloc, (seen.cpu_us, now))?;
+    /// Returns the usage since the last sample. None for the first sample and after a restart.
+    pub(super) fn add_sample(&mut self, alloc: AllocId, sample: Sample, now: Instant) -> Option<Resources> {
+        let (cpu_us, at) = self.before.insert(alloc, (sample.cpu_us, now))?;
         let elapsed = u64::try_from(now.duration_since(at).as_micros()).ok().filter(|us| *us > 0)?;
-        let cpu_milli = seen.cpu_us.checked_sub(cpu_us)?.saturating_mul(1_000) / elapsed;
-        Some(Resources { cpu_milli, memory_bytes: seen.memory_bytes })
+        let cpu_milli = sample.cpu_us.checked_sub(cpu_us)?.saturating_mul(1_000) / elapsed;
+        Some(Resources { cpu_milli, memory_bytes: sample.memory_bytes })
     }
 
-    /// Forgets all others.
-    pub(super) fn keep(&mut self, known: &BTreeSet<AllocId>) {
+    /// Drops the samples of all allocations that are not in `known`.
+    pub(super) fn retain(&mut self, known: &BTreeSet<AllocId>) {
         self.before.retain(|alloc, _| known.contains(alloc));
     }
 }
 
-/// What is in these control groups; none if they do not tell.
-pub(super) fn of_groups(groups: &[PathBuf]) -> Option<Seen> {
+/// Samples these control groups. None if they do not report usage.
+pub(super) fn sample_groups(groups: &[PathBuf]) -> Option<Sample> {
     let number = |path: PathBuf| fs::read_to_string(path).ok()?.trim().parse::<u64>().ok();
     let field = |path: PathBuf, name: &str| {
         let text = fs::read_to_string(path).ok()?;
@@ -61,17 +61,17 @@ pub(super) fn of_groups(groups: &[PathBuf]) -> Option<Seen> {
         let cache = detail("total_inactive_file").or_else(|| detail("inactive_file")).unwrap_or(0);
         Some(held.saturating_sub(cache))
     };
-    Some(Seen { cpu_us: groups.iter().find_map(cpu)?, memory_bytes: groups.iter().find_map(memory)? })
+    Some(Sample { cpu_us: groups.iter().find_map(cpu)?, memory_bytes: groups.iter().find_map(memory)? })
 }
 
-/// What each of these allocations of the exec driver has used. Waits for the disk.
-pub(super) fn of_processes(place: &Place, allocs: Vec<AllocId>) -> Vec<(AllocId, Seen)> {
+/// Samples each of these exec allocations. Blocks on disk I/O.
+pub(super) fn sample_processes(dirs: &AllocDirs, allocs: Vec<AllocId>) -> Vec<(AllocId, Sample)> {
     let mut processes = None;
     let mut of = |alloc: &AllocId| {
-        let found = place.find(*alloc)?;
-        of_groups(&found.spec.cgroups).or_else(|| {
-            let dir = place.attempt(*alloc, found.attempt);
-            let started = record::read::<Started>(&dir, STARTED).ok().flatten()?;
+        let found = dirs.find(*alloc)?;
+        sample_groups(&found.spec.cgroups).or_else(|| {
+            let dir = dirs.attempt(*alloc, found.attempt);
+            let started = record::read::<StartRecord>(&dir, STARTED).ok().flatten()?;
             let all = processes.get_or_insert_with(|| Processes::read(Path::new("/proc")));
             all.below(started.keeper.pid).filter(|_| started.keeper.is_alive())
         })
@@ -79,22 +79,22 @@ pub(super) fn of_processes(place: &Place, allocs: Vec<AllocId>) -> Vec<(AllocId,
     allocs.into_iter().filter_map(|alloc| Some((alloc, of(&alloc)?))).collect()
 }
 
-/// The processes of this host at one moment.
+/// A snapshot of this host's processes.
 #[derive(Debug)]
 pub(super) struct Processes {
     proc: PathBuf,
-    /// By parent: the number, and the ticks of processors used.
+    /// The children of each process, as process id and CPU ticks.
     children: BTreeMap<u32, Vec<(u32, u64)>>,
 }
 
 impl Processes {
-    /// Reads them below this directory, which is `/proc`.
+    /// Reads the snapshot from `proc`, which is `/proc` except in tests.
     pub(super) fn read(proc: &Path) -> Self {
         let mut children: BTreeMap<u32, Vec<(u32, u64)>> = BTreeMap::new();
         for entry in fs::read_dir(proc).into_iter().flatten().flatten() {
             let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse::<u32>().ok()) else { continue };
             let text = fs::read_to_string(entry.path().join("stat")).unwrap_or_default();
-            // The name stands in brackets and may hold anything, brackets too.
+            // The name is in parentheses and may itself contain parentheses.
             let Some((_, fields)) = text.rsplit_once(')') else { continue };
             let field = |number: usize| fields.split_whitespace().nth(number).and_then(|f| f.parse::<u64>().ok());
             let (Some(parent), Some(user), Some(system)) = (field(1), field(11), field(12)) else { continue };
@@ -104,20 +104,20 @@ impl Processes {
         Self { proc: proc.to_owned(), children }
     }
 
-    /// All that runs below a process; none if nothing does.
-    pub(super) fn below(&self, root: u32) -> Option<Seen> {
-        let mut seen = Seen { cpu_us: 0, memory_bytes: 0 };
+    /// Sums the usage of all descendants of a process. None if it has none.
+    pub(super) fn below(&self, root: u32) -> Option<Sample> {
+        let mut sample = Sample { cpu_us: 0, memory_bytes: 0 };
         let (mut open, mut visited) = (vec![root], BTreeSet::new());
         while let Some(parent) = open.pop() {
             for (pid, ticks) in self.children.get(&parent).into_iter().flatten() {
                 if visited.insert(*pid) {
-                    seen.cpu_us = seen.cpu_us.saturating_add(ticks.saturating_mul(1_000_000 / TICKS_PER_SECOND));
-                    seen.memory_bytes = seen.memory_bytes.saturating_add(self.resident(*pid));
+                    sample.cpu_us = sample.cpu_us.saturating_add(ticks.saturating_mul(1_000_000 / TICKS_PER_SECOND));
+                    sample.memory_bytes = sample.memory_bytes.saturating_add(self.resident(*pid));
                     open.push(*pid);
                 }
             }
         }
-        (!visited.is_empty()).then_some(seen)
+        (!visited.is_empty()).then_some(sample)
     }
 
     fn resident(&self, pid: u32) -> u64 {
@@ -139,24 +139,24 @@ mod tests {
     }
 
     #[test]
-    fn both_versions_of_control_groups_tell_use_without_what_is_only_cached() {
+    fn cgroup_v1_and_v2_usage_excludes_inactive_cache() {
         let dir = tempfile::tempdir().unwrap();
         let new = dir.path().join("new");
         put(new.join("cpu.stat"), "usage_usec 2500\nuser_usec 2000\n");
         put(new.join("memory.current"), "9000\n");
         put(new.join("memory.stat"), "anon 1\ninactive_file 1000\n");
-        assert_eq!(of_groups(&[new]), Some(Seen { cpu_us: 2_500, memory_bytes: 8_000 }));
+        assert_eq!(sample_groups(&[new]), Some(Sample { cpu_us: 2_500, memory_bytes: 8_000 }));
         let (cpu, memory) = (dir.path().join("cpu"), dir.path().join("memory"));
         put(cpu.join("cpuacct.usage"), "2500000\n");
         put(memory.join("memory.usage_in_bytes"), "9000\n");
         put(memory.join("memory.stat"), "inactive_file 7\ntotal_inactive_file 4000\n");
-        assert_eq!(of_groups(&[cpu.clone(), memory]), Some(Seen { cpu_us: 2_500, memory_bytes: 5_000 }));
-        assert_eq!(of_groups(&[cpu]), None);
-        assert_eq!(of_groups(&[]), None);
+        assert_eq!(sample_groups(&[cpu.clone(), memory]), Some(Sample { cpu_us: 2_500, memory_bytes: 5_000 }));
+        assert_eq!(sample_groups(&[cpu]), None);
+        assert_eq!(sample_groups(&[]), None);
     }
 
     #[test]
-    fn what_runs_below_a_keeper_is_added_up() {
+    fn usage_of_keeper_descendants_is_summed() {
         let dir = tempfile::tempdir().unwrap();
         let process = |pid: u32, parent: u32, ticks: u64| {
             let folder = dir.path().join(pid.to_string());
@@ -168,19 +168,20 @@ mod tests {
         process(12, 11, 3);
         process(13, 1, 900);
         let processes = Processes::read(dir.path());
-        assert_eq!(processes.below(10), Some(Seen { cpu_us: 70_000, memory_bytes: 8_192 }));
+        assert_eq!(processes.below(10), Some(Sample { cpu_us: 70_000, memory_bytes: 8_192 }));
         assert_eq!(processes.below(12), None);
     }
 
     #[test]
-    fn means_are_of_the_time_between_two_looks() {
+    fn mean_usage_covers_time_between_two_samples() {
         let (mut meter, alloc, start) = (Meter::default(), AllocId(7), Instant::now());
-        let look = |meter: &mut Meter, cpu_us, at| meter.used(alloc, Seen { cpu_us, memory_bytes: 5 }, start + at);
+        let look =
+            |meter: &mut Meter, cpu_us, at| meter.add_sample(alloc, Sample { cpu_us, memory_bytes: 5 }, start + at);
         assert_eq!(look(&mut meter, 1_000, Duration::ZERO), None);
         let mean = Resources { cpu_milli: 250, memory_bytes: 5 };
         assert_eq!(look(&mut meter, 501_000, Duration::from_secs(2)), Some(mean));
-        assert_eq!(look(&mut meter, 9, Duration::from_secs(3)), None, "it has begun anew");
-        meter.keep(&BTreeSet::new());
+        assert_eq!(look(&mut meter, 9, Duration::from_secs(3)), None, "the workload restarted");
+        meter.retain(&BTreeSet::new());
         assert_eq!(look(&mut meter, 10, Duration::from_secs(4)), None);
     }
 }

@@ -1,6 +1,6 @@
-//! The host's two clocks as the core wants them.
+//! The host's monotonic clock and wall clock, in the core's types.
 //!
-//! `Instant` comes from `CLOCK_BOOTTIME`, which goes on while the host sleeps: a lease must not outlive a suspended laptop.
+//! `Instant` comes from `CLOCK_BOOTTIME`, which keeps running during suspend: a lease must expire on a sleeping laptop.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -17,7 +17,7 @@ pub fn now() -> Instant {
     Instant::from_nanos(seconds.saturating_mul(1_000_000_000).saturating_add(u64::try_from(time.tv_nsec).unwrap_or(0)))
 }
 
-/// Milliseconds since the Unix epoch; zero if the host believes to live before it.
+/// Milliseconds since the Unix epoch; zero if the host's clock is set before it.
 #[must_use]
 pub fn wall() -> Wall {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();

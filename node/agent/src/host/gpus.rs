@@ -1,16 +1,15 @@
-//! The GPUs of this host, found without anybody's library: in what the kernel's drivers say of themselves under `/proc`,
-//! `/sys` and `/dev`.
+//! Detects this host's GPUs from `/proc`, `/sys` and `/dev`, without vendor libraries.
 //!
-//! NVIDIA's come first, in the order of their PCI addresses, as `nvidia-smi` counts them; then AMD's, in the order of the
-//! compute driver's nodes. A device that the kernel knows and this agent cannot open does not count: in a container the
-//! former is the machine's, the latter the container's. The root of all paths is given, for tests.
+//! NVIDIA GPUs come first, ordered by PCI address as in `nvidia-smi`. AMD GPUs follow, in the order of the compute
+//! driver's nodes. A GPU counts only if its device file exists: in a container, the kernel lists all GPUs of the
+//! machine, but `/dev` has only the container's. The root of all paths is a parameter, for tests.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use dunlin_gossip::model::{DeviceGroup, MAX_DEVICES};
 
-/// What devices of this sort are called in requests.
+/// The device kind of GPUs in resource requests.
 pub const GPU: &str = "gpu";
 const NVIDIA: &str = "proc/driver/nvidia/gpus";
 const AMD: &str = "sys/class/kfd/kfd/topology/nodes";
@@ -18,22 +17,22 @@ const AMD: &str = "sys/class/kfd/kfd/topology/nodes";
 /// A GPU.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Gpu {
-    /// Its make, as constraints name it: without the vendor's name, `-` for blanks.
+    /// The model as constraints name it: without the vendor's name, and with `-` for spaces.
     pub model: String,
-    /// Who made it, and how a workload comes to it.
+    /// The vendor, and how a workload accesses the GPU.
     pub access: Access,
 }
 
-/// How a workload comes to a GPU.
+/// How a workload accesses a GPU.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Access {
-    /// By this number of NVIDIA's own.
+    /// By NVIDIA's device index.
     Nvidia(u32),
-    /// By these device nodes, and this number of AMD's own.
+    /// By AMD's device index and these device files.
     Amd(u32, Vec<PathBuf>),
 }
 
-/// The GPUs below a root, in the order in which they are numbered.
+/// Finds the GPUs below `root`, in the order of their numbers.
 #[must_use]
 pub fn find(root: &Path) -> Vec<Gpu> {
     let mut found = nvidia(root);
@@ -42,7 +41,7 @@ pub fn find(root: &Path) -> Vec<Gpu> {
     found
 }
 
-/// GPUs as a node states them: neighbours that are alike together, so that the numbers stay.
+/// Groups GPUs for the node's header. Only adjacent GPUs of one model are merged, so that the numbering is kept.
 #[must_use]
 pub fn groups(gpus: &[Gpu]) -> Vec<DeviceGroup> {
     let runs = gpus.chunk_by(|a, b| a.model == b.model);
@@ -53,10 +52,12 @@ pub fn groups(gpus: &[Gpu]) -> Vec<DeviceGroup> {
     runs.map(group).collect()
 }
 
-/// The devices that a node gives, and its GPUs by their numbers. What is declared of a kind stands for what was found of it: of
-/// the GPUs declared the first is the first found, and so on. Where fewer were found nobody knows which of them are meant.
+/// Merges declared devices with detected GPUs. Returns the node's device groups, and its GPUs by number.
+///
+/// Declared GPUs replace the detected ones in the groups, and map to them in order. If fewer were detected than
+/// declared, the mapping is unknown and no GPU is returned.
 #[must_use]
-pub fn given(declared: Vec<DeviceGroup>, mut found: Vec<Gpu>) -> (Vec<DeviceGroup>, Vec<Gpu>) {
+pub fn merge_declared(declared: Vec<DeviceGroup>, mut found: Vec<Gpu>) -> (Vec<DeviceGroup>, Vec<Gpu>) {
     if declared.iter().all(|group| group.kind != GPU) {
         let groups = declared.into_iter().chain(groups(&found)).collect();
         return (groups, found);
@@ -100,7 +101,7 @@ fn amd(root: &Path) -> Vec<Gpu> {
             let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
             line.and_then(|number| number.trim().parse::<u32>().ok())
         };
-        // Processors are nodes too, without vector units.
+        // CPUs are topology nodes too, but have no SIMD units.
         let (Some(1..), Some(minor)) = (property("simd_count"), property("drm_render_minor")) else { continue };
         let render = root.join(format!("dev/dri/renderD{minor}"));
         if render.exists() {
@@ -119,7 +120,7 @@ fn model(name: &str, vendors: &[&str]) -> String {
     words.join("-")
 }
 
-/// The entries of a folder that a key can be read of, by that key.
+/// The entries of a folder, sorted by `key`. Entries without a key are skipped.
 fn sorted<K: Ord>(folder: &Path, key: impl Fn(&str) -> Option<K>) -> Vec<PathBuf> {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
     let mut found: Vec<(K, PathBuf)> =
@@ -151,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn nvidia_counts_by_address_and_what_a_container_was_not_given_is_not_there() {
+    fn nvidia_gpus_are_ordered_by_pci_address_and_need_a_device_file() {
         let dir = tempfile::tempdir().unwrap();
         let root = dir.path();
         card(root, "0000:5e:00.0", 0, "Tesla T4");
@@ -171,20 +172,20 @@ mod tests {
     }
 
     #[test]
-    fn declared_gpus_are_the_found_ones_by_number() {
+    fn declared_gpus_map_to_detected_ones_in_order() {
         let gpu = |number| Gpu { model: "T4".into(), access: Access::Nvidia(number) };
         let group = |kind: &str, model: &str, count| DeviceGroup { kind: kind.into(), model: model.into(), count };
         let found = || vec![gpu(0), gpu(1), gpu(2)];
         let fpga = group("fpga", "", 1);
-        assert_eq!(given(vec![fpga.clone()], found()), (vec![fpga.clone(), group(GPU, "T4", 3)], found()));
+        assert_eq!(merge_declared(vec![fpga.clone()], found()), (vec![fpga.clone(), group(GPU, "T4", 3)], found()));
         let two = vec![fpga, group(GPU, "mine", 2)];
-        assert_eq!(given(two.clone(), found()), (two.clone(), vec![gpu(0), gpu(1)]));
-        assert_eq!(given(two.clone(), vec![gpu(0)]), (two, vec![]));
-        assert_eq!(given(vec![group(GPU, "", 0)], found()), (vec![], vec![]));
+        assert_eq!(merge_declared(two.clone(), found()), (two.clone(), vec![gpu(0), gpu(1)]));
+        assert_eq!(merge_declared(two.clone(), vec![gpu(0)]), (two, vec![]));
+        assert_eq!(merge_declared(vec![group(GPU, "", 0)], found()), (vec![], vec![]));
     }
 
     #[test]
-    fn amd_counts_compute_nodes_that_have_vector_units_and_can_be_opened() {
+    fn amd_gpus_need_simd_units_and_a_device_file() {
         let dir = tempfile::tempdir().unwrap();
         let root = dir.path();
         put(root, "dev/kfd", "");

@@ -1,6 +1,6 @@
-//! What this host has to give: processors and memory that this agent may really use, and its name.
+//! Facts about this host: the CPU and memory that the agent may use, its name and its addresses.
 //!
-//! A container's limits count, not the machine behind it: a node that promises what its cgroup will not give overcommits.
+//! In a container, the cgroup's limits count and not the machine's. Otherwise the node would overcommit.
 
 pub(crate) mod addresses;
 pub mod clock;
@@ -14,17 +14,17 @@ use std::path::Path;
 
 use dunlin_gossip::model::{NodeName, Platform, Resources};
 
-/// Memory assumed where the kernel does not tell.
+/// The memory that is assumed if the kernel does not report it.
 const UNKNOWN_MEMORY: u64 = 1 << 30;
-/// Processes assumed where the kernel does not tell: its own default.
+/// The process limit that is assumed if the kernel does not report it. This is the kernel's default.
 const UNKNOWN_PIDS: u64 = 32_768;
-/// Addresses for documentation (RFC 5737, RFC 3849): no network has them, so the way there is the way to the world.
-const WORLD: [SocketAddr; 2] = [
+/// Documentation addresses (RFC 5737, RFC 3849). No network uses them, so they select the default route.
+const INTERNET: [SocketAddr; 2] = [
     SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 9),
     SocketAddr::new(IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1)), 9),
 ];
 
-/// CPUs and memory of this process's cgroup and affinity, at most the machine's.
+/// The CPU and memory that this process's cgroup and CPU affinity allow, at most the machine's.
 #[must_use]
 pub fn capacity() -> Resources {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
@@ -37,7 +37,7 @@ pub fn capacity() -> Resources {
     Resources { cpu_milli: cpus.min(quota.unwrap_or(u64::MAX)), memory_bytes: machine.min(limit.unwrap_or(u64::MAX)) }
 }
 
-/// Processes and threads that the kernel, or this process's cgroup, lets there be.
+/// The maximum number of processes and threads that the kernel and this process's cgroup allow.
 #[must_use]
 pub fn pids() -> u64 {
     let number = |text: String| text.trim().parse::<u64>().ok();
@@ -46,10 +46,10 @@ pub fn pids() -> u64 {
     kernel.min(limit(Path::new("/sys/fs/cgroup"), &groups, "pids", ("pids.max", "pids.max")).unwrap_or(u64::MAX))
 }
 
-/// The size of the file system of a folder, or of the nearest one above it that there is; 0 where the kernel does not tell.
+/// The size of the file system that holds a folder, or its nearest existing ancestor; 0 if unknown.
 #[must_use]
 pub fn disk(folder: &Path) -> u64 {
-    // Above a relative path lies at last one without a name, which is no folder to the kernel.
+    // The last ancestor of a relative path is the empty path, which the kernel does not accept.
     let folder = std::path::absolute(folder).unwrap_or_else(|_| folder.to_owned());
     let found = folder.ancestors().find_map(|above| nix::sys::statvfs::statvfs(above).ok());
     found.map_or(0, |of| of.blocks().saturating_mul(of.fragment_size()))
@@ -60,7 +60,7 @@ fn mem_total(meminfo: &str) -> Option<u64> {
     line.split_whitespace().next()?.parse::<u64>().ok()?.checked_mul(1_024)
 }
 
-/// Processors on which this process may run: `0-3,8` are five.
+/// The number of CPUs on which this process may run. For example, `0-3,8` is five.
 fn allowed_cpus(status: &str) -> Option<u64> {
     let list = status.lines().find_map(|line| line.strip_prefix("Cpus_allowed_list:"))?.trim();
     let count = |part: &str| {
@@ -74,15 +74,15 @@ fn memory_limit(root: &Path, groups: &str) -> Option<u64> {
     limit(root, groups, "memory", ("memory.max", "memory.limit_in_bytes"))
 }
 
-/// Thousandths of processors that control groups leave, a quota of one and a half included.
+/// The CPU quota of this process's cgroups, in thousandths of a CPU.
 fn cpu_quota(root: &Path, groups: &str) -> Option<u64> {
     let milli = |quota: &str, period: &str| {
         let (quota, period) = (quota.trim().parse::<u64>().ok()?, period.trim().parse::<u64>().ok()?);
         quota.checked_mul(1_000)?.checked_div(period)
     };
-    smallest(root, groups, "cpu", |folder, is_new| {
+    smallest(root, groups, "cpu", |folder, is_v2| {
         let file = |name: &str| fs::read_to_string(folder.join(name)).ok();
-        if is_new {
+        if is_v2 {
             let text = file("cpu.max")?;
             let (quota, period) = text.trim().split_once(' ')?;
             return milli(quota, period);
@@ -91,26 +91,26 @@ fn cpu_quota(root: &Path, groups: &str) -> Option<u64> {
     })
 }
 
-/// The smallest limit of a controller; its file in version 2 and 1.
+/// The smallest limit of a cgroup controller. The last argument has the file names for cgroup v2 and v1.
 fn limit(root: &Path, groups: &str, controller: &str, (new, old): (&'static str, &'static str)) -> Option<u64> {
-    smallest(root, groups, controller, |folder, is_new| {
-        fs::read_to_string(folder.join(if is_new { new } else { old })).ok()?.trim().parse().ok()
+    smallest(root, groups, controller, |folder, is_v2| {
+        fs::read_to_string(folder.join(if is_v2 { new } else { old })).ok()?.trim().parse().ok()
     })
 }
 
-/// The smallest of what is read on the way from this process's control group to the root, of version 2 or 1.
+/// The smallest value that `read` finds from this process's cgroup up to the root, in cgroup v2 or v1.
 fn smallest(root: &Path, groups: &str, controller: &str, read: impl Fn(&Path, bool) -> Option<u64>) -> Option<u64> {
     let mut smallest = None;
     for line in groups.lines() {
         let mut parts = line.splitn(3, ':');
         let (id, controllers, path) = (parts.next()?, parts.next()?, parts.next()?);
-        let (base, is_new) = match (id, controllers) {
+        let (base, is_v2) = match (id, controllers) {
             ("0", "") => (root.to_owned(), true),
             (_, list) if list.split(',').any(|c| c == controller) => (root.join(controller), false),
             _ => continue,
         };
         for folder in Path::new(path.trim_start_matches('/')).ancestors() {
-            if let Some(limit) = read(&base.join(folder), is_new) {
+            if let Some(limit) = read(&base.join(folder), is_v2) {
                 smallest = Some(smallest.map_or(limit, |s: u64| s.min(limit)));
             }
         }
@@ -118,18 +118,18 @@ fn smallest(root: &Path, groups: &str, controller: &str, read: impl Fn(&Path, bo
     smallest
 }
 
-/// A node's name as an operator wrote it. It is one label of the node's name in DNS, so it has no dots.
+/// Parses a node name from an operator. It becomes one label of a DNS name, so it must not have dots.
 ///
 /// # Errors
-/// What is wrong with it.
-pub fn named(text: &str) -> Result<NodeName, String> {
+/// Why the name is invalid.
+pub fn parse_name(text: &str) -> Result<NodeName, String> {
     if text.contains('.') {
         return Err("a node's name is one label of a DNS name, so it has no dots".to_owned());
     }
     NodeName::new(text).map_err(|error| error.to_string())
 }
 
-/// The host's name, made fit for a node's name; `node` if nothing of it fits.
+/// The host name, reduced to a valid node name; `node` if nothing valid remains.
 #[must_use]
 pub fn name() -> NodeName {
     let text = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
@@ -142,7 +142,7 @@ pub fn name() -> NodeName {
     }
 }
 
-/// Operating system and processor in the words that Docker users write.
+/// The operating system and CPU architecture, in Docker's spelling.
 #[must_use]
 pub fn platform() -> Platform {
     let arch = match std::env::consts::ARCH {
@@ -159,7 +159,7 @@ pub(crate) fn interface_address(name: &str) -> Option<IpAddr> {
     interfaces.find_map(|interface| Some(interface.address?.as_sockaddr_in()?.ip().into()))
 }
 
-/// The addresses of this host; what cannot be read is none.
+/// The addresses of this host; empty if they cannot be read.
 pub(crate) fn addresses() -> BTreeSet<IpAddr> {
     interfaces().into_iter().map(|(_, address)| address).collect()
 }
@@ -174,7 +174,7 @@ pub(crate) fn interfaces() -> Vec<(String, IpAddr)> {
     interfaces.collect()
 }
 
-/// True for an address that means something on one link only.
+/// True for a link-local address.
 pub(crate) const fn is_link_local(ip: IpAddr) -> bool {
     match ip {
         IpAddr::V4(ip) => ip.is_link_local(),
@@ -182,37 +182,37 @@ pub(crate) const fn is_link_local(ip: IpAddr) -> bool {
     }
 }
 
-/// The address of the interface that leads to `towards`, or to the world; loopback on a host without any network.
+/// The source address of the route to `towards`, or of the default route; loopback on a host without a network.
 #[must_use]
 pub fn own_address(towards: Option<SocketAddr>) -> IpAddr {
     // Connecting a UDP socket sends nothing: it only asks the kernel for the route.
-    first_way(towards, |target| {
-        let socket = UdpSocket::bind((all_like(target.ip()), 0)).ok()?;
+    first_source(towards, |target| {
+        let socket = UdpSocket::bind((wildcard_of(target.ip()), 0)).ok()?;
         socket.connect(target).ok()?;
         socket.local_addr().ok().map(|a| a.ip()).filter(|ip| !ip.is_unspecified())
     })
 }
 
-/// Where the way to `towards` begins, else that to the world by IPv4, else by IPv6.
-fn first_way(towards: Option<SocketAddr>, begins: impl Fn(SocketAddr) -> Option<IpAddr>) -> IpAddr {
-    towards.into_iter().chain(WORLD).find_map(begins).unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST))
+/// The source address of the first route that exists: to `towards`, the IPv4 default, then the IPv6 default.
+fn first_source(towards: Option<SocketAddr>, source_of: impl Fn(SocketAddr) -> Option<IpAddr>) -> IpAddr {
+    towards.into_iter().chain(INTERNET).find_map(source_of).unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST))
 }
 
-/// All addresses of the same family.
-fn all_like(ip: IpAddr) -> IpAddr {
+/// The wildcard address of the same IP family.
+fn wildcard_of(ip: IpAddr) -> IpAddr {
     match ip {
         IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
     }
 }
 
-/// Where an agent listens that is not told where: on all addresses of IPv4, or of IPv6 on a host that has nothing else.
+/// The default listen address: the IPv4 wildcard, or the IPv6 wildcard on a host that has only IPv6.
 #[must_use]
-pub fn everywhere() -> IpAddr {
-    all_like(own_address(None))
+pub fn default_bind() -> IpAddr {
+    wildcard_of(own_address(None))
 }
 
-/// True if this host has an address.
+/// True if this host has the address `at`.
 pub(crate) fn has_address(at: IpAddr) -> bool {
     UdpSocket::bind((at, 0)).is_ok()
 }
@@ -222,19 +222,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn this_host_has_something_to_give() {
+    fn host_has_cpu_memory_and_a_name() {
         let found = capacity();
         assert!(found.cpu_milli >= 1_000 && found.memory_bytes > 1 << 20, "{found:?}");
         assert!(!name().as_str().is_empty());
     }
 
     #[test]
-    fn a_relative_folder_that_is_not_there_yet_has_a_disk() {
+    fn missing_relative_folder_has_a_disk_size() {
         assert!(disk(Path::new("not-there-yet")) > 0 && disk(Path::new("not-there-yet/deep")) > 0);
     }
 
     #[test]
-    fn the_tightest_limit_counts() {
+    fn smallest_cgroup_memory_limit_applies() {
         let dir = tempfile::tempdir().unwrap();
         let deep = dir.path().join("a/b");
         fs::create_dir_all(&deep).unwrap();
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quota_counts_in_thousandths() {
+    fn cpu_quota_is_read_in_thousandths() {
         let dir = tempfile::tempdir().unwrap();
         let (new, old) = (dir.path().join("a"), dir.path().join("cpu/x"));
         fs::create_dir_all(&new).unwrap();
@@ -269,14 +269,14 @@ mod tests {
     }
 
     #[test]
-    fn the_way_to_loopback_is_loopback() {
+    fn source_address_towards_loopback_is_loopback() {
         assert_eq!(own_address(Some("127.0.0.1:9".parse().unwrap())), IpAddr::V4(Ipv4Addr::LOCALHOST));
     }
 
     #[test]
     fn a_host_without_ipv4_is_reached_by_ipv6() {
         let own: IpAddr = "2001:db8::7".parse().unwrap();
-        assert_eq!(first_way(None, |to| to.is_ipv6().then_some(own)), own);
-        assert_eq!(first_way(None, |_| None), IpAddr::V4(Ipv4Addr::LOCALHOST));
+        assert_eq!(first_source(None, |to| to.is_ipv6().then_some(own)), own);
+        assert_eq!(first_source(None, |_| None), IpAddr::V4(Ipv4Addr::LOCALHOST));
     }
 }

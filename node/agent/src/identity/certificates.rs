@@ -1,8 +1,8 @@
-//! The custody of this node's certificate and of the cluster's authority: renewed before they end, changed step by step.
+//! Renews this node's certificate before it expires, and carries out the steps of a CA rotation.
 //!
-//! What to do next is decided by [`dunlin_gossip::renewal`] from what nodes say of themselves in their headers; here it is
-//! done: a new certificate is on disk before it is shown, and connections that stand do not notice. Keys never leave this
-//! process but over a handover to a member, and never reach a log.
+//! [`dunlin_gossip::renewal`] decides the next step from the nodes' headers, and this module executes it. A new
+//! certificate is on disk before it is presented, and open connections are not affected. Keys leave this process only
+//! in a handover to a member, and are never logged.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -14,89 +14,90 @@ use dunlin_core::contract::{AgentProblem, Input, Problem, TrustEvent};
 use dunlin_gossip::contract::GossipInput;
 use dunlin_gossip::id::{NodeId, hex};
 use dunlin_gossip::model::{CertificateInfo, NodeHeader};
-use dunlin_gossip::renewal::{self, Own, Step};
+use dunlin_gossip::renewal::{self, OwnCertificate, Step};
 use dunlin_gossip::time::{Instant, Wall};
 use dunlin_gossip::wire::{Class, Kind, Record};
-use dunlin_net::{Authority, Credentials, Handed, HandoverAsked, KeyError, Net, NetError, NodeKeys};
+use dunlin_net::{Authority, Credentials, HandoverReply, HandoverRequest, KeyError, Net, NetError, NodeKeys};
 use tokio::sync::mpsc;
 
-use crate::api::call::Rotated;
+use crate::api::call::StartedRotation;
 use crate::host::clock;
 use crate::identity::setup::{Membership, SetupError};
 use crate::run::Agent;
 use crate::settings::Settings;
 
-/// Between two questions to the same member.
-const ASK_AGAIN: Duration = Duration::from_secs(5);
-/// Between two looks at what is to be done.
-const LOOK: std::ops::RangeInclusive<Duration> = Duration::from_millis(500)..=Duration::from_secs(5);
-/// Answers to handovers that wait for the loop.
+/// Minimum interval between two handover requests to the same member.
+const REQUEST_PAUSE: Duration = Duration::from_secs(5);
+/// Bounds for the interval between two certificate checks.
+const CHECK_INTERVAL: std::ops::RangeInclusive<Duration> = Duration::from_millis(500)..=Duration::from_secs(5);
+/// Capacity of the queue of handover replies.
 const QUEUE: usize = 8;
 
-/// Why a change did not happen. What was in force still is.
+/// Why a change of credentials failed. The previous credentials stay in use.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum CustodyError {
+pub(crate) enum CertError {
     #[error(transparent)]
     Keys(#[from] KeyError),
     #[error(transparent)]
     Net(#[from] NetError),
 }
 
-/// Makes sure that what the disk holds is good for a start: an agent that was away for longer than its certificate was good
-/// makes a new one, by the authority as it knows it.
+/// Renews the stored certificate at startup if it is due. An agent that was offline beyond its certificate's lifetime
+/// issues itself a new one, with the CA that it has stored.
 ///
 /// # Errors
-/// If the disk refuses.
-pub(crate) fn freshen(membership: Membership, settings: &Settings) -> Result<Membership, SetupError> {
+/// The credentials cannot be saved.
+pub(crate) fn renew_if_due(membership: Membership, settings: &Settings) -> Result<Membership, SetupError> {
     let Membership { keys, credentials } = membership;
     let lifetime = settings.certificate_lifetime;
     if !renewal::is_due(credentials.info().until, lifetime, clock::wall()) {
         return Ok(Membership { keys, credentials });
     }
-    let credentials = credentials.renewed(&keys, lifetime)?;
+    let credentials = credentials.renew(&keys, lifetime)?;
     credentials.save(&settings.data_dir)?;
     Ok(Membership { keys, credentials })
 }
 
-/// What time it is for certificates. What a clock that stands back would make has ended for everybody else.
+/// The current time for certificates: at least the cluster's median. A clock that is behind would issue certificates
+/// that have already expired for all peers.
 fn time(node: &Node) -> Wall {
     let wall = clock::wall();
     wall.max(node.gossip().median_wall(wall))
 }
 
-/// What the agent keeps for it.
+/// The agent's state for certificate renewal and CA rotation.
 #[derive(Debug)]
-pub(crate) struct Custody {
+pub(crate) struct CertManager {
     keys: NodeKeys,
     data_dir: PathBuf,
     net: Net,
     pub(crate) lifetime: Duration,
-    /// Since when the authority in force has been held, in this boot.
+    /// When this boot started to use the current CA.
     since: Instant,
     asked: BTreeMap<NodeId, Instant>,
-    handed: mpsc::Sender<Handed>,
-    /// The last failure that was told, so that it is told once.
-    told: Option<String>,
+    handed: mpsc::Sender<HandoverReply>,
+    /// The last failure that was logged, so that it is logged only once.
+    last_error: Option<String>,
 }
 
-impl Custody {
-    /// And where the authorities come in that members hand over.
-    pub(crate) fn new(keys: NodeKeys, settings: &Settings, net: Net) -> (Self, mpsc::Receiver<Handed>) {
-        let (handed, coming) = mpsc::channel(QUEUE);
+impl CertManager {
+    /// Creates the manager, and the channel on which CAs from other members arrive.
+    pub(crate) fn new(keys: NodeKeys, settings: &Settings, net: Net) -> (Self, mpsc::Receiver<HandoverReply>) {
+        let (handed, receiver) = mpsc::channel(QUEUE);
         let (data_dir, lifetime) = (settings.data_dir.clone(), settings.certificate_lifetime);
         let (since, asked) = (clock::now(), BTreeMap::new());
-        (Self { keys, data_dir, net, lifetime, since, asked, handed, told: None }, coming)
+        (Self { keys, data_dir, net, lifetime, since, asked, handed, last_error: None }, receiver)
     }
 
-    /// Between two looks.
+    /// The interval between two certificate checks.
     pub(crate) fn pause(&self) -> Duration {
-        (self.lifetime / 30).clamp(*LOOK.start(), *LOOK.end())
+        (self.lifetime / 30).clamp(*CHECK_INTERVAL.start(), *CHECK_INTERVAL.end())
     }
 
-    /// What is to be done next.
+    /// Returns the next step of renewal or rotation, if one is due.
     fn step(&self, node: &Node) -> Option<Step> {
         let credentials = self.net.credentials();
-        let own = Own {
+        let own = OwnCertificate {
             me: self.keys.id(),
             info: credentials.info(),
             trusts_old: !credentials.previous.is_empty(),
@@ -116,43 +117,45 @@ impl Custody {
         renewal::step(&own, others.into_iter(), clock::now(), time(node))
     }
 
-    /// Puts credentials on disk, then in force.
-    fn change(&mut self, to: Credentials) -> Result<(), CustodyError> {
+    /// Saves the credentials, then starts to use them.
+    fn change(&mut self, to: Credentials) -> Result<(), CertError> {
         to.save(&self.data_dir)?;
         self.net.change_credentials(to)?;
         Ok(())
     }
 
-    /// Asks a member for the authority in force there, on a task of its own.
-    fn ask(&mut self, peer: NodeId) {
+    /// Requests a member's current CA, on a new task.
+    fn request_authority(&mut self, peer: NodeId) {
         let now = clock::now();
-        self.asked.retain(|_, at| *at + ASK_AGAIN > now);
+        self.asked.retain(|_, at| *at + REQUEST_PAUSE > now);
         if self.asked.contains_key(&peer) {
             return;
         }
         self.asked.insert(peer, now);
         let (net, handed) = (self.net.clone(), self.handed.clone());
         tokio::spawn(async move {
-            match net.ask_for_authority(peer).await {
-                // The loop that ended needs nothing any more.
+            match net.request_authority(peer).await {
+                // If the loop has ended, the reply is not needed.
                 Ok(answer) => drop(handed.send(answer).await),
-                Err(why) => tracing::debug!(%peer, %why, "the authority was not handed over"),
+                Err(why) => tracing::debug!(%peer, %why, "the peer did not hand over the CA"),
             }
         });
     }
 
-    fn take(&mut self, handed: &Handed) -> Result<bool, CustodyError> {
+    fn adopt_authority(&mut self, handed: &HandoverReply) -> Result<bool, CertError> {
         let own = self.net.credentials();
         let order = |authority: &Authority| (authority.serial(), authority.fingerprint());
         let (theirs, mine) = (order(&handed.authority), order(&own.authority));
         let under = match theirs.cmp(&mine) {
             Ordering::Less => return Ok(false),
             Ordering::Equal => own.clone(),
-            Ordering::Greater => own.under(handed.authority.clone(), &handed.previous, &self.keys, self.lifetime)?,
+            Ordering::Greater => {
+                own.with_authority(handed.authority.clone(), &handed.previous, &self.keys, self.lifetime)?
+            }
         };
-        // The flock has finished its change without us: what we show is trusted there no more.
+        // If the cluster has finished the rotation without this node, peers no longer trust its old certificate.
         let is_trusted = under.previous.iter().any(|authority| handed.previous.contains(authority));
-        let to = if is_trusted { under } else { under.showing() };
+        let to = if is_trusted { under } else { under.present_next() };
         if to.info() == own.info() {
             return Ok(false);
         }
@@ -161,99 +164,99 @@ impl Custody {
         Ok(true)
     }
 
-    fn rotate(&mut self) -> Result<Credentials, CustodyError> {
-        let rotated = self.net.credentials().rotated(&self.keys, self.lifetime)?;
+    fn rotate(&mut self) -> Result<Credentials, CertError> {
+        let rotated = self.net.credentials().rotate_authority(&self.keys, self.lifetime)?;
         self.change(rotated.clone())?;
         self.since = clock::now();
         Ok(rotated)
     }
 }
 
-/// An authority's fingerprint as people see it.
+/// The fingerprint of the CA, in hexadecimal.
 pub(crate) fn fingerprint(credentials: &Credentials) -> String {
     hex(&credentials.authority.fingerprint())
 }
 
 impl Agent {
-    /// Does what is due about certificates.
-    pub(crate) fn look_after_certificates(&mut self) {
-        // One step leads to the next: what a lone node has to change is changed at once.
+    /// Carries out the steps of renewal and rotation that are due.
+    pub(crate) fn maintain_certificates(&mut self) {
+        // One step enables the next, so a single node completes a rotation in one call.
         for _ in 0..4 {
-            let Some(step) = self.custody.step(&self.node) else { return };
+            let Some(step) = self.certs.step(&self.node) else { return };
             let before = self.net.credentials();
             let (to, event) = match step {
-                Step::Fetch(peer) => return self.custody.ask(peer),
+                Step::Fetch(peer) => return self.certs.request_authority(peer),
                 Step::Renew => {
-                    let until = time(&self.node).plus(self.custody.lifetime);
-                    (before.renewed_until(&self.custody.keys, until), TrustEvent::CertificateRenewed)
+                    let until = time(&self.node).plus(self.certs.lifetime);
+                    (before.renew_until(&self.certs.keys, until), TrustEvent::CertificateRenewed)
                 }
-                Step::Show => (Ok(before.showing()), TrustEvent::CertificateSwitched),
-                Step::Retire => (Ok(before.retired()), TrustEvent::AuthorityRetired),
+                Step::Present => (Ok(before.present_next()), TrustEvent::CertificateSwitched),
+                Step::Retire => (Ok(before.retire_previous()), TrustEvent::AuthorityRetired),
             };
-            match to.map_err(CustodyError::from).and_then(|to| self.custody.change(to)) {
+            match to.map_err(CertError::from).and_then(|to| self.certs.change(to)) {
                 Ok(()) => self.credentials_changed(event),
-                Err(why) => return self.custody_failed(&why),
+                Err(why) => return self.log_cert_failure(&why),
             }
         }
     }
 
-    fn custody_failed(&mut self, why: &CustodyError) {
+    fn log_cert_failure(&mut self, why: &CertError) {
         let error = why.to_string();
-        if self.custody.told.as_ref() != Some(&error) {
-            self.tell(TrustEvent::CertificateFailed { error: error.clone() });
-            self.custody.told = Some(error);
+        if self.certs.last_error.as_ref() != Some(&error) {
+            self.log_event(TrustEvent::CertificateFailed { error: error.clone() });
+            self.certs.last_error = Some(error);
         }
     }
 
-    /// Tells everybody, in the header, what is held and shown.
+    /// Logs the event, and publishes in the node's header which CA it holds and which certificate it presents.
     fn credentials_changed(&mut self, event: TrustEvent) {
-        self.custody.told = None;
-        self.tell(event);
-        // Without the labels that operators gave it: those are not its own, and can be taken back.
+        self.certs.last_error = None;
+        self.log_event(event);
+        // Start from the header without operator labels: the node must not adopt them, because they can be removed.
         let own = self.node.view().nodes().get(&self.me).and_then(|known| known.stated());
         let Some(own) = own.cloned() else { return };
         self.handle(Input::Host(Box::new(NodeHeader { certificate: self.net.credentials().info(), ..own })));
     }
 
-    /// A member and we do not accept each other's certificates.
+    /// Handles a member with which this node has no mutually trusted certificate.
     pub(crate) fn on_stale(&mut self, peer: NodeId) {
-        self.look_after_certificates();
-        self.custody.ask(peer);
+        self.maintain_certificates();
+        self.certs.request_authority(peer);
     }
 
-    /// A member asks for the authority; who was removed goes with it.
-    pub(crate) fn hand_over(&self, asked: HandoverAsked) {
+    /// Replies to a member's request for the CA. The reply includes the records of removed nodes.
+    pub(crate) fn hand_over(&self, request: HandoverRequest) {
         let removals = self.node.gossip().state().of_kind(Class::GrowOnly, Kind::REMOVAL);
-        asked.answer(removals.map(|(_, record)| record.bytes().to_vec()).collect());
+        request.answer(removals.map(|(_, record)| record.bytes().to_vec()).collect());
     }
 
-    /// A member has handed over its authority.
-    pub(crate) fn on_handed(&mut self, handed: &Handed) {
-        // First who was removed: from here on none of them gets the authority from us.
+    /// Handles the CA that a member has handed over.
+    pub(crate) fn on_handed(&mut self, handed: &HandoverReply) {
+        // Apply the removals first, so that no removed node can get the CA from this one.
         let facts = handed.facts.iter().filter_map(|bytes| Record::read(bytes).ok()).collect();
         self.handle(Input::Gossip(GossipInput::Facts(facts)));
-        match self.custody.take(handed) {
+        match self.certs.adopt_authority(handed) {
             Ok(true) => {
                 self.keyring.switch_to(&self.net.credentials().authority);
                 let by = crate::api::read::name(&self.node, handed.by);
                 self.credentials_changed(TrustEvent::AuthorityReceived { from: by });
-                self.look_after_certificates();
+                self.maintain_certificates();
             }
             Ok(false) => {}
-            Err(why) => self.custody_failed(&why),
+            Err(why) => self.log_cert_failure(&why),
         }
     }
 
-    /// Makes a new authority, because an operator asks for it.
-    pub(crate) fn rotate_for_operator(&mut self) -> Result<Rotated, Problem> {
+    /// Creates a new CA on an operator's request.
+    pub(crate) fn rotate_for_operator(&mut self) -> Result<StartedRotation, Problem> {
         let from = fingerprint(&self.net.credentials());
-        let unavailable = |why: CustodyError| AgentProblem::Internal { error: why.to_string() };
-        let rotated = self.custody.rotate().map_err(unavailable)?;
+        let unavailable = |why: CertError| AgentProblem::Internal { error: why.to_string() };
+        let rotated = self.certs.rotate().map_err(unavailable)?;
         self.keyring.switch_to(&rotated.authority);
         self.credentials_changed(TrustEvent::AuthorityCreated);
         self.reseal_logins();
-        self.look_after_certificates();
+        self.maintain_certificates();
         let tokens = self.node.view().tokens().keys().copied().collect();
-        Ok(Rotated { from, to: fingerprint(&rotated), tokens })
+        Ok(StartedRotation { from, to: fingerprint(&rotated), tokens })
     }
 }

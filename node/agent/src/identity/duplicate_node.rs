@@ -1,14 +1,17 @@
-//! Two agents with one node's keys: one of them runs on a copy of the other's data directory, and must end.
+//! Detects a duplicate node: two agents with the same keys, one of them on a copy of the other's data directory. One of
+//! the two must exit.
 //!
-//! What either hears from its peers is the same as on a disk that is merely old: a newer boot of this node. So whoever boots,
-//! and whoever hears that, first dials where its disk says that the node was; who answers with the same keys is a twin. Of the
-//! two the one ends that came later, which is whoever boots, or else has run for less long. If
-//! both have moved since the copy was made, neither finds the other: peers speak with the newest boot alone, and tell an older
-//! one nothing but that it is old. Then the two overtake each other for as long as both run, which an old disk never does. The
-//! one that ran before the other came has one time more, so that the later one ends. For that each has to find its peers again
-//! after its disk was emptied ([`Whereabouts`]). Who meets the other one stops what it runs ([`end_workloads`]).
+//! Peers report the same thing for a duplicate as for a stale disk: a newer generation of this node. So an agent that
+//! starts, or that gets this report, first dials the node's last address on its disk. An agent that answers with the
+//! same keys is a duplicate. The later of the two exits: the one that is starting, or else the one with the shorter
+//! uptime. It also stops its workloads ([`stop_workloads`]).
 //!
-//! Never: a decision about which data is the right one.
+//! If both have moved since the copy was made, neither finds the other: peers talk only to the newest generation, and
+//! tell an older one only that it is stale. The two then keep overtaking each other, which a stale disk never causes.
+//! An agent exits after it is overtaken several times. The agent that ran first tolerates one more time, so the later
+//! one exits. For this, each must find its peers again after its state was dropped ([`PeerAddresses`]).
+//!
+//! This module does not decide which copy has the right data.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -22,28 +25,29 @@ use dunlin_gossip::model::{NodeHeader, RosterEntry};
 use dunlin_gossip::state::State;
 use dunlin_gossip::time::Instant;
 use dunlin_gossip::wire::{Class, Kind, RecordId};
-use dunlin_net::{Asking, Credentials, Net, NodeKeys, Twin};
+use dunlin_net::{AgentPhase, Credentials, DuplicateCheck, Net, NodeKeys};
 
 use crate::dns::resolvers::Resolvers;
 use crate::driver::quit;
 use crate::error::AgentError;
-use crate::run::Asked;
+use crate::run::StopSignals;
 use crate::settings::Settings;
 
-/// How often newer boots may turn up within [`WINDOW`] before there must be a twin. An old disk accounts for one, and for
-/// another if its peers had not all heard of the same boots.
-const TIMES: usize = 3;
-/// A guess: far more than three starts take, and far less than lies between two restorations of a disk.
+/// Being overtaken this many times within [`WINDOW`] proves a duplicate. A stale disk explains one time, and a second
+/// if its peers knew different generations.
+const MAX_OVERTAKES: usize = 3;
+/// A guess: far longer than three starts take, and far shorter than the time between two restores of a disk.
 const WINDOW: Duration = Duration::from_secs(600);
-/// Whoever ran undisturbed for so long was there before its twin, which is overtaken within seconds of its start: far more than those.
-const CALM: Duration = Duration::from_secs(60);
+/// An agent that ran undisturbed this long started before its duplicate. The later agent is overtaken within seconds of
+/// its start.
+const UNDISTURBED: Duration = Duration::from_secs(60);
 
-/// The file that says where a twin was found. What else told that may be gone from the disk by the next start, which a
-/// service manager makes at once.
-const FOUND: &str = "twin";
+/// The file with the address at which a duplicate was found. A service manager restarts the agent at once, and the
+/// records that had this address may be gone from the disk by then.
+const DUPLICATE_FILE: &str = "twin";
 
-/// Where this node was reached in earlier boots and is not now, as its disk says. Enters the node into its own book, which
-/// is what lets two agents with the same keys recognise each other.
+/// Returns the addresses of this node in earlier boots according to its disk, except the current one. Also adds the
+/// node to its own address book, which lets two agents with the same keys recognise each other.
 pub(crate) fn own_addresses(
     settings: &Settings,
     net: &Net,
@@ -52,105 +56,107 @@ pub(crate) fn own_addresses(
     at: SocketAddr,
 ) -> Vec<SocketAddr> {
     let Some(entry) = entry else { return Vec::new() };
-    let addresses = last(&entry.addresses, header.map(|header| header.addresses));
-    net.peer(&PeerChange::Admitted { entry, addresses: addresses.clone() });
-    let found = fs::read_to_string(settings.data_dir.join(FOUND)).unwrap_or_default();
+    let addresses = last_addresses(&entry.addresses, header.map(|header| header.addresses));
+    net.update_peer(&PeerChange::Admitted { entry, addresses: addresses.clone() });
+    let found = fs::read_to_string(settings.data_dir.join(DUPLICATE_FILE)).unwrap_or_default();
     let found = found.parse::<SocketAddr>().ok();
     let all: BTreeSet<SocketAddr> = addresses.into_iter().chain(found).filter(|address| *address != at).collect();
     all.into_iter().collect()
 }
 
-/// Where it ran last, or else was admitted. Not both: a node that has moved for good would at each start wait a second
-/// for an address where nobody is, and for no longer do peers leave its work alone.
-fn last(admitted: &[SocketAddr], ran: Option<Vec<SocketAddr>>) -> Vec<SocketAddr> {
+/// Returns the addresses at which the node last ran, or else those of its admission. With both, a node that has moved
+/// would wait a second for a dead address at each start, and peers leave its work alone for only that long.
+fn last_addresses(admitted: &[SocketAddr], ran: Option<Vec<SocketAddr>>) -> Vec<SocketAddr> {
     ran.unwrap_or_else(|| admitted.to_vec())
 }
 
-/// Fails if an agent with this node's keys answers at one of the addresses and goes on. True if one ends instead.
-pub(crate) async fn refuse(
+/// Looks for a duplicate at the addresses. Fails if one answers and keeps running. Returns true if one answers and
+/// exits instead.
+pub(crate) async fn check(
     settings: &Settings,
     net: &Net,
     addresses: &[SocketAddr],
-    asking: Asking,
+    asking: AgentPhase,
 ) -> Result<bool, AgentError> {
     for address in addresses {
-        match net.twin_at(*address, asking).await {
-            Twin::Nobody => {}
-            Twin::GoesOn => return Err(found(settings, *address)),
-            Twin::Ends => {
-                tracing::warn!("an agent on a copy of this data directory came later, at {address}, and ends");
-                note(settings, *address);
+        match net.check_duplicate_at(*address, asking).await {
+            DuplicateCheck::NotFound => {}
+            DuplicateCheck::OtherWins => return Err(record_duplicate(settings, *address)),
+            DuplicateCheck::OtherExits => {
+                tracing::warn!("duplicate node at {address}: that agent started later, so it exits");
+                save_address(settings, *address);
                 return Ok(true);
             }
         }
     }
-    // Each start would look there, and nobody is.
-    let _was_none = fs::remove_file(settings.data_dir.join(FOUND));
+    // No duplicate is there, so later starts need not dial the saved address.
+    let _was_none = fs::remove_file(settings.data_dir.join(DUPLICATE_FILE));
     Ok(false)
 }
 
-/// What this agent ends with, since another one is at this address.
-pub(crate) fn found(settings: &Settings, at: SocketAddr) -> AgentError {
-    note(settings, at);
+/// Saves the address of a duplicate, and returns the error with which this agent exits.
+pub(crate) fn record_duplicate(settings: &Settings, at: SocketAddr) -> AgentError {
+    save_address(settings, at);
     AgentError::Clone { at, data: settings.data_dir.clone() }
 }
 
-fn note(settings: &Settings, at: SocketAddr) {
-    if let Err(error) = fs::write(settings.data_dir.join(FOUND), at.to_string()) {
-        tracing::warn!(%error, "the next start of this agent may not find the other one");
+fn save_address(settings: &Settings, at: SocketAddr) {
+    if let Err(error) = fs::write(settings.data_dir.join(DUPLICATE_FILE), at.to_string()) {
+        tracing::warn!(%error, "cannot save the duplicate node's address; the next start may not find it");
     }
 }
 
-/// The host of the other agent, if this one ends since that has answered.
+/// Returns the other agent's host, if this agent exits because that agent answered.
 ///
-/// None for who was merely overtaken: two that cannot reach each other, and are started again whenever they end, end in
-/// turn. If they stopped what they run, nothing would run for long.
-pub(crate) fn met(error: &AgentError) -> Option<IpAddr> {
+/// Returns none for an agent that was only overtaken. Two duplicates that cannot reach each other, and are restarted
+/// whenever they exit, exit in turn. If they stopped their workloads, nothing would run for long.
+pub(crate) fn duplicate_host(error: &AgentError) -> Option<IpAddr> {
     let AgentError::Clone { at, .. } = error else { return None };
     Some(at.ip())
 }
 
-/// Ends what was started from this data directory, now that another agent, at `twin`, runs the same. No agent may be at
-/// work there any more: it would start something meanwhile.
-pub(crate) fn end_workloads(settings: &Settings, twin: IpAddr) {
+/// Stops the workloads started from this data directory, because the duplicate at `other_host` runs the same ones. No
+/// agent may be running on the directory: it would start them again.
+pub(crate) fn stop_workloads(settings: &Settings, other_host: IpAddr) {
     let data = &settings.data_dir;
-    // Without them nothing was ever started.
+    // Without keys and credentials, no workload was ever started.
     let (Ok(Some(keys)), Ok(Some(credentials))) = (NodeKeys::load(data), Credentials::load(data)) else { return };
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
-        Err(error) => return tracing::error!(%error, "what was started from this data directory runs on"),
+        Err(error) => return tracing::error!(%error, "cannot stop the workloads of this data directory"),
     };
     runtime.block_on(async {
         let resolvers = Arc::new(Resolvers::new(&settings.domain));
         let ended = async {
-            quit::end_all(data, credentials.cluster, keys.id(), resolvers, twin).await;
+            quit::stop_workloads(data, credentials.cluster, keys.id(), resolvers, other_host).await;
             // Two tunnels with one key take each other's packets. On one host there is only one, the other agent's.
-            if !crate::host::has_address(twin) {
+            if !crate::host::has_address(other_host) {
                 crate::network::remove_for_good(data).await;
             }
         };
-        let Ok(mut asked) = Asked::listen() else { return ended.await };
+        let Ok(mut signals) = StopSignals::listen() else { return ended.await };
         tokio::select! {
             () = ended => {}
-            // Keepers go on with what they were told.
-            name = asked.heard() => tracing::info!("{name}: the agent does not wait for the end of its workloads"),
+            // The keepers complete the stop on their own.
+            name = signals.wait() => tracing::info!("{name}: the agent exits before its workloads have stopped"),
         }
     });
 }
 
-/// Where peers said last that they are. A disk that was emptied knows only where they were admitted.
+/// The last published addresses of peers. After its state is dropped, a node knows only their addresses of admission.
 #[derive(Debug, Default)]
-pub(crate) struct Whereabouts(BTreeMap<NodeId, Vec<SocketAddr>>);
+pub(crate) struct PeerAddresses(BTreeMap<NodeId, Vec<SocketAddr>>);
 
-impl Whereabouts {
-    /// Takes over what a state says. Of whom it says nothing, as before its copy is complete, what was known stays.
-    pub(crate) fn keep(&mut self, state: &State) {
+impl PeerAddresses {
+    /// Copies the peers' addresses from `state`. Keeps the entries of peers that have no header there, for example
+    /// before the initial sync is complete.
+    pub(crate) fn update(&mut self, state: &State) {
         let headers = state.of_kind(Class::OneWriter, Kind::HEADER);
-        let said = headers.filter_map(|(id, record)| Some((id.writer()?, record.header()?.addresses.clone())));
-        self.0.extend(said.filter(|(node, _)| *node != state.me().node));
+        let published = headers.filter_map(|(id, record)| Some((id.writer()?, record.header()?.addresses.clone())));
+        self.0.extend(published.filter(|(node, _)| *node != state.me().node));
     }
 
-    /// The same as changes of the network's book, of those who belong by a state that does not say where they are.
+    /// Returns address book changes for the peers that are in the roster of `state` but have no header there.
     pub(crate) fn missing_in(&self, state: &State) -> Vec<PeerChange> {
         let missing = self.0.iter().filter(|(node, _)| state.value(&RecordId::header(**node)).is_none());
         let changes = missing.filter_map(|(node, addresses)| {
@@ -161,31 +167,31 @@ impl Whereabouts {
     }
 }
 
-/// When this process heard of newer boots of its node, none of which could be reached.
+/// Records when this process was overtaken: peers reported a newer generation of its node that it could not reach.
 #[derive(Debug)]
-pub(crate) struct Overtaken {
+pub(crate) struct OvertakeHistory {
     times: Vec<Instant>,
-    /// The last time, or when this process began.
+    /// When it was last overtaken, or else when the process started.
     last: Instant,
-    /// It had run undisturbed before the first of those times.
-    was_there: bool,
+    /// True if it had run undisturbed before the first entry of `times`.
+    started_first: bool,
 }
 
-impl Overtaken {
-    /// A process that begins.
+impl OvertakeHistory {
+    /// Creates an empty record for a process that starts at `now`.
     pub(crate) const fn new(now: Instant) -> Self {
-        Self { times: Vec::new(), last: now, was_there: false }
+        Self { times: Vec::new(), last: now, started_first: false }
     }
 
-    /// Once more. True if only a twin can account for that, and it is this one that shall end.
-    pub(crate) fn again(&mut self, now: Instant) -> bool {
+    /// Records that the process was overtaken. True if only a duplicate explains that, and this agent must exit.
+    pub(crate) fn record(&mut self, now: Instant) -> bool {
         self.times.retain(|at| now.since(*at) < WINDOW);
         if self.times.is_empty() {
-            self.was_there = now.since(self.last) >= CALM;
+            self.started_first = now.since(self.last) >= UNDISTURBED;
         }
         self.last = now;
         self.times.push(now);
-        self.times.len() >= TIMES + usize::from(self.was_there)
+        self.times.len() >= MAX_OVERTAKES + usize::from(self.started_first)
     }
 }
 
@@ -216,7 +222,7 @@ pub(crate) mod tests {
         }
     }
 
-    /// What a peer says of itself that is there.
+    /// The header of a peer at this address.
     pub(crate) fn header(at: SocketAddr) -> NodeHeader {
         NodeHeader {
             addresses: vec![at],
@@ -231,7 +237,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn who_begins_anew_looks_for_peers_where_they_are_and_not_where_they_were_admitted() {
+    fn node_with_dropped_state_dials_the_last_published_addresses() {
         let (admitted, moved) = (SocketAddr::from(([192, 0, 2, 1], 7400)), SocketAddr::from(([192, 0, 2, 2], 7400)));
         let author = Actor { node: PEER, generation: Generation(1) };
         let mut emptied = State::new(Actor { node: NodeId([1; 16]), generation: Generation(2) });
@@ -239,59 +245,59 @@ pub(crate) mod tests {
         emptied.restore(Record::write(RecordId::roster(PEER), Stamp::Fact { author }, Hlc(1), Some(&fact)));
         let mut full = emptied.clone();
         let stamp = Stamp::Sequence { generation: author.generation, sequence: 1 };
-        let said = codec::encode(&header(moved));
-        full.restore(Record::write(RecordId::header(PEER), stamp, Hlc(2), Some(&said)));
+        let encoded = codec::encode(&header(moved));
+        full.restore(Record::write(RecordId::header(PEER), stamp, Hlc(2), Some(&encoded)));
 
-        let mut whereabouts = Whereabouts::default();
-        whereabouts.keep(&full);
-        // Overtaken once more before it had copied anything.
-        whereabouts.keep(&emptied);
+        let mut peer_addresses = PeerAddresses::default();
+        peer_addresses.update(&full);
+        // The node is overtaken again before it has synced anything.
+        peer_addresses.update(&emptied);
         let wanted = PeerChange::Admitted { entry: entry(admitted), addresses: vec![moved] };
-        assert_eq!(whereabouts.missing_in(&emptied), [wanted]);
-        assert!(whereabouts.missing_in(&full).is_empty(), "it says so itself");
+        assert_eq!(peer_addresses.missing_in(&emptied), [wanted]);
+        assert!(peer_addresses.missing_in(&full).is_empty(), "the state has the peer's header");
     }
 
     #[test]
-    fn where_a_node_was_admitted_counts_until_it_has_run() {
+    fn admission_address_is_used_until_the_node_has_run() {
         let (admitted, ran) = (SocketAddr::from(([192, 0, 2, 1], 7400)), SocketAddr::from(([192, 0, 2, 2], 7400)));
-        assert_eq!(last(&[admitted], None), [admitted]);
-        assert_eq!(last(&[admitted], Some(vec![ran])), [ran]);
+        assert_eq!(last_addresses(&[admitted], None), [admitted]);
+        assert_eq!(last_addresses(&[admitted], Some(vec![ran])), [ran]);
     }
 
     #[test]
-    fn who_was_merely_overtaken_stops_nothing() {
+    fn overtaken_agent_does_not_stop_its_workloads() {
         let (at, data) = (SocketAddr::from(([192, 0, 2, 1], 7400)), PathBuf::from("/srv/dunlin"));
-        assert_eq!(met(&AgentError::Overtaken { data: data.clone() }), None);
-        assert_eq!(met(&AgentError::Clone { at, data }), Some(at.ip()));
+        assert_eq!(duplicate_host(&AgentError::Overtaken { data: data.clone() }), None);
+        assert_eq!(duplicate_host(&AgentError::Clone { at, data }), Some(at.ip()));
     }
 
     #[test]
-    fn whoever_is_overtaken_again_and_again_has_a_twin() {
+    fn duplicate_node_is_detected_after_three_overtakes_within_the_window() {
         let after = |seconds| Instant::ZERO + Duration::from_secs(seconds);
-        let mut overtaken = Overtaken::new(after(0));
-        assert!(!overtaken.again(after(0)) && !overtaken.again(after(599)));
-        assert!(!overtaken.again(after(600)), "the first is too long ago");
-        assert!(overtaken.again(after(620)));
+        let mut overtaken = OvertakeHistory::new(after(0));
+        assert!(!overtaken.record(after(0)) && !overtaken.record(after(599)));
+        assert!(!overtaken.record(after(600)), "the first is too long ago");
+        assert!(overtaken.record(after(620)));
     }
 
     #[test]
-    fn of_twins_the_one_that_came_later_ends() {
+    fn later_duplicate_node_exits_first() {
         let after = |seconds| Instant::ZERO + Duration::from_secs(seconds);
-        let (mut earlier, mut later) = (Overtaken::new(after(0)), Overtaken::new(after(100)));
-        // Each start of one overtakes the other, and the first to start is the later one.
+        let (mut earlier, mut later) = (OvertakeHistory::new(after(0)), OvertakeHistory::new(after(100)));
+        // Each restart of one agent overtakes the other. The later agent overtakes first.
         let ended = (101..).find_map(|at| {
-            let (who, twin) = if at % 2 == 1 { ("earlier", &mut earlier) } else { ("later", &mut later) };
-            twin.again(after(at)).then_some(who)
+            let (who, agent) = if at % 2 == 1 { ("earlier", &mut earlier) } else { ("later", &mut later) };
+            agent.record(after(at)).then_some(who)
         });
         assert_eq!(ended, Some("later"));
     }
 
     #[test]
-    fn who_was_overtaken_long_ago_was_there_as_well() {
+    fn agent_overtaken_long_ago_counts_as_the_earlier_duplicate() {
         let after = |seconds| Instant::ZERO + Duration::from_secs(seconds);
-        let mut overtaken = Overtaken::new(after(0));
-        assert!(!overtaken.again(after(5)), "an old disk");
-        let times = [10_000, 10_005, 10_010, 10_015].map(|at| overtaken.again(after(at)));
+        let mut overtaken = OvertakeHistory::new(after(0));
+        assert!(!overtaken.record(after(5)), "a stale disk");
+        let times = [10_000, 10_005, 10_010, 10_015].map(|at| overtaken.record(after(at)));
         assert_eq!(times, [false, false, false, true]);
     }
 }

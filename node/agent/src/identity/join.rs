@@ -1,6 +1,7 @@
-//! The host's side of a join: the token is checked by the core, the certificate made here, the roster written by the core.
+//! The admitting side of a join. The core checks the token, this module issues the certificate, and the core writes the
+//! roster entry.
 //!
-//! A newcomer that is refused costs nothing but an event; one that is admitted is in the roster, on disk, before it hears so.
+//! A refused node causes only an event. An admitted node is in the roster on disk before it gets the reply.
 
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use dunlin_gossip::model::{NodeName, RosterEntry};
 use dunlin_gossip::time::Wall;
 use dunlin_net::{Authority, JoinAttempt, JoinRefusal};
 
-/// Who certifies newcomers, and for how long.
+/// The CA and the lifetime with which this node issues certificates to joining nodes.
 #[derive(Debug)]
 pub(crate) struct Certifier<'a> {
     pub(crate) authority: &'a Authority,
@@ -18,23 +19,23 @@ pub(crate) struct Certifier<'a> {
     pub(crate) me: NodeId,
 }
 
-/// How far a newcomer is.
+/// The state of a join in progress.
 #[derive(Debug)]
 pub(crate) enum Newcomer {
     /// Its token is being checked.
     Checking(JoinAttempt),
-    /// Its entry is being written.
+    /// Its roster entry is being written.
     Admitting { attempt: JoinAttempt, certificate: Vec<u8> },
 }
 
 impl Newcomer {
-    /// At the door.
-    pub(crate) fn knock(attempt: JoinAttempt) -> (Self, Request) {
+    /// Starts a join. Returns its state and the request that checks its token.
+    pub(crate) fn start(attempt: JoinAttempt) -> (Self, Request) {
         let check = Request::CheckToken { id: attempt.token, secret_hash: attempt.secret_hash, node: attempt.node };
         (Self::Checking(attempt), check)
     }
 
-    /// Takes the core's reply; gives the next request, or none when it is over.
+    /// Handles the core's reply. Returns the next state and request, or none when the join is finished.
     pub(crate) fn step(self, reply: Reply, by: &Certifier<'_>, wall: Wall) -> Option<(Self, Request)> {
         match (self, reply) {
             (Self::Checking(attempt), Reply::TokenGood) => certify(attempt, by, wall),
@@ -43,7 +44,7 @@ impl Newcomer {
                 None
             }
             (Self::Checking(attempt), Reply::Problem(problem)) => {
-                attempt.refuse(about_token(&problem));
+                attempt.refuse(token_refusal(&problem));
                 None
             }
             (Self::Admitting { attempt, .. }, Reply::Problem(problem)) => {
@@ -51,8 +52,8 @@ impl Newcomer {
                 None
             }
             (Self::Checking(attempt) | Self::Admitting { attempt, .. }, other) => {
-                tracing::error!(?other, "the core answered something else than what was asked");
-                attempt.refuse(JoinRefusal::Other("the agent has a fault; try another member".into()));
+                tracing::error!(?other, "the core sent an unexpected reply");
+                attempt.refuse(JoinRefusal::Other("internal error in the agent; try another member".into()));
                 None
             }
         }
@@ -62,7 +63,7 @@ impl Newcomer {
 fn certify(attempt: JoinAttempt, by: &Certifier<'_>, wall: Wall) -> Option<(Newcomer, Request)> {
     let Certifier { authority, lifetime, me } = *by;
     let made = NodeName::new(&attempt.name)
-        .map_err(|why| format!("the name '{}': {why}; choose another with --name", attempt.name))
+        .map_err(|why| format!("invalid node name '{}': {why}; choose another with --name", attempt.name))
         .and_then(|name| Ok((name, authority.certify(&attempt.public_key, lifetime).map_err(|e| e.to_string())?)));
     match made {
         Ok((name, certificate)) => {
@@ -85,7 +86,7 @@ fn certify(attempt: JoinAttempt, by: &Certifier<'_>, wall: Wall) -> Option<(Newc
     }
 }
 
-fn about_token(problem: &Problem) -> JoinRefusal {
+fn token_refusal(problem: &Problem) -> JoinRefusal {
     match problem {
         Problem::Token(TokenProblem::Expired) => JoinRefusal::Expired,
         Problem::Token(TokenProblem::Unknown | TokenProblem::WrongSecret) => JoinRefusal::WrongToken,

@@ -1,4 +1,4 @@
-//! One agent a data directory: an advisory lock that the kernel drops with its process, so that no crash leaves it behind.
+//! Allows one agent per data directory. The kernel releases the advisory lock when the process exits or crashes.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read as _, Seek as _, Write as _};
@@ -14,32 +14,32 @@ pub struct DataLock {
     _file: Flock<File>,
 }
 
-/// Why the data directory cannot be ours.
+/// Why the data directory cannot be locked.
 #[derive(Debug, thiserror::Error)]
 pub enum LockError {
-    /// Somebody has it.
-    #[error("{} is in use by another agent (process {holder}); stop that one, or give this one its own --data-dir", .data.display())]
+    /// Another process holds the lock.
+    #[error("{} is in use by another agent (process {holder}); stop that agent, or give this one its own --data-dir", .data.display())]
     Held {
         /// The data directory.
         data: PathBuf,
-        /// Its process id, as it wrote it.
+        /// The process id that the holder wrote into the lock file.
         holder: String,
     },
-    /// The file system refuses.
+    /// A file system operation failed.
     #[error("cannot write to the data directory {}: {source}; make it writable for this user, or choose another with --data-dir", .data.display())]
     Io {
         /// The data directory.
         data: PathBuf,
-        /// Why.
+        /// The system's error.
         source: io::Error,
     },
 }
 
 impl DataLock {
-    /// Creates the data directory where it is missing, and takes it.
+    /// Creates the data directory if it is missing, and locks it.
     ///
     /// # Errors
-    /// If another agent has it, or it cannot be written to.
+    /// Another agent holds the lock, or the directory is not writable.
     pub fn take(data: &Path) -> Result<Self, LockError> {
         let fail = |source| LockError::Io { data: data.to_owned(), source };
         fs::DirBuilder::new().recursive(true).mode(0o750).create(data).map_err(fail)?;
@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_second_agent_is_told_about_the_first() {
+    fn second_lock_fails_and_names_the_holder() {
         let dir = tempfile::tempdir().unwrap();
         let first = DataLock::take(dir.path()).unwrap();
         let error = DataLock::take(dir.path()).unwrap_err().to_string();
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_in_the_way_is_named() {
+    fn file_in_place_of_the_directory_fails_with_a_remedy() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("file");
         fs::write(&path, "").unwrap();

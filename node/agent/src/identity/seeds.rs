@@ -1,12 +1,11 @@
-//! Meeting again at the seeds: hosts that all have new addresses find each other where `--join` says, whatever is written
-//! in their books.
+//! Finds lost members through the seeds of `--join`, even if all hosts have new addresses.
 //!
-//! A member that is lost is tried where it was last heard; that is in vain once it has moved, and if all have moved, nobody
-//! is left to tell where the others are. So while somebody is lost, each seed's name is resolved again and whoever answers
-//! there, and proves to be a member, is a place to begin from. Nobody new is at the address of a member that is alive:
-//! so the seeds of a large flock, in which somebody is always lost, are not dialled by all the others.
+//! Gossip dials a lost member at its last known address. That fails once the member has moved, and if all have moved,
+//! no peer knows the new addresses. So while a member is lost, this module resolves the seeds' names again and dials
+//! them. Any node that proves its membership there is a way back into the cluster. Addresses of live members are
+//! skipped: a large cluster always has a lost member, and all nodes would keep dialling the seeds.
 //!
-//! Never: an admission (that is `setup`'s), a word with anybody who is no member.
+//! This module does not admit nodes (see `setup`), and talks only to members.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -21,37 +20,37 @@ use dunlin_net::Net;
 use tokio::net::lookup_host;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::api::call::Door;
+use crate::api::call::LoopHandle;
 
-/// Between two looks at whether somebody is lost.
-const LOOK: Duration = Duration::from_secs(3);
-/// Milliseconds between two rounds of a node that has links, about: those at their other ends try too.
+/// Interval between two checks for lost members.
+const CHECK_INTERVAL: Duration = Duration::from_secs(3);
+/// Mean milliseconds between two rounds of a node that has links. It can be long, because its peers search too.
 const ROUND: u64 = 30_000;
-/// Before the first round, for each member that looks for somebody: those of a large flock do not all go at once.
-const SHARE: u64 = 500;
-/// How long a name may take to be resolved.
+/// Milliseconds per live member over which the first round is spread, so that a large cluster does not dial at once.
+const SPREAD_PER_MEMBER: u64 = 500;
+/// Timeout for resolving a seed's name.
 const RESOLVE: Duration = Duration::from_secs(5);
-/// Addresses of one seed that are tried.
+/// Maximum number of addresses that are tried per seed.
 const ADDRESSES: usize = 8;
 
-/// Who looks for somebody.
+/// The input for a round of the search for lost members.
 #[derive(Debug)]
-pub(crate) struct Searchers {
-    /// Members that are alive, this one among them.
+pub(crate) struct SeedSearch {
+    /// The number of live members, including this node.
     alive: usize,
-    /// Where whoever answers may be somebody who is lost, or know more.
+    /// The addresses worth dialling: a lost member may answer there, or a node that knows of one.
     leads: Vec<SocketAddr>,
 }
 
-/// Those who look for somebody, and which of these addresses may be of use to them. None if nobody is lost.
-pub(crate) fn searchers(gossip: &Gossip, at: Vec<SocketAddr>) -> Option<Searchers> {
+/// Counts the live members and selects the addresses worth dialling. None if no member is lost.
+pub(crate) fn seed_search(gossip: &Gossip, at: Vec<SocketAddr>) -> Option<SeedSearch> {
     let alive = gossip.members().filter(|(_, state)| *state == MemberState::Alive);
     let alive: Vec<NodeId> = alive.map(|(node, _)| node).collect();
     let is_lost = alive.len() < gossip.roster_size();
-    is_lost.then(|| Searchers { alive: alive.len(), leads: leads(gossip.state(), &alive, at) })
+    is_lost.then(|| SeedSearch { alive: alive.len(), leads: leads(gossip.state(), &alive, at) })
 }
 
-/// The addresses at which none of these members says it is. Behind a translation of addresses it may be there anyway.
+/// Returns the addresses that no live member publishes. Behind NAT, a live member may still be at one of them.
 fn leads(state: &State, alive: &[NodeId], mut at: Vec<SocketAddr>) -> Vec<SocketAddr> {
     for node in alive {
         if at.is_empty() {
@@ -64,18 +63,18 @@ fn leads(state: &State, alive: &[NodeId], mut at: Vec<SocketAddr>) -> Vec<Socket
     at
 }
 
-/// When a node that has links goes to the seeds after somebody was lost, and when it does so again: all members do,
-/// each at another time. The others of a flock that has moved may be found there only, so it never takes much longer.
+/// The random delay before a node with links dials the seeds, in the first round or a later one. The delay is capped,
+/// because after a move the seeds may be the only way to find the rest of the cluster.
 fn pause(searchers: usize, is_first: bool, rng: &mut Rng) -> Duration {
-    let share = SHARE.saturating_mul(searchers as u64).min(ROUND);
+    let share = SPREAD_PER_MEMBER.saturating_mul(searchers as u64).min(ROUND);
     Duration::from_millis(rng.range(if is_first { 0..share } else { ROUND / 2..ROUND / 2 * 3 }))
 }
 
-/// Goes on until the agent stops. What a name leads to is asked anew in each round.
-pub(crate) async fn tend<F: Future<Output = Vec<SocketAddr>>>(
+/// Searches for lost members until the agent stops. Resolves the seeds' names again in each round.
+pub(crate) async fn search<F: Future<Output = Vec<SocketAddr>>>(
     seeds: Vec<String>,
     me: NodeId,
-    door: Door,
+    handle: LoopHandle,
     net: Net,
     resolve: impl Fn(String) -> F,
 ) {
@@ -85,9 +84,9 @@ pub(crate) async fn tend<F: Future<Output = Vec<SocketAddr>>>(
     let mut rng = Seed(me.short()).split("seeds").rng();
     let mut turn: Option<Instant> = None;
     loop {
-        sleep(LOOK).await;
-        let Ok(searchers) = door.searchers(Vec::new()).await else { return };
-        let Some(Searchers { alive, .. }) = searchers else {
+        sleep(CHECK_INTERVAL).await;
+        let Ok(searchers) = handle.seed_search(Vec::new()).await else { return };
+        let Some(SeedSearch { alive, .. }) = searchers else {
             turn = None;
             continue;
         };
@@ -99,20 +98,20 @@ pub(crate) async fn tend<F: Future<Output = Vec<SocketAddr>>>(
         for seed in &seeds {
             addresses.extend(resolve(seed.clone()).await);
         }
-        let Ok(Some(Searchers { leads, .. })) = door.searchers(addresses).await else { continue };
+        let Ok(Some(SeedSearch { leads, .. })) = handle.seed_search(addresses).await else { continue };
         for address in leads {
-            net.meet(address).await;
+            net.locate_peer(address).await;
         }
         turn = Some(Instant::now() + pause(alive, false, &mut rng));
     }
 }
 
-/// Where a seed is now, as the host's resolver says.
+/// Resolves a seed's name with the host's resolver.
 pub(crate) async fn resolve(seed: String) -> Vec<SocketAddr> {
     if let Ok(Ok(found)) = timeout(RESOLVE, lookup_host(&seed)).await {
         return found.take(ADDRESSES).collect();
     }
-    tracing::debug!(seed, "a seed's name cannot be resolved now");
+    tracing::debug!(seed, "cannot resolve a seed's name");
     Vec::new()
 }
 
@@ -134,7 +133,7 @@ mod tests {
     use crate::api::call::Call;
     use crate::identity::duplicate_node::tests::header;
 
-    const PATIENCE: Duration = Duration::from_secs(20);
+    const TIMEOUT: Duration = Duration::from_secs(20);
 
     async fn start(keys: &NodeKeys, credentials: &Credentials) -> (Net, mpsc::Receiver<NetEvent>) {
         let (events, queue) = mpsc::channel(64);
@@ -149,7 +148,7 @@ mod tests {
         (Net::start(config, events).await.expect("a free port"), queue)
     }
 
-    /// Belongs, and is nowhere as far as is known.
+    /// A member with no known address.
     fn admitted(keys: &NodeKeys, credentials: &Credentials) -> PeerChange {
         let entry = RosterEntry {
             node: keys.id(),
@@ -165,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_links_goes_to_the_seeds_soon_however_many_members_there_are_and_not_with_all_of_them() {
+    fn seed_dials_are_spread_out_and_bounded_for_any_cluster_size() {
         let mut rng = Seed(1).rng();
         for (searchers, is_first) in [(1_000, true), (1_000, false), (100_000, true), (100_000, false)] {
             let mut dials = BTreeMap::<u64, u32>::new();
@@ -176,11 +175,11 @@ mod tests {
             assert!(dials.values().all(|within_ten_seconds| *within_ten_seconds < 400), "{dials:?}");
         }
         let [first, again] = [true, false].map(|is_first| pause(4, is_first, &mut rng));
-        assert!(first <= LOOK && again >= Duration::from_secs(15), "{first:?} {again:?}");
+        assert!(first <= CHECK_INTERVAL && again >= Duration::from_secs(15), "{first:?} {again:?}");
     }
 
     #[test]
-    fn nobody_new_is_where_a_member_says_it_is_that_is_alive() {
+    fn addresses_of_live_members_are_not_dialled() {
         let [here, there, elsewhere] = [1, 2, 3].map(|last| SocketAddr::from(([192, 0, 2, last], 7400)));
         let (alive, lost) = (NodeId([1; 16]), NodeId([2; 16]));
         let mut state = State::new(Actor { node: NodeId([9; 16]), generation: Generation(1) });
@@ -192,7 +191,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_seed_whose_name_leads_elsewhere_now_is_met_there_and_one_that_is_alive_is_not_dialled() {
+    async fn moved_seed_is_found_by_name_and_live_seed_is_not_dialled() {
         let [mine, theirs, beside] = [(); 3].map(|()| NodeKeys::generate().expect("keys"));
         let own = Credentials::create_cluster(&mine).expect("a cluster");
         let [other, third] = [&theirs, &beside].map(|keys| {
@@ -201,17 +200,17 @@ mod tests {
         });
         let ((net, mut events), (seed, _events)) = (start(&mine, &own).await, start(&theirs, &other).await);
         let (living, _its_events) = start(&beside, &third).await;
-        net.peer(&admitted(&theirs, &other));
-        net.peer(&admitted(&beside, &third));
-        seed.peer(&admitted(&mine, &own));
-        living.peer(&admitted(&mine, &own));
+        net.update_peer(&admitted(&theirs, &other));
+        net.update_peer(&admitted(&beside, &third));
+        seed.update_peer(&admitted(&mine, &own));
+        living.update_peer(&admitted(&mine, &own));
 
-        let (door, mut calls) = Door::new();
+        let (handle, mut calls) = LoopHandle::new();
         let somebody_is_lost = async {
             while let Some(call) = calls.next().await {
-                if let Call::Searchers(mut leads, back) = call {
+                if let Call::SeedSearch(mut leads, back) = call {
                     leads.retain(|at| *at != living.local_addr());
-                    back.send(Some(Searchers { alive: 2, leads })).expect("whoever asked waits");
+                    back.send(Some(SeedSearch { alive: 2, leads })).expect("the caller is waiting");
                 }
             }
         };
@@ -225,20 +224,20 @@ mod tests {
         };
         let met = async {
             while let Some(event) = events.recv().await {
-                if let NetEvent::Met { peer } = event {
+                if let NetEvent::Located { peer } = event {
                     return Some(peer);
                 }
             }
             None
         };
-        let tending = tend(vec!["seeds.example:7400".into()], mine.id(), door, net.clone(), resolve);
+        let searching = search(vec!["seeds.example:7400".into()], mine.id(), handle, net.clone(), resolve);
         let met = async {
             tokio::select! {
                 peer = met => peer,
-                () = tending => None,
+                () = searching => None,
                 () = somebody_is_lost => None,
             }
         };
-        assert_eq!(timeout(PATIENCE, met).await, Ok(Some(theirs.id())));
+        assert_eq!(timeout(TIMEOUT, met).await, Ok(Some(theirs.id())));
     }
 }

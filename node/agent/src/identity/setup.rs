@@ -1,8 +1,8 @@
-//! How a data directory comes to belong to a cluster: made anew by `dunlin init`, or by joining with a token.
+//! Makes a data directory a member of a cluster, by `dunlin init` or by joining with a token.
 //!
-//! Both end with the credentials file, written last: a crash before it leaves a directory that belongs to nothing and can
-//! be used again. Joining never creates a cluster, and an empty directory without `--join` is refused: two nodes that
-//! each make "the" cluster by accident is the mistake that cannot be healed.
+//! Both write the credentials file last. After a crash before that, the directory belongs to no cluster and can be used
+//! again. Joining never creates a cluster, and an empty directory without `--join` is refused. Two clusters that were
+//! created by accident could never be merged.
 
 use std::fs;
 use std::io;
@@ -10,10 +10,10 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use dunlin_gossip::engine::owed_copy;
+use dunlin_gossip::engine::copy_marker;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::{Actor, ClusterId, NodeId};
-use dunlin_gossip::model::{Asker, NodeName, RosterEntry, Token};
+use dunlin_gossip::model::{NodeName, Requester, RosterEntry, Token};
 use dunlin_gossip::wire::{Context, Record, RecordId, Stamp, codec};
 use dunlin_net::{Credentials, JoinError, JoinToken, KeyError, NodeKeys, TokenError};
 use tokio::time::{Instant, timeout};
@@ -25,32 +25,32 @@ use crate::identity::lock::{DataLock, LockError};
 use crate::network::forget_key;
 use crate::settings::Settings;
 
-/// How long to knock at seeds that do not answer; a host's services start in any order.
-const KNOCK: Duration = Duration::from_secs(30);
-/// How long the seeds' names may take to be resolved where a node can do without: it was at some address before.
+/// How long to retry seeds that do not answer. Services may start in any order.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
+/// Timeout for resolving the seeds' names, if the node has a previous address to fall back on.
 const RESOLVE: Duration = Duration::from_secs(1);
-/// Between two knocks.
-const KNOCK_PAUSE: Duration = Duration::from_millis(500);
+/// Pause between two join attempts.
+const JOIN_PAUSE: Duration = Duration::from_millis(500);
 
-/// Why a data directory does not (come to) belong to a cluster. Nothing was changed that a second try would mind.
+/// Why a data directory is not a member of a cluster and cannot become one. Retrying is safe.
 #[derive(Debug, thiserror::Error)]
 pub enum SetupError {
-    /// It cannot be had.
+    /// The data directory cannot be locked.
     #[error(transparent)]
     Lock(#[from] LockError),
-    /// Keys or certificates.
+    /// Keys or certificates cannot be read or written.
     #[error(transparent)]
     Keys(#[from] KeyError),
-    /// The state file.
+    /// The state file cannot be used.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// The token.
+    /// The join token is invalid.
     #[error(transparent)]
     Token(#[from] TokenError),
-    /// The way in.
+    /// The join failed.
     #[error(transparent)]
     Join(#[from] JoinError),
-    /// `init` on a member.
+    /// `init` was run on a directory that is already a member.
     #[error("{} already holds a node of cluster {cluster}; start it with `dunlin agent`, or make the new cluster elsewhere with --data-dir", .data.display())]
     AlreadyMember {
         /// The data directory.
@@ -58,66 +58,66 @@ pub enum SetupError {
         /// Its cluster.
         cluster: ClusterId,
     },
-    /// An empty directory, and no way in.
+    /// The directory is empty and no seed was given.
     #[error("{} belongs to no cluster yet; make a new one with `dunlin init`, or join one with `dunlin agent --join HOST:PORT --token-file F`", .data.display())]
     NoCluster {
         /// The data directory.
         data: PathBuf,
     },
-    /// A seed but no token.
-    #[error("joining needs a token{}: make one with `dunlin token create` on any member, and give it by --token-file F or in DUNLIN_TOKEN", gone(.file.as_deref()))]
+    /// A seed was given, but no token.
+    #[error("joining needs a token{}: make one with `dunlin token create` on any member, and give it by --token-file F or in DUNLIN_TOKEN", missing_note(.file.as_deref()))]
     NoToken {
-        /// Where the configuration says that it is.
+        /// The configured token file.
         file: Option<PathBuf>,
     },
-    /// A member that no longer knows anybody.
-    #[error("{} is not there or empty, and with it all that this node knew of cluster {cluster}; join again with --join HOST:PORT and a token (`dunlin token create` on any other member), or restore the file: the only node of a cluster needs its backup", .state.display())]
+    /// The node is a member, but its state file is missing or empty.
+    #[error("{} is missing or empty, so this node has lost its state of cluster {cluster}; join again with --join HOST:PORT and a token (`dunlin token create` on any other member), or restore the file: the only node of a cluster needs its backup", .state.display())]
     StateMissing {
         /// The state file.
         state: PathBuf,
         /// The cluster.
         cluster: ClusterId,
     },
-    /// The token leads elsewhere.
+    /// The token is for another cluster.
     #[error("{} holds a node of cluster {mine}, and the join token is for cluster {theirs}; leave the token out to start this node, or join with an empty --data-dir", .data.display())]
     OtherCluster {
         /// The data directory.
         data: PathBuf,
-        /// Whose it is.
+        /// The cluster of the data directory.
         mine: ClusterId,
-        /// Whose the token is.
+        /// The cluster of the token.
         theirs: ClusterId,
     },
-    /// Half a node.
+    /// The credentials exist, but the node's keys do not.
     #[error("{} has the cluster's credentials but not the node's keys; restore the folder `keys` from a backup, or join again with an empty --data-dir", .data.display())]
     KeysMissing {
         /// The data directory.
         data: PathBuf,
     },
-    /// A leftover cannot be removed.
+    /// A leftover file cannot be removed.
     #[error("cannot remove {}, left by an interrupted start: {source}; remove it by hand", .path.display())]
     Leftover {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The system's error.
         source: io::Error,
     },
 }
 
-fn gone(token_file: Option<&Path>) -> String {
-    token_file.map_or_else(String::new, |file| format!(", and {} is not there", file.display()))
+fn missing_note(token_file: Option<&Path>) -> String {
+    token_file.map_or_else(String::new, |file| format!(", and {} does not exist", file.display()))
 }
 
-/// Who this node is.
+/// This node's identity.
 #[derive(Clone, Debug)]
 pub struct Membership {
     /// Its keys.
     pub keys: NodeKeys,
-    /// Its cluster.
+    /// Its cluster's credentials.
     pub credentials: Credentials,
 }
 
-/// What `dunlin init` shows.
+/// The result of `dunlin init`.
 #[derive(Debug)]
 pub struct Created {
     /// The new cluster.
@@ -128,10 +128,10 @@ pub struct Created {
     pub token: JoinToken,
 }
 
-/// Makes a new cluster with this node as its first member and a first token.
+/// Creates a cluster with this node as its first member, and a first join token.
 ///
 /// # Errors
-/// [`SetupError`]; above all if the directory is a member already.
+/// [`SetupError`], most often because the directory is already a member.
 pub fn create(
     data: &Path,
     name: NodeName,
@@ -175,7 +175,7 @@ pub fn create(
             Record::write(RecordId::roster(entry.node), Stamp::Fact { author }, first, Some(&codec::encode(&entry))),
             Record::write(
                 RecordId::token(token.id),
-                Context { author, asker: Asker::new("init"), seen, below: 0 }.into(),
+                Context { author, asker: Requester::new("init"), seen, below: 0 }.into(),
                 second,
                 Some(&codec::encode(&kept)),
             ),
@@ -185,12 +185,12 @@ pub fn create(
     Ok(Created { cluster: credentials.cluster, node: keys.id(), token })
 }
 
-/// The membership that the data directory holds, or a new one by joining, under the same keys if there are any. The caller
-/// holds the directory's lock.
+/// Loads the membership from the data directory, or joins the cluster, reusing existing keys. The caller holds the
+/// directory's lock.
 ///
 /// # Errors
 /// [`SetupError`] with the remedy.
-pub async fn member(settings: &Settings) -> Result<Membership, SetupError> {
+pub async fn load_or_join(settings: &Settings) -> Result<Membership, SetupError> {
     let data = &settings.data_dir;
     let token = settings.token.as_deref().map(JoinToken::parse).transpose()?;
     if let Some(credentials) = Credentials::load(data)? {
@@ -203,7 +203,7 @@ pub async fn member(settings: &Settings) -> Result<Membership, SetupError> {
         if !disk::is_empty(data, cluster)? {
             return Ok(Membership { keys, credentials });
         }
-        // Alone with its keys it would take itself for the whole cluster, and stop what the others want to run here.
+        // With keys and no state, the node would assume that it is the whole cluster and stop its workloads.
         if settings.join.is_empty() || token.is_none() {
             return Err(SetupError::StateMissing { state: disk::file(data), cluster });
         }
@@ -213,55 +213,59 @@ pub async fn member(settings: &Settings) -> Result<Membership, SetupError> {
     let token = token.ok_or_else(|| SetupError::NoToken { file: settings.token_file.clone() })?;
     clear_leftovers(data)?;
     let keys = keys(data)?;
-    let joined = knock(settings, &token, &keys).await?;
+    let joined = join_with_retry(settings, &token, &keys).await?;
     let mut records = Vec::new();
     for bytes in &joined.roster_records {
         match Record::read(bytes) {
             Ok(record) => records.push(record),
-            Err(why) => tracing::warn!(%why, "a record of the roster cannot be read and was left out"),
+            Err(why) => tracing::warn!(%why, "skipped an unreadable roster record"),
         }
     }
-    records.push(owed_copy(keys.id()));
+    records.push(copy_marker(keys.id()));
     disk::seed(data, joined.credentials.cluster, &records)?;
     joined.credentials.save(data)?;
     tracing::info!(cluster = %joined.credentials.cluster, node = %keys.id(), "joined");
     Ok(Membership { keys, credentials: joined.credentials })
 }
 
-async fn knock(settings: &Settings, token: &JoinToken, keys: &NodeKeys) -> Result<dunlin_net::Joined, SetupError> {
-    let until = Instant::now() + KNOCK;
-    let mut told = false;
+async fn join_with_retry(
+    settings: &Settings,
+    token: &JoinToken,
+    keys: &NodeKeys,
+) -> Result<dunlin_net::Joined, SetupError> {
+    let until = Instant::now() + JOIN_TIMEOUT;
+    let mut has_warned = false;
     loop {
         let address = reached_at(settings, settings.bind, resolve(&settings.join)).await;
         let name = settings.name.clone().unwrap_or_else(host::name);
         match dunlin_net::join(&settings.join, token, keys, name.as_str(), &[address]).await {
             Ok(joined) => return Ok(joined),
             Err(error @ JoinError::Unreachable(_)) if Instant::now() < until => {
-                if !told {
-                    tracing::warn!(%error, "trying again for {} s", KNOCK.as_secs());
-                    told = true;
+                if !has_warned {
+                    tracing::warn!(%error, "trying again for {} s", JOIN_TIMEOUT.as_secs());
+                    has_warned = true;
                 }
-                tokio::time::sleep(KNOCK_PAUSE).await;
+                tokio::time::sleep(JOIN_PAUSE).await;
             }
             Err(error) => return Err(error.into()),
         }
     }
 }
 
-/// Where other nodes reach this one, which listens there; a seed is looked for only if that can matter, and then for as long as
-/// its name takes: without it the address may be one that nobody reaches.
+/// Returns the address at which other nodes reach this one. Resolves a seed only if the settings do not fix the
+/// address. That has no timeout, because without the seed the chosen address may be unreachable.
 pub(crate) async fn reached_at(
     settings: &Settings,
     bound: SocketAddr,
     seed: impl Future<Output = Option<SocketAddr>>,
 ) -> SocketAddr {
-    let is_said = settings.advertise.is_some() || !bound.ip().is_unspecified();
-    let seed = if is_said { None } else { seed.await };
+    let is_fixed = settings.advertise.is_some() || !bound.ip().is_unspecified();
+    let seed = if is_fixed { None } else { seed.await };
     settings.reachable_at(bound, seed)
 }
 
-/// The same of a node that was at an address `before`, or was told so at `init`: where the seeds' names tell nothing soon,
-/// it is there if its host still is.
+/// Like [`reached_at`], for a node that has a previous address (`before`) from an earlier boot or from `init`. If the
+/// seeds do not resolve quickly, the node keeps that address as long as its host has it.
 pub(crate) async fn still_reached_at(
     settings: &Settings,
     bound: SocketAddr,
@@ -270,16 +274,16 @@ pub(crate) async fn still_reached_at(
 ) -> SocketAddr {
     let seed = async {
         let found = timeout(RESOLVE, seed).await.ok().flatten();
-        // Who was tried out on this host alone is to be reached by others now.
+        // A node without seeds that was tried out on loopback must become reachable for others.
         let may_stay = |ip: &IpAddr| !settings.join.is_empty() || !ip.is_loopback();
         let before = before.filter(|ip| may_stay(ip) && host::addresses().contains(ip));
-        // The way to an address of this host begins at that address.
+        // The route to an address of this host has that address as its source.
         found.or_else(|| before.map(|ip| SocketAddr::new(ip, bound.port())))
     };
     reached_at(settings, bound, seed).await
 }
 
-/// The first address of the first seed that has one.
+/// The first address of the first seed that resolves.
 pub(crate) async fn resolve(seeds: &[String]) -> Option<SocketAddr> {
     for seed in seeds {
         if let Ok(mut found) = tokio::net::lookup_host(seed).await
@@ -301,7 +305,7 @@ fn keys(data: &Path) -> Result<NodeKeys, SetupError> {
     Ok(keys)
 }
 
-/// Without credentials, or with nothing in it, a state file is what an interrupted init or join left behind.
+/// Deletes the state file of an interrupted init or join: one that is empty or has no credentials beside it.
 fn clear_leftovers(data: &Path) -> Result<(), SetupError> {
     let path = disk::file(data);
     match fs::remove_file(&path) {
@@ -344,47 +348,47 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_empty_directory_needs_a_way_in() {
+    async fn empty_directory_needs_a_seed_and_a_valid_token() {
         let dir = tempfile::tempdir().unwrap();
-        let error = member(&settings(dir.path(), &[], None)).await.unwrap_err().to_string();
+        let error = load_or_join(&settings(dir.path(), &[], None)).await.unwrap_err().to_string();
         assert!(error.contains("dunlin init") && error.contains("--join"), "{error}");
-        let error = member(&settings(dir.path(), &["127.0.0.1:1"], None)).await.unwrap_err().to_string();
+        let error = load_or_join(&settings(dir.path(), &["127.0.0.1:1"], None)).await.unwrap_err().to_string();
         assert!(error.contains("needs a token: make one with `dunlin token create`"), "{error}");
         let gone = Some("/none/token".into());
         let gone = Settings { token_file: gone, ..settings(dir.path(), &["127.0.0.1:1"], None) };
-        let error = member(&gone).await.unwrap_err().to_string();
-        assert!(error.contains("needs a token, and /none/token is not there: "), "{error}");
+        let error = load_or_join(&gone).await.unwrap_err().to_string();
+        assert!(error.contains("needs a token, and /none/token does not exist: "), "{error}");
         let bad = Some("dunlin1.nonsense".to_owned());
-        assert!(matches!(member(&settings(dir.path(), &["127.0.0.1:1"], bad)).await, Err(SetupError::Token(_))));
+        assert!(matches!(load_or_join(&settings(dir.path(), &["127.0.0.1:1"], bad)).await, Err(SetupError::Token(_))));
         assert!(!dir.path().join("keys").exists(), "a refused start leaves nothing behind");
     }
 
     #[tokio::test]
-    async fn a_member_that_has_lost_its_state_does_not_go_on_alone() {
+    async fn member_without_state_refuses_to_start() {
         let dir = tempfile::tempdir().unwrap();
         init(dir.path()).unwrap();
         let (settings, state) = (settings(dir.path(), &["127.0.0.1:1"], None), disk::file(dir.path()));
-        assert!(member(&settings).await.is_ok());
-        let is_refused = async || matches!(member(&settings).await, Err(SetupError::StateMissing { .. }));
+        assert!(load_or_join(&settings).await.is_ok());
+        let is_refused = async || matches!(load_or_join(&settings).await, Err(SetupError::StateMissing { .. }));
         fs::write(&state, "").unwrap();
-        assert!(is_refused().await, "nothing is in it");
-        assert!(is_refused().await, "tables are, and no record");
+        assert!(is_refused().await, "the file is empty");
+        assert!(is_refused().await, "the file has tables but no records");
         fs::remove_file(&state).unwrap();
         assert!(is_refused().await && !state.exists());
     }
 
     #[tokio::test]
-    async fn no_seed_is_looked_for_where_the_address_is_said() {
-        let asked_in_vain = || async { unreachable!("its answer says nothing new") };
+    async fn seeds_are_not_resolved_if_the_address_is_configured() {
+        let resolve_seed = || async { unreachable!("the seed must not be resolved") };
         let mut settings = settings(Path::new("none"), &["seed.example:7400"], None);
         let bound = "192.0.2.1:7400".parse().unwrap();
-        assert_eq!(reached_at(&settings, bound, asked_in_vain()).await, bound);
+        assert_eq!(reached_at(&settings, bound, resolve_seed()).await, bound);
         settings.advertise = Some(bound);
-        assert_eq!(reached_at(&settings, "0.0.0.0:7400".parse().unwrap(), asked_in_vain()).await, bound);
+        assert_eq!(reached_at(&settings, "0.0.0.0:7400".parse().unwrap(), resolve_seed()).await, bound);
     }
 
     #[tokio::test]
-    async fn a_node_whose_seeds_have_no_address_now_stays_where_it_was() {
+    async fn node_keeps_its_address_if_seeds_do_not_resolve() {
         let (bound, before): (SocketAddr, IpAddr) = ("0.0.0.0:7400".parse().unwrap(), [127, 0, 0, 1].into());
         let default = SocketAddr::new(host::own_address(None), 7400);
         let at = async |join: &[&str], before| {
@@ -392,10 +396,10 @@ mod tests {
             still_reached_at(&settings, bound, async { None }, before).await
         };
         assert_eq!(at(&["seed.example:7400"], Some(before)).await, SocketAddr::new(before, 7400));
-        // For documentation (RFC 5737), so no interface has it.
+        // This address is reserved for documentation (RFC 5737), so no interface has it.
         assert_eq!(at(&["seed.example:7400"], Some([192, 0, 2, 1].into())).await, default);
         assert_eq!(at(&["seed.example:7400"], None).await, default);
-        assert_eq!(at(&[], Some(before)).await, default, "it was alone there");
+        assert_eq!(at(&[], Some(before)).await, default, "a node without seeds leaves loopback");
         for before in host::addresses().into_iter().filter(|ip| ip.is_ipv4() && !ip.is_loopback()) {
             assert_eq!(at(&[], Some(before)).await, SocketAddr::new(before, 7400), "as `init --advertise` said");
         }
@@ -407,8 +411,8 @@ mod tests {
         init(mine.path()).unwrap();
         let other = init(theirs.path()).unwrap();
         let text = other.token.to_text().to_string();
-        let error = member(&settings(mine.path(), &["127.0.0.1:1"], Some(text))).await.unwrap_err();
+        let error = load_or_join(&settings(mine.path(), &["127.0.0.1:1"], Some(text))).await.unwrap_err();
         assert!(matches!(error, SetupError::OtherCluster { .. }), "{error}");
-        assert!(member(&settings(mine.path(), &[], None)).await.is_ok());
+        assert!(load_or_join(&settings(mine.path(), &[], None)).await.is_ok());
     }
 }

@@ -24,7 +24,7 @@ const SWEEP_EVERY: Duration = Duration::from_secs(3_600);
 
 /// The last attempt to have an image copied.
 struct Copied {
-    /// The peers up to the one that took it, or all of them. If the order begins otherwise now, it is tried again.
+    /// The peers tried, up to the one that took the copy. If the current order starts differently, the copy is retried.
     asked: Vec<NodeId>,
     has_copy: bool,
     next: Instant,
@@ -109,7 +109,7 @@ impl ImageStore {
     }
 }
 
-/// Tends the store for as long as the agent runs.
+/// Maintains the store until the agent stops.
 pub(super) async fn maintain(store: Arc<ImageStore>) {
     let (mut copied, mut next_sweep) = (BTreeMap::new(), Instant::now() + SWEEP_EVERY);
     loop {

@@ -1,8 +1,8 @@
 //! Moves blobs between nodes.
 //!
 //! A node sends a large blob to [`MAX_RECEIVERS`] peers at a time, and passes a blob on while it is still arriving.
-//! Peers that are turned away ask the next node. So the nodes that want a blob form a tree, and no node serves them all.
-//! Each node checks the digest itself before it stores the blob.
+//! Peers that are turned away ask the next node. So the nodes that want a blob form a tree, and no node serves them
+//! all. Each node checks the digest itself before it stores the blob.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -121,7 +121,7 @@ struct Fetch<'a> {
     /// The peers in the order in which they are asked. One that fails is removed.
     peers: Vec<NodeId>,
     progress: Arc<Mutex<Progress>>,
-    /// The size of the blobs that are whole.
+    /// The total size of the complete blobs.
     done_bytes: u64,
 }
 
@@ -135,7 +135,7 @@ enum Outcome {
 }
 
 impl ImageStore {
-    /// Lists an image as on its way for as long as the result is held.
+    /// Lists an image as in transfer until the result is dropped.
     pub(crate) fn track(&self, image: &Digest) -> Arc<Mutex<Progress>> {
         self.transfers.images.get_or_insert(image, Mutex::default)
     }

@@ -1,6 +1,7 @@
 //! The requests between the image stores of two nodes.
 //!
-//! A [`Request`] is the header of a request stream ([`relay`]). The answer is one line of JSON. For a blob its bytes follow.
+//! A [`Request`] is the header of a request stream ([`relay`]). The answer is one line of JSON. For a blob, its bytes
+//! follow.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -53,7 +54,7 @@ pub(crate) struct Inventory {
     pub(crate) transfers: BTreeMap<Digest, Progress>,
 }
 
-/// A request stream whose answer's line is read.
+/// A request stream after the first line of its answer has been read.
 pub(super) type Stream = (SendHalf, BufReader<RecvHalf>);
 
 impl ImageStore {
@@ -89,7 +90,7 @@ impl ImageStore {
         Inventory { images: self.disk.entries(), transfers: self.transfers.progress() }
     }
 
-    /// Whether this node has an image name. None if its engine does not say.
+    /// Whether this node has an image of this name. None if its engine does not answer.
     pub(crate) async fn presence(&self, drivers: &Drivers, image: &str) -> Option<Presence> {
         let name = store_name(image).ok()?;
         let in_store = self.disk.entries().iter().any(|entry| entry.name == name);

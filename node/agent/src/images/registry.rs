@@ -1,4 +1,4 @@
-//! The OCI distribution API of the store, on a loopback port: the engine pulls from it, and tools such as `skopeo` push.
+//! The store's OCI distribution API on a loopback port. The engine pulls from it, and tools such as `skopeo` push.
 //!
 //! The port opens at its first use. Every request needs a password that is new at each boot; without it, every user of
 //! the host and every container with the host's network could read and replace images.
@@ -31,9 +31,9 @@ use tokio::time::{sleep, timeout};
 use super::store::{ImageStore, STALL, append_body, lock, parse_digest, read_pieces};
 use crate::api::types::status_of;
 
-/// Connections at a time. The next one waits.
+/// Maximum number of connections. Further clients wait.
 const MAX_CONNECTIONS: usize = 64;
-/// Unfinished uploads. A further one ends the oldest, which its client has most likely abandoned.
+/// Maximum number of unfinished uploads. A new one replaces the oldest, which is most likely abandoned.
 const MAX_UPLOADS: usize = 64;
 const DIGEST_HEADER: &str = "docker-content-digest";
 
@@ -83,7 +83,7 @@ async fn accept(listener: TcpListener, registry: Arc<Registry>) {
             let _place = place;
             let service = service_fn(|request| async { Ok::<_, Infallible>(registry.answer(request).await) });
             let mut server = http1::Builder::new();
-            // Clients keep idle connections, which would take all places.
+            // Clients keep idle connections open, which would use up the connection limit.
             server.timer(TokioTimer::new()).keep_alive(false).max_buf_size(64 * 1024);
             let _client_left = server.serve_connection(TokioIo::new(stream), service).await;
         });

@@ -21,7 +21,7 @@ use tokio::time::timeout;
 
 use super::fetch::Transfers;
 use super::registry::Endpoint;
-use crate::api::call::Door;
+use crate::api::call::LoopHandle;
 use crate::host::clock;
 
 /// The bytes of a blob that one transfer holds in memory.
@@ -29,7 +29,7 @@ pub(super) const PIECE: usize = 256 << 10;
 /// A transfer fails when its sender or its receiver stalls for this long.
 pub(super) const STALL: Duration = Duration::from_secs(60);
 
-/// The image store of this node, and its way to the stores of its peers.
+/// This node's image store, and its connection to the stores of its peers.
 #[derive(Debug)]
 pub(crate) struct ImageStore {
     pub(crate) disk: Store,
@@ -37,17 +37,17 @@ pub(crate) struct ImageStore {
     pub(super) net: Net,
     pub(super) transfers: Transfers,
     pub(super) endpoint: OnceCell<Endpoint>,
-    door: Door,
+    handle: LoopHandle,
 }
 
 impl ImageStore {
-    pub(crate) fn open(data_dir: &Path, me: NodeId, net: Net, door: Door) -> Arc<Self> {
+    pub(crate) fn open(data_dir: &Path, me: NodeId, net: Net, handle: LoopHandle) -> Arc<Self> {
         let disk = Store::open(&data_dir.join("images"));
-        Arc::new(Self { disk, me, net, transfers: Transfers::default(), endpoint: OnceCell::new(), door })
+        Arc::new(Self { disk, me, net, transfers: Transfers::default(), endpoint: OnceCell::new(), handle })
     }
 
     pub(crate) async fn facts(&self) -> Result<StoreFacts, Problem> {
-        self.door.store_facts().await
+        self.handle.store_facts().await
     }
 
     /// Runs a call of the store on a thread that may block.
@@ -88,7 +88,7 @@ pub(crate) fn parse_digest(text: &str) -> Result<Digest, ImageProblem> {
 }
 
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Each entry of these maps is right by itself.
+    // Each entry of these maps is valid on its own, so a poisoned lock is harmless.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

@@ -1,15 +1,15 @@
-//! A keeper's control connections: few, never waited for.
+//! A keeper's control connections. They are limited in number and never block the keeper.
 
 use std::io::{self, Read, Write};
 use std::os::unix::net::{UnixListener, UnixStream};
 
-use super::proto::{Ask, Decoder, Say, Word};
+use super::proto::{Decoder, Message, Reply, Request};
 use super::record::CONTROL;
 
-/// More connections than this at a time are refused; one agent uses one.
+/// The maximum number of open connections. An agent uses one.
 const MAX_CLIENTS: usize = 8;
 
-/// The listener and everybody who is connected.
+/// The listening socket and the connected clients.
 #[derive(Debug)]
 pub(super) struct Control {
     pub(super) listener: UnixListener,
@@ -20,12 +20,12 @@ pub(super) struct Control {
 #[derive(Debug)]
 pub(super) struct Client {
     pub(super) stream: UnixStream,
-    decoder: Decoder<Ask>,
+    decoder: Decoder<Request>,
     alive: bool,
 }
 
 impl Control {
-    /// Listens in the current directory, whose path may be longer than a socket address can hold.
+    /// Listens in the current directory. The path is relative, since the full one may not fit into a socket address.
     pub(super) fn open() -> io::Result<Self> {
         match std::fs::remove_file(CONTROL) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -36,34 +36,34 @@ impl Control {
         Ok(Self { listener, clients: Vec::new() })
     }
 
-    /// Takes a connection over.
-    pub(super) fn add(&mut self, stream: UnixStream, greeting: Option<&Say>) {
+    /// Adds a connection, unless the limit is reached, and sends it the greeting.
+    pub(super) fn add(&mut self, stream: UnixStream, greeting: Option<&Reply>) {
         if self.clients.len() >= MAX_CLIENTS || stream.set_nonblocking(true).is_err() {
             return;
         }
         let mut client = Client { stream, decoder: Decoder::default(), alive: true };
-        if let Some(word) = greeting {
-            client.say(word);
+        if let Some(message) = greeting {
+            client.send(message);
         }
         self.clients.push(client);
     }
 
-    /// Takes new connections.
-    pub(super) fn accept(&mut self, greeting: Option<&Say>) {
+    /// Accepts all pending connections.
+    pub(super) fn accept(&mut self, greeting: Option<&Reply>) {
         while let Ok((stream, _)) = self.listener.accept() {
             self.add(stream, greeting);
         }
     }
 
-    /// Everything that was asked since, with the number of the asking client.
-    pub(super) fn asked(&mut self) -> Vec<(usize, Ask)> {
-        let mut asked = Vec::new();
+    /// Reads all pending requests, each with the index of its client.
+    pub(super) fn read_requests(&mut self) -> Vec<(usize, Request)> {
+        let mut requests = Vec::new();
         for (number, client) in self.clients.iter_mut().enumerate() {
             client.read();
-            // What was said before hanging up counts.
+            // Requests that a client sent before it disconnected still count.
             loop {
                 match client.decoder.next() {
-                    Ok(Some(ask)) => asked.push((number, ask)),
+                    Ok(Some(request)) => requests.push((number, request)),
                     Ok(None) => break,
                     Err(_) => {
                         client.alive = false;
@@ -72,33 +72,33 @@ impl Control {
                 }
             }
         }
-        asked
+        requests
     }
 
-    /// Answers one client.
-    pub(super) fn answer(&mut self, number: usize, word: &Say) {
+    /// Sends a reply to one client.
+    pub(super) fn reply(&mut self, number: usize, message: &Reply) {
         if let Some(client) = self.clients.get_mut(number) {
-            client.say(word);
+            client.send(message);
         }
     }
 
-    /// Tells everybody.
-    pub(super) fn tell(&mut self, word: &Say) {
+    /// Sends a message to all clients.
+    pub(super) fn broadcast(&mut self, message: &Reply) {
         for client in &mut self.clients {
-            client.say(word);
+            client.send(message);
         }
     }
 
-    /// Forgets the connections that ended.
-    pub(super) fn sweep(&mut self) {
+    /// Removes closed connections.
+    pub(super) fn remove_closed(&mut self) {
         self.clients.retain(|client| client.alive);
     }
 }
 
 impl Client {
-    // A client that does not read its few bytes is no client.
-    fn say(&mut self, word: &Say) {
-        self.alive &= self.stream.write_all(&word.to_frame()).is_ok();
+    // Messages are a few bytes, so a client whose socket is full is not reading and is dropped.
+    fn send(&mut self, message: &Reply) {
+        self.alive &= self.stream.write_all(&message.to_frame()).is_ok();
     }
 
     fn read(&mut self) {
@@ -120,16 +120,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_an_agent_said_before_it_hung_up_is_heard() {
+    fn request_sent_before_disconnect_is_delivered() {
         let dir = tempfile::tempdir().unwrap();
         let listener = UnixListener::bind(dir.path().join(CONTROL)).unwrap();
         let mut control = Control { listener, clients: Vec::new() };
         let (mut agent, keeper) = UnixStream::pair().unwrap();
         control.add(keeper, None);
-        agent.write_all(&Ask::Kill.to_frame()).unwrap();
+        agent.write_all(&Request::Kill.to_frame()).unwrap();
         drop(agent);
-        assert_eq!(control.asked(), [(0, Ask::Kill)]);
-        control.sweep();
+        assert_eq!(control.read_requests(), [(0, Request::Kill)]);
+        control.remove_closed();
         assert!(control.clients.is_empty());
     }
 }

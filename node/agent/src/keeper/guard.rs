@@ -1,16 +1,18 @@
-//! The guard of a container that may run only under a lease: at the end of the lease it kills what runs there.
+//! The guard of a leased container: a process that kills the container when the lease expires.
 //!
-//! It is no parent of it, writes no log and no exit record: those are the engine's. What it knows is the container's id, which the
-//! engine gives before anything runs and which is in the name of every control group of the container. So it watches before the
-//! container is started, what the engine starts late does not escape it, and it needs neither agent nor engine to kill.
+//! The guard is not the container's parent, and leaves the log and the exit status to the engine. It knows only the
+//! container's id. The engine assigns the id before anything runs, and it is part of the name of each of the
+//! container's control groups. So the guard can start before the container, catches a container that the engine starts
+//! late, and needs neither agent nor engine to kill.
 //!
-//! Agents speak to it as to a keeper ([`proto`](super::proto)). What it says of a main process is what it sees of the container's.
-//! `Stop` ends the lease at once; `Kill` says besides that the engine is done with the container, so that nothing more can come.
+//! Agents use the keeper protocol ([`proto`](super::proto)) with it. Its status reports a process of the container as
+//! the main process. `Stop` ends the lease at once. `Kill` also means that the engine is done with the container and
+//! will start nothing more.
 //!
-//! Its directory has `guard` ([`GuardSpec`]) in place of a keeper's records, and goes with it.
+//! Its directory has a `guard` file ([`GuardSpec`]) instead of a keeper's records, and is removed when it exits.
 //!
-//! Never: trust the number of a process from before, end on a signal that can be caught, or end while the engine may still start
-//! what it guards.
+//! A guard never trusts a process id that it saw earlier, never exits on a signal that can be caught, and never exits
+//! while the engine may still start the container.
 
 use std::fs;
 use std::io;
@@ -25,30 +27,30 @@ use nix::unistd::{Pid, setsid};
 use serde::{Deserialize, Serialize};
 
 use super::control::Control;
-use super::lease::{self, Executioner};
-use super::proto::{Ask, Say, Status};
-use super::reap::{inside, kill_container};
+use super::lease::{self, LeaseWatchdog};
+use super::memory::release_memory;
+use super::proto::{Reply, Request, Status};
+use super::reap::{container_processes, kill_container};
 use super::record::{self, Identity};
-use super::run::{block_signals, close_strangers, take_first_client};
-use super::slim::slim;
+use super::run::{block_signals, close_inherited_fds, take_first_client};
 
-/// Name of the file that says what to guard.
+/// Name of the file that holds the [`GuardSpec`].
 pub(crate) const GUARD: &str = "guard";
-/// The format that this release knows.
+/// The newest format version that this release supports.
 const VERSION: u32 = 1;
-/// How often it looks, once its lease is over, whether the engine has started something after all.
-const LOOK: Duration = Duration::from_millis(50);
-/// It looks for so long: twice what an agent waits for its engine's answer.
-const LATE: Duration = Duration::from_secs(60);
+/// After the lease has expired, how often the guard checks whether the engine has started the container late.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How long the guard checks for a late start: twice the agent's timeout for engine calls.
+const LATE_START_WINDOW: Duration = Duration::from_secs(60);
 
-/// What a guard needs to know.
+/// The container to guard, and its lease.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct GuardSpec {
-    /// Format, 1.
+    /// Format version, 1.
     pub(crate) version: u32,
     /// The container's id.
     pub(crate) container: String,
-    /// When it is killed unless its guard is told otherwise, in nanoseconds of `CLOCK_BOOTTIME`.
+    /// When the container is killed unless the lease is extended, in nanoseconds of `CLOCK_BOOTTIME`.
     pub(crate) lease: u64,
 }
 
@@ -61,49 +63,49 @@ impl GuardSpec {
 struct Guard {
     container: String,
     control: Control,
-    executioner: Executioner,
-    /// A process of the container, once somebody asked.
+    watchdog: LeaseWatchdog,
+    /// A process of the container, looked up whenever a client connects.
     main: Option<Identity>,
-    /// The engine will start nothing more: something of it was seen, or an agent says so.
-    is_spent: bool,
-    /// An agent says that it shall not run any more.
-    is_told: bool,
+    /// True if the engine will start nothing more: the guard has seen a process, or an agent sent `Kill`.
+    is_engine_done: bool,
+    /// True once an agent has requested a stop.
+    is_stopping: bool,
 }
 
-/// Guards what the file in this directory names, until nothing of it runs or can.
+/// Guards the container of the spec in this directory, until it has exited and can no longer start.
 pub(super) fn run(dir: &Path) -> io::Result<()> {
-    close_strangers();
+    close_inherited_fds();
     std::env::set_current_dir(dir)?;
     let spec: GuardSpec = record::read(Path::new("."), GUARD)?
         .ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "there is no guard file"))?;
-    // Fails only for a group leader, who has its own group already.
+    // Fails only for a process group leader, which already has its own group.
     let _leader = setsid();
-    // Blocked, and never read.
+    // The signals are blocked and never read.
     let _signals = block_signals()?;
     let mut control = Control::open()?;
     let first = take_first_client()?;
-    if let Err(why) = is_in_time(&spec) {
-        first.into_iter().for_each(|first| control.add(first, Some(&Say::Failed(why.clone()))));
+    if let Err(why) = check_spec(&spec) {
+        first.into_iter().for_each(|first| control.add(first, Some(&Reply::Failed(why.clone()))));
         return fs::remove_dir_all(dir);
     }
     let container = spec.container.clone();
-    let executioner = Executioner::begin_with(spec.lease, move || {
+    let watchdog = LeaseWatchdog::start_with(spec.lease, move || {
         if !kill_container(&container) {
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_INTERVAL);
         }
     })?;
     let container = spec.container;
-    let mut guard = Guard { container, control, executioner, main: None, is_spent: false, is_told: false };
+    let mut guard = Guard { container, control, watchdog, main: None, is_engine_done: false, is_stopping: false };
     let status = guard.status();
     first.into_iter().for_each(|first| guard.control.add(first, Some(&status)));
-    slim();
+    release_memory();
     while !guard.is_done() {
-        guard.attend()?;
+        guard.serve_clients()?;
     }
     fs::remove_dir_all(dir)
 }
 
-fn is_in_time(spec: &GuardSpec) -> Result<(), String> {
+fn check_spec(spec: &GuardSpec) -> Result<(), String> {
     if spec.version > VERSION {
         return Err(format!("what to guard is said in format {}, and this release knows {VERSION}", spec.version));
     }
@@ -111,67 +113,67 @@ fn is_in_time(spec: &GuardSpec) -> Result<(), String> {
 }
 
 impl Guard {
-    fn status(&self) -> Say {
+    fn status(&self) -> Reply {
         let (pid, start) = self.main.as_ref().map_or((0, 0), |main| (main.pid, main.start));
-        Say::Status(Status { stopping: self.is_told, pid, start, lease: Some(self.executioner.until()) })
+        Reply::Status(Status { stopping: self.is_stopping, pid, start, lease: Some(self.watchdog.until()) })
     }
 
-    /// Looks for the container's processes. If this user may not signal each of them, it sees none: it could not end it.
-    fn look(&mut self) {
-        let may_end =
+    /// Looks up a process of the container. Finds none unless this user may signal, and so kill, all of them.
+    fn find_main_process(&mut self) {
+        let may_kill =
             |pid: &u32| i32::try_from(*pid).is_ok_and(|pid| kill(Pid::from_raw(pid), None) != Err(Errno::EPERM));
-        let found: Vec<u32> = inside(&self.container).collect();
+        let found: Vec<u32> = container_processes(&self.container).collect();
         let main = found.iter().find_map(|pid| Identity::of(*pid).ok());
-        self.main = main.filter(|_| found.iter().all(may_end));
-        self.is_spent |= self.main.is_some();
+        self.main = main.filter(|_| found.iter().all(may_kill));
+        self.is_engine_done |= self.main.is_some();
     }
 
-    /// True once it has nothing to end any more.
+    /// Kills the container after a stop or lease expiry. True once nothing is left to kill and nothing can start.
     fn is_done(&mut self) -> bool {
-        if !self.is_told && !self.executioner.is_over() {
+        if !self.is_stopping && !self.watchdog.is_expired() {
             return false;
         }
         if kill_container(&self.container) {
-            self.is_spent = true;
+            self.is_engine_done = true;
             return false;
         }
-        let late = u64::try_from(LATE.as_nanos()).unwrap_or(u64::MAX);
-        self.is_spent || self.executioner.until().saturating_add(late) <= lease::now()
+        let late = u64::try_from(LATE_START_WINDOW.as_nanos()).unwrap_or(u64::MAX);
+        self.is_engine_done || self.watchdog.until().saturating_add(late) <= lease::now()
     }
 
-    /// Waits for words and heeds them; who connects hears how the container stands at that moment.
-    fn attend(&mut self) -> io::Result<()> {
+    /// Waits for requests and handles them. A new client gets the container's current status.
+    fn serve_clients(&mut self) -> io::Result<()> {
         if self.wait()? {
-            self.look();
+            self.find_main_process();
             let status = self.status();
             self.control.accept(Some(&status));
         }
-        for (client, ask) in self.control.asked() {
-            self.heed(ask);
+        for (client, request) in self.control.read_requests() {
+            self.handle_request(request);
             let status = self.status();
-            self.control.answer(client, &status);
+            self.control.reply(client, &status);
         }
-        self.control.sweep();
+        self.control.remove_closed();
         Ok(())
     }
 
-    fn heed(&mut self, ask: Ask) {
-        match ask {
-            Ask::Status => {}
-            Ask::Stop { .. } => self.is_told = true,
-            Ask::Kill => (self.is_told, self.is_spent) = (true, true),
-            Ask::Extend { until } => self.executioner.extend(until),
+    fn handle_request(&mut self, request: Request) {
+        match request {
+            Request::Status => {}
+            Request::Stop { .. } => self.is_stopping = true,
+            Request::Kill => (self.is_stopping, self.is_engine_done) = (true, true),
+            Request::Extend { until } => self.watchdog.extend(until),
         }
     }
 
-    /// Sleeps until somebody speaks or the lease is over; true if somebody connects.
+    /// Waits for a client or for the lease to expire. Returns true if a new client is connecting.
     fn wait(&self) -> io::Result<bool> {
         let mut fds = vec![PollFd::new(self.control.listener.as_fd(), PollFlags::POLLIN)];
         fds.extend(self.control.clients.iter().map(|client| PollFd::new(client.stream.as_fd(), PollFlags::POLLIN)));
-        // The host may sleep meanwhile, which this wait does not count: the executioner does.
-        let left = Duration::from_nanos(self.executioner.until().saturating_sub(lease::now()));
-        let patience = if self.is_told { LOOK } else { left.max(LOOK) };
-        match poll(&mut fds, PollTimeout::try_from(patience).unwrap_or(PollTimeout::MAX)) {
+        // This timeout does not count time in which the host is suspended. The watchdog does.
+        let left = Duration::from_nanos(self.watchdog.until().saturating_sub(lease::now()));
+        let time_limit = if self.is_stopping { POLL_INTERVAL } else { left.max(POLL_INTERVAL) };
+        match poll(&mut fds, PollTimeout::try_from(time_limit).unwrap_or(PollTimeout::MAX)) {
             Ok(_) | Err(Errno::EINTR) => Ok(fds.first().and_then(PollFd::any).unwrap_or(true)),
             Err(error) => Err(error.into()),
         }
@@ -185,7 +187,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn golden_bytes_of_what_to_guard() {
+    fn guard_spec_matches_golden_bytes() {
         let spec = GuardSpec::new("0f".to_owned(), 7);
         let golden = r#"{"version":1,"container":"0f","lease":7}"#;
         assert_eq!(serde_json::to_string(&spec).unwrap(), golden);
@@ -194,25 +196,25 @@ mod tests {
     }
 
     #[test]
-    fn a_guard_stays_while_the_engine_may_start_what_it_shall_not() {
+    fn stopped_guard_stays_while_engine_may_start_container() {
         let dir = tempfile::tempdir().unwrap();
         let control = Control { listener: UnixListener::bind(dir.path().join("ctl")).unwrap(), clients: Vec::new() };
-        let executioner = Executioner::begin_with(lease::now() + 3_600_000_000_000, || {}).unwrap();
+        let watchdog = LeaseWatchdog::start_with(lease::now() + 3_600_000_000_000, || {}).unwrap();
         let container = "0f".repeat(32);
-        let mut guard = Guard { container, control, executioner, main: None, is_spent: false, is_told: false };
+        let mut guard = Guard { container, control, watchdog, main: None, is_engine_done: false, is_stopping: false };
         assert!(!guard.is_done());
-        guard.heed(Ask::Stop { signal: 9, grace_ms: 0 });
-        assert!(guard.is_told && !guard.is_done(), "it may come late");
-        guard.heed(Ask::Kill);
+        guard.handle_request(Request::Stop { signal: 9, grace_ms: 0 });
+        assert!(guard.is_stopping && !guard.is_done(), "the container may start late");
+        guard.handle_request(Request::Kill);
         assert!(guard.is_done());
     }
 
     #[test]
-    fn what_is_too_late_or_too_new_is_not_guarded() {
+    fn expired_lease_or_newer_format_is_rejected() {
         let (container, later) = ("0f".repeat(32), lease::now() + 3_600_000_000_000);
         let spec = GuardSpec::new(container, later);
-        assert_eq!(is_in_time(&spec), Ok(()));
-        assert!(is_in_time(&GuardSpec { lease: 1, ..spec.clone() }).unwrap_err().contains("lease was over"));
-        assert!(is_in_time(&GuardSpec { version: 2, ..spec }).unwrap_err().contains("format 2"));
+        assert_eq!(check_spec(&spec), Ok(()));
+        assert!(check_spec(&GuardSpec { lease: 1, ..spec.clone() }).unwrap_err().contains("lease was over"));
+        assert!(check_spec(&GuardSpec { version: 2, ..spec }).unwrap_err().contains("format 2"));
     }
 }

@@ -12,33 +12,33 @@ use nix::unistd::setsid;
 
 use super::RunAs;
 use super::record::KeepSpec;
-use crate::driver::cgroup::Entrance;
+use crate::driver::cgroup::CgroupJoiner;
 use crate::host::open_files;
 
-/// Starts the workload in a session of its own; its output and errors share one pipe, so that their order stays.
+/// Starts the workload in its own session. Standard output and error share one pipe, which preserves their order.
 pub(super) fn launch(spec: &mut KeepSpec) -> Result<(u32, PipeReader), String> {
     let (program, arguments) = spec.argv.split_first().ok_or("there is no command to run: give at least a program")?;
     let broken = |error: io::Error| format!("the workload could not be prepared: {error}");
     let (output, input) = io::pipe().map_err(broken)?;
     if let Some(user) = &spec.user {
-        // Else it could write to its output, but not open it as /dev/stdout.
+        // Otherwise the workload could write to its output, but not open it as /dev/stdout.
         fchown(&input, Some(user.uid), Some(user.gid)).map_err(broken)?;
     }
     let mut command = Command::new(program);
     command.args(arguments).env_clear().envs(&spec.environment).current_dir(&spec.working_dir);
     command.stdin(Stdio::null()).stdout(input.try_clone().map_err(broken)?).stderr(input);
-    let entrance = Entrance::open(&spec.cgroups, spec.cgroups_required)?;
-    let take_user = spec.user.as_ref().map(RunAs::taking);
+    let joiner = CgroupJoiner::open(&spec.cgroups, spec.cgroups_required)?;
+    let switch_user = spec.user.as_ref().map(RunAs::switch_hook);
     let open_files = spec.open_files;
-    // SAFETY: between fork and exec only system calls are made, no allocation and no lock: this process has one thread,
-    // and the closure writes to open files, changes the signal mask, a limit and the user, and starts a session.
+    // SAFETY: this process has one thread, and the closure makes only system calls, without allocating or locking. It
+    // writes to open files, changes the signal mask, a limit and the user, and starts a session.
     unsafe {
         command.pre_exec(move || {
             SigSet::empty().thread_set_mask()?;
             setsid()?;
-            entrance.enter()?;
+            joiner.enter()?;
             open_files::restore(open_files)?;
-            take_user.as_ref().map_or(Ok(()), |take| take())
+            switch_user.as_ref().map_or(Ok(()), |switch| switch())
         });
     }
     let child = command.spawn().map_err(|error| {
@@ -52,8 +52,8 @@ pub(super) fn launch(spec: &mut KeepSpec) -> Result<(u32, PipeReader), String> {
     Ok((child.id(), output))
 }
 
-/// Why a program could not be started in a directory. The path of its `own` folder is left out: nodes are counted by
-/// these words, and that is another on each.
+/// Explains why a program could not be started in a directory. The text omits the path of the replica's `own`
+/// directory: that differs between nodes, and failures of several nodes are grouped by their text.
 fn explain(error: &io::Error, program: &str, dir: &Path, own: &Path) -> String {
     if !dir.is_dir() {
         return format!(
@@ -91,10 +91,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_relative_program_is_missed_where_it_was_looked_for() {
-        let said = |program, own| explain(&io::ErrorKind::NotFound.into(), program, Path::new("/"), Path::new(own));
-        assert!(said("./migrate", "/own").contains("./migrate in /, "));
-        assert!(said("./migrate", "/").contains("./migrate in its own directory, "));
-        assert!(said("/migrate", "/").contains("/migrate on this node"));
+    fn missing_relative_program_error_names_the_directory() {
+        let explanation =
+            |program, own| explain(&io::ErrorKind::NotFound.into(), program, Path::new("/"), Path::new(own));
+        assert!(explanation("./migrate", "/own").contains("./migrate in /, "));
+        assert!(explanation("./migrate", "/").contains("./migrate in its own directory, "));
+        assert!(explanation("/migrate", "/").contains("/migrate on this node"));
     }
 }

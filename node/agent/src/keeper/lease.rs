@@ -1,10 +1,10 @@
-//! The executioner: at the end of its lease it kills what is kept, whatever else the keeper waits for at that moment.
+//! The lease watchdog: kills the workload when its lease expires, even if the keeper is blocked.
 //!
-//! A thread of its own, because the keeper's loop writes a log, and a disk that hangs must not make a lease longer: between
-//! its sleep and its kill there is no file but those under `/proc` and in control groups. It sleeps on `CLOCK_BOOTTIME`, the
-//! clock by which leases are counted, which goes on while the host sleeps.
+//! It is a separate thread, because the keeper's loop writes a log and a hanging disk must not prolong a lease. Between
+//! waking and killing, it touches only files in `/proc` and in control groups. It sleeps on `CLOCK_BOOTTIME`, the clock
+//! of leases, which keeps counting while the host is suspended.
 //!
-//! Never: an end that comes earlier than it was told before, or that an agent could take back once it has come.
+//! A lease is never shortened, and an agent cannot undo its expiry.
 
 use std::io;
 use std::path::PathBuf;
@@ -14,60 +14,60 @@ use std::time::Duration;
 
 use super::reap::kill_descendants;
 
-/// How often it kills again: what is just being born escapes once.
-const AGAIN: Duration = Duration::from_millis(10);
-/// Enough to go through `/proc`.
+/// How often the kill is repeated. A process that is just being forked escapes one round.
+const KILL_INTERVAL: Duration = Duration::from_millis(10);
+/// The thread's stack size, enough to scan `/proc`.
 const STACK: usize = 256 * 1024;
 
-/// A lease that is being watched.
+/// Enforces the expiry of one lease.
 #[derive(Debug)]
-pub(super) struct Executioner {
-    /// Nanoseconds of `CLOCK_BOOTTIME`.
+pub(super) struct LeaseWatchdog {
+    /// The expiry time, in nanoseconds of `CLOCK_BOOTTIME`.
     until: Arc<AtomicU64>,
 }
 
-impl Executioner {
-    /// Begins to watch; everything that descends from this process, or is in these groups, dies at that moment.
-    pub(super) fn begin(until: u64, groups: Vec<PathBuf>) -> io::Result<Self> {
-        Self::begin_with(until, move || kill_descendants(&groups))
+impl LeaseWatchdog {
+    /// Starts a watchdog that kills all descendants of this process, and all processes in these groups, at `until`.
+    pub(super) fn start(until: u64, groups: Vec<PathBuf>) -> io::Result<Self> {
+        Self::start_with(until, move || kill_descendants(&groups))
     }
 
-    /// The same of what this kills, which is asked for again and again.
-    pub(super) fn begin_with(until: u64, kill: impl Fn() + Send + 'static) -> io::Result<Self> {
+    /// Starts a watchdog that calls `kill` repeatedly from `until` on.
+    pub(super) fn start_with(until: u64, kill: impl Fn() + Send + 'static) -> io::Result<Self> {
         let until = Arc::new(AtomicU64::new(until));
         let watched = Arc::clone(&until);
         std::thread::Builder::new().name("lease".to_owned()).stack_size(STACK).spawn(move || {
             wait(&watched);
             loop {
                 kill();
-                std::thread::sleep(AGAIN);
+                std::thread::sleep(KILL_INTERVAL);
             }
         })?;
         Ok(Self { until })
     }
 
-    /// The lease ends then; an earlier moment than before means nothing.
+    /// Moves the expiry to `until`. An earlier time than the current one is ignored.
     pub(super) fn extend(&self, until: u64) {
         self.until.fetch_max(until, Ordering::SeqCst);
     }
 
-    /// When the lease ends.
+    /// When the lease expires.
     pub(super) fn until(&self) -> u64 {
         self.until.load(Ordering::SeqCst)
     }
 
-    /// True once it has ended.
-    pub(super) fn is_over(&self) -> bool {
+    /// True once the lease has expired.
+    pub(super) fn is_expired(&self) -> bool {
         self.until() <= now()
     }
 }
 
-/// Nanoseconds of `CLOCK_BOOTTIME`.
+/// The current time, in nanoseconds of `CLOCK_BOOTTIME`.
 pub(super) fn now() -> u64 {
     crate::host::clock::now().as_nanos()
 }
 
-/// Until the lease is over, however often it is made longer meanwhile.
+/// Sleeps until the lease expires, including any extensions.
 fn wait(until: &AtomicU64) {
     loop {
         let end = until.load(Ordering::SeqCst);
@@ -78,7 +78,7 @@ fn wait(until: &AtomicU64) {
             tv_sec: libc::time_t::try_from(end / 1_000_000_000).unwrap_or(libc::time_t::MAX),
             tv_nsec: libc::c_long::try_from(end % 1_000_000_000).unwrap_or(0),
         };
-        // SAFETY: `time` is a valid timespec that lives for the call, and no remainder is asked for.
+        // SAFETY: `time` is a valid timespec that lives for the call, and the remainder pointer may be null.
         let _woken = unsafe {
             libc::clock_nanosleep(libc::CLOCK_BOOTTIME, libc::TIMER_ABSTIME, &raw const time, std::ptr::null_mut())
         };
@@ -90,22 +90,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lease_ends_at_its_moment_and_no_word_makes_it_shorter() {
+    fn lease_expires_on_time_and_cannot_be_shortened() {
         let end = now() + 20_000_000;
         let until = AtomicU64::new(end);
         wait(&until);
         assert!(now() >= end);
-        let executioner = Executioner { until: Arc::new(AtomicU64::new(end + 3_600_000_000_000)) };
-        executioner.extend(end);
-        assert!(!executioner.is_over());
-        assert!(Executioner { until: Arc::new(until) }.is_over());
+        let watchdog = LeaseWatchdog { until: Arc::new(AtomicU64::new(end + 3_600_000_000_000)) };
+        watchdog.extend(end);
+        assert!(!watchdog.is_expired());
+        assert!(LeaseWatchdog { until: Arc::new(until) }.is_expired());
     }
 
     #[test]
-    fn it_kills_at_the_end_and_goes_on() {
-        let (end, (told, killed)) = (now() + 20_000_000, std::sync::mpsc::channel());
-        let executioner = Executioner::begin_with(end, move || told.send(now()).unwrap_or_default()).unwrap();
+    fn watchdog_kills_repeatedly_after_expiry() {
+        let (end, (sender, killed)) = (now() + 20_000_000, std::sync::mpsc::channel());
+        let watchdog = LeaseWatchdog::start_with(end, move || sender.send(now()).unwrap_or_default()).unwrap();
         assert!(killed.recv().unwrap() >= end && killed.recv().is_ok());
-        assert!(executioner.is_over());
+        assert!(watchdog.is_expired());
     }
 }

@@ -1,7 +1,7 @@
-//! A workload's log: one file for output and errors as they came, rotated once, so that it stays bounded.
+//! A workload's log: one file with standard output and error interleaved. One rotated file is kept, to bound the size.
 //!
-//! A full or broken disk must never stop the workload: what cannot be written is dropped and counted, and the count is
-//! written as soon as writing works again.
+//! A full or broken disk must never stop the workload. Output that cannot be written is dropped and counted, and the
+//! count is logged as soon as writing works again.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -18,16 +18,16 @@ pub(super) struct LogWriter {
     dropped: u64,
 }
 
-/// Where a log goes when it is rotated.
+/// The path of a log's rotated file.
 #[must_use]
-pub(crate) fn rotated(path: &Path) -> PathBuf {
+pub(crate) fn rotated_path(path: &Path) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(".1");
     PathBuf::from(name)
 }
 
 impl LogWriter {
-    /// A writer that goes on where an earlier one ended.
+    /// Creates a writer that appends to an existing log.
     #[must_use]
     pub(super) fn new(path: PathBuf, max: u64) -> Self {
         let mut log = Self { path, max: max.max(4096), file: None, size: 0, dropped: 0 };
@@ -42,7 +42,7 @@ impl LogWriter {
         Ok(())
     }
 
-    /// Appends; rotates at the end of a line where the chunk has one.
+    /// Appends a chunk. If the log is full, rotates it after the chunk's last complete line.
     pub(super) fn write(&mut self, chunk: &[u8]) {
         if self.size.saturating_add(chunk.len() as u64) <= self.max {
             self.append(chunk);
@@ -52,12 +52,12 @@ impl LogWriter {
         let (old, new) = chunk.split_at(cut);
         self.append(old);
         self.file = None;
-        // If it cannot be renamed it simply grows until it can.
-        let _grows = fs::rename(&self.path, rotated(&self.path));
+        // If the rename fails, the log grows until a later one succeeds.
+        let _grows = fs::rename(&self.path, rotated_path(&self.path));
         self.append(new);
     }
 
-    /// Writes a line of the keeper's own.
+    /// Writes a message from the keeper itself.
     pub(super) fn note(&mut self, text: &str) {
         self.write(format!("[dunlin] {text}\n").as_bytes());
     }
@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_rotates_between_lines_and_stays_bounded() {
+    fn log_rotates_at_line_end_and_stays_bounded() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("log");
         let mut log = LogWriter::new(path.clone(), 4096);
@@ -103,15 +103,15 @@ mod tests {
             log.write(line.as_bytes());
             all.extend_from_slice(line.as_bytes());
         }
-        let mut kept = fs::read(rotated(&path)).unwrap();
+        let mut kept = fs::read(rotated_path(&path)).unwrap();
         assert!(kept.ends_with(b"\n"));
         kept.extend(fs::read(&path).unwrap());
-        assert!(all.ends_with(&kept), "what is kept is the end, without a gap");
+        assert!(all.ends_with(&kept), "both files together hold the end of the output");
         assert!(kept.len() > 4096 && kept.len() < 2 * 4096 + 64);
     }
 
     #[test]
-    fn a_second_writer_goes_on_where_the_first_ended() {
+    fn second_writer_appends_to_existing_log() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("log");
         LogWriter::new(path.clone(), 4096).write(b"one\n");
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_written_is_counted_and_said() {
+    fn lost_output_is_counted_and_logged() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("later").join("log");
         let mut log = LogWriter::new(path.clone(), 4096);

@@ -1,71 +1,74 @@
-//! The keeper: a small process beside each exec allocation, so that agents may come and go.
+//! The keeper: a small supervisor process for each exec allocation, so that workloads survive agent restarts.
 //!
-//! It is parent and subreaper of the workload, owner of its log, its exit record and its control socket. An agent starts
-//! it with the attempt's directory as its one argument; everything else, secrets included, is in the `spec` file there:
+//! The keeper is the workload's parent and subreaper. It owns the log, the exit record and the control socket. An agent
+//! starts it with the attempt's directory as the only argument. Everything else, including secrets, is in the `spec`
+//! file in that directory:
 //!
-//! | file | what |
+//! | file | content |
 //! |---|---|
 //! | `spec` | what to run ([`record::KeepSpec`]), written by the agent |
-//! | `resolv.conf` | what the workload sees in place of the host's; none: the host's ([`mounts`]), written by the agent |
-//! | `lock` | locked for as long as the keeper lives: it inherits the lock as its standard input |
+//! | `resolv.conf` | if present, replaces the host's file for the workload ([`mounts`]); written by the agent |
+//! | `lock` | locked while the keeper runs; the keeper inherits the lock as its standard input |
 //! | `ctl` | control socket, [`proto`] |
-//! | `started`, `exit` | [`record::Started`], [`record::Ended`] |
-//! | `keeper.err` | the keeper's own words, should it ever fail |
+//! | `started`, `exit` | [`record::StartRecord`], [`record::ExitRecord`] |
+//! | `keeper.err` | the keeper's standard error |
 //!
-//! Standard output is its first control connection, so that a start needs no polling.
+//! The keeper's standard output is its first control connection, so the agent does not have to poll for the start.
 //!
-//! What may run only under a lease has the moment of its end in the specification, and later ones by `Extend`: at that moment a
-//! thread kills it, agent alive or not (`lease`). A keeper that knows no leases says none in its status, and its agent ends it.
+//! The spec of a leased workload has the lease's expiry time, and `Extend` requests move it. When the lease expires, a
+//! thread kills the workload, whether or not an agent runs (`lease`). A keeper of a release without leases reports no
+//! lease in its status, and the agent then kills the workload.
 //!
-//! A container is the engine's child, not a keeper's. Of one that may run only under a lease a [`guard`] does that last duty alone:
-//! the same program with another argument.
+//! A container is the engine's child and has no keeper. A leased container has a [`guard`], which only enforces the
+//! lease. The guard is the same program with another argument.
 //!
-//! A keeper must never: link to an async runtime's threads, use more than a few pages, put its secrets where others see
-//! them, forget a descendant, or wait for an agent. It ends when its workload has ended, and only then.
+//! A keeper must never run an async runtime, use more than a few pages of memory, expose its secrets, lose track of a
+//! descendant or wait for an agent. It exits when its workload has exited, and only then.
 
 mod control;
 pub(crate) mod guard;
 mod launch;
 mod lease;
 mod log;
+mod memory;
 pub(crate) mod mounts;
 pub(crate) mod proto;
 pub(crate) mod reap;
 pub(crate) mod record;
 mod run;
-mod slim;
 mod user;
 
-pub(crate) use log::rotated;
+pub(crate) use log::rotated_path;
 pub(crate) use user::RunAs;
 
 use std::path::PathBuf;
 
-/// The body of the hidden `dunlin keep --dir DIR`, or `--guard DIR`, or `--mounts`, which only tries whether a keeper can have its
-/// own. Gives the exit code; synchronous on purpose, see the module's essay.
+/// Runs the hidden command `dunlin keep` and returns its exit code. `--dir DIR` runs a keeper, `--guard DIR` runs a
+/// guard, and `--mounts` only checks whether a keeper can have its own mount namespace. Synchronous on purpose: see the
+/// module docs.
 ///
-/// Call it first of all: it needs a process with one thread, and closes every file but the first three.
+/// Call it before anything else: it needs a single-threaded process, and closes all file descriptors above 2.
 pub fn main(args: impl IntoIterator<Item = String>) -> i32 {
     let mut args = args.into_iter();
     let (is_guard, dir) = match (args.next().as_deref(), args.next(), args.next()) {
         (Some(what @ ("--dir" | "--guard")), Some(dir), None) => (what == "--guard", PathBuf::from(dir)),
-        (Some("--mounts"), None, None) => return i32::from(mounts::try_out().is_err()),
+        (Some("--mounts"), None, None) => return i32::from(mounts::check_support().is_err()),
         _ => {
-            complain("usage: dunlin keep --dir DIR, or --guard DIR (agents call this, not people)");
+            print_error("usage: dunlin keep --dir DIR, or --guard DIR (internal command, started by the agent)");
             return 2;
         }
     };
     match if is_guard { guard::run(&dir) } else { run::run(&dir) } {
         Ok(()) => 0,
         Err(error) => {
-            complain(&format!("dunlin keep: {}: {error}", dir.display()));
+            print_error(&format!("dunlin keep: {}: {error}", dir.display()));
             1
         }
     }
 }
 
-fn complain(text: &str) {
+fn print_error(text: &str) {
     use std::io::Write;
-    // There is nobody left to tell if this fails.
-    let _nobody = writeln!(std::io::stderr(), "{text}");
+    // If standard error fails, there is nowhere left to report to.
+    let _ignored = writeln!(std::io::stderr(), "{text}");
 }

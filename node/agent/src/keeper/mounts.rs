@@ -1,9 +1,10 @@
-//! Mounts of the workload's own: the attempt's `resolv.conf` in place of the host's.
+//! Gives a workload its own mount namespace, in which the attempt's `resolv.conf` replaces the host's.
 //!
-//! The keeper takes them for itself, before there is a workload to inherit them: so a failure is told like any other, and
-//! nothing needs doing between fork and exec. What the host mounts later arrives here as well, what is mounted here stays here.
+//! The keeper enters the namespace itself, and the workload inherits it. So a failure is reported like any other, and
+//! nothing has to run between fork and exec. Later mounts on the host propagate into the namespace, but not the other
+//! way.
 //!
-//! Never: a change that the host sees, or a workload that does not start for want of this.
+//! This module changes nothing that the host can see. If it fails, the workload still starts.
 
 use std::fs::{self, File, Permissions};
 use std::io;
@@ -21,75 +22,74 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 use super::log::LogWriter;
-use super::record::{self, STARTED, Started};
+use super::record::{self, STARTED, StartRecord};
 use super::run::block_signals;
 use crate::dns::RESOLV_CONF;
 
-/// Name of the file in an attempt's directory. Where there is none, the workload sees the host's.
-pub(crate) const OWN: &str = "resolv.conf";
-/// Bytes that it has at least: more than its lines take as a rule, whomever they name.
-const ROOM: usize = 256;
-/// Of `linux/fcntl.h`: tell of what is made in a folder or moved there, each time.
+/// Name of the file in an attempt's directory. Without it, the workload sees the host's file.
+pub(crate) const RESOLV_FILE: &str = "resolv.conf";
+/// The file is padded to this many bytes. That is more than its content normally needs, for any servers.
+const MIN_FILE_LEN: usize = 256;
+/// `DN_CREATE | DN_MULTISHOT` of `linux/fcntl.h`: signal every file that is created in or moved into a folder.
 const NEW_FILES: libc::c_ulong = 0x8000_0004;
-/// A link that leads on more often leads in a circle.
-const MOST_LINKS: usize = 8;
-/// A trial takes milliseconds.
-const TRIAL: Duration = Duration::from_secs(5);
+/// A longer chain of symbolic links is treated as a loop.
+const MAX_SYMLINKS: usize = 8;
+/// Timeout of the support check, which normally takes milliseconds.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What this keeper and its workload see, and nobody else.
+/// The mount namespace of this keeper and its workload.
 #[derive(Debug)]
 pub(super) struct Mounts {
-    /// Folders of which SIGIO tells as long as they are open.
+    /// Folders that raise SIGIO on changes while they are open.
     watched: Vec<File>,
 }
 
 impl Mounts {
-    /// Takes them if the attempt in the current directory has a file of its own.
-    pub(super) fn take(log: &mut LogWriter) -> Option<Self> {
-        if !Path::new(OWN).exists() {
+    /// Sets up the namespace if the attempt in the current directory has its own `resolv.conf`.
+    pub(super) fn set_up(log: &mut LogWriter) -> Option<Self> {
+        if !Path::new(RESOLV_FILE).exists() {
             return None;
         }
         let mut mounts = Self { watched: Vec::new() };
-        match part().and_then(|()| mounts.renew()) {
+        match unshare_mounts().and_then(|()| mounts.remount()) {
             Ok(()) => Some(mounts),
             Err(error) => {
-                log.note(&format!(
-                    "it asks what this host asks for names: {RESOLV_CONF} of its own is not to be had: {error}"
-                ));
+                log.note(&format!("using the host's name servers: cannot mount a private {RESOLV_CONF}: {error}"));
                 None
             }
         }
     }
 
-    /// Puts the file in its place, unless it is there. Whoever replaces the host's file, as DHCP clients do, takes away what is
-    /// mounted over it, in all namespaces: so this is done again after each SIGIO.
-    pub(super) fn renew(&mut self) -> io::Result<()> {
-        // First, or a change between the two would be missed.
+    /// Mounts the attempt's file over the host's, unless it is mounted already. Called again after each SIGIO:
+    /// replacing the host's file, as DHCP clients do, removes the mounts over it in all namespaces.
+    pub(super) fn remount(&mut self) -> io::Result<()> {
+        // Watch first, or a change between the check and the watch would be missed.
         self.watch();
         let identity = |path| fs::metadata(path).map(|file| (file.dev(), file.ino()));
-        if identity(RESOLV_CONF)? == identity(OWN)? { Ok(()) } else { bind(OWN, RESOLV_CONF) }
+        if identity(RESOLV_CONF)? == identity(RESOLV_FILE)? { Ok(()) } else { bind(RESOLV_FILE, RESOLV_CONF) }
     }
 
     fn watch(&mut self) {
-        self.watched = places(Path::new(RESOLV_CONF)).filter_map(|place| tell_of(place.parent()?).ok()).collect();
+        self.watched =
+            symlink_chain(Path::new(RESOLV_CONF)).filter_map(|place| watch_folder(place.parent()?).ok()).collect();
     }
 }
 
-/// Where a file stands, and each place to which it leads as a link, though nothing be there now: its next one may come there.
-fn places(file: &Path) -> impl Iterator<Item = PathBuf> {
+/// The path itself and each symbolic link target it leads to. Missing targets count: a file may appear there.
+fn symlink_chain(file: &Path) -> impl Iterator<Item = PathBuf> {
     let next = |at: &PathBuf| Some(at.parent()?.join(fs::read_link(at).ok()?));
-    successors(Some(file.to_path_buf()), next).take(MOST_LINKS)
+    successors(Some(file.to_path_buf()), next).take(MAX_SYMLINKS)
 }
 
-fn tell_of(folder: &Path) -> io::Result<File> {
+fn watch_folder(folder: &Path) -> io::Result<File> {
     let folder = File::open(folder)?;
-    // SAFETY: the file is open, and the argument a number.
+    // SAFETY: the file is open, and the argument is a number.
     Errno::result(unsafe { libc::fcntl(folder.as_raw_fd(), libc::F_NOTIFY, NEW_FILES) })?;
     Ok(folder)
 }
 
-/// Has this thread see mounts of its own from now on, and a process that has but this one.
-fn part() -> io::Result<()> {
+/// Moves the calling thread into a new mount namespace. In a single-threaded process that moves the process.
+fn unshare_mounts() -> io::Result<()> {
     unshare(CloneFlags::CLONE_NEWNS)?;
     let none = None::<&str>;
     Ok(mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_SLAVE, none)?)
@@ -99,60 +99,61 @@ fn bind(source: &str, target: &str) -> io::Result<()> {
     Ok(mount(Some(source), target, None::<&str>, MsFlags::MS_BIND, None::<&str>)?)
 }
 
-/// True if keepers can have mounts of their own. Tried, since root may be kept from it (in a container, say), and by a process of
-/// its own: some rules kill who breaks them.
-pub(crate) async fn can_be_had(keeper: &Path) -> bool {
+/// True if keepers can have their own mount namespace. Even root may be denied one, for example in a container, so this
+/// tries it. The check runs in a child process, because some security policies kill the offender.
+pub(crate) async fn is_supported(keeper: &Path) -> bool {
     let mut trial = Command::new(keeper);
     trial.args(["keep", "--mounts"]).env_clear().kill_on_drop(true);
     trial.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-    matches!(timeout(TRIAL, trial.status()).await, Ok(Ok(status)) if status.success())
+    matches!(timeout(CHECK_TIMEOUT, trial.status()).await, Ok(Ok(status)) if status.success())
 }
 
-/// The trial: all that keepers do, and the commands of health checks.
-pub(super) fn try_out() -> io::Result<()> {
+/// Tries every namespace operation that keepers and health check commands use.
+pub(super) fn check_support() -> io::Result<()> {
     if !is_shared(&fs::read_to_string("/proc/self/mountinfo")?) {
-        return Err(io::Error::other("what the host mounts later would not arrive"));
+        return Err(io::Error::other("the root mount is not shared, so later host mounts would not propagate"));
     }
-    // SIGIO would end this process.
+    // Block SIGIO, which would kill this process.
     let _signals = block_signals()?;
-    part()?;
+    unshare_mounts()?;
     bind("/etc", "/etc")?;
-    let _watched = tell_of(Path::new("/etc"))?;
+    let _watched = watch_folder(Path::new("/etc"))?;
     Ok(setns(File::open("/proc/self/ns/mnt")?, CloneFlags::CLONE_NEWNS)?)
 }
 
-/// Whether `/` passes on what is mounted below it, to a namespace that is made from this one: proc_pid_mountinfo(5).
+/// True if mounts below `/` propagate to a namespace that is created from this one. See proc_pid_mountinfo(5).
 fn is_shared(mounts: &str) -> bool {
     let root = mounts.lines().rfind(|line| line.split(' ').nth(4) == Some("/"));
     let mut options = root.into_iter().flat_map(|line| line.split(' ').skip(6).take_while(|option| *option != "-"));
     options.any(|option| option.starts_with("shared:") || option.starts_with("master:"))
 }
 
-/// Has the workload of the attempt in this directory see this text as its `resolv.conf`, whatever user it becomes.
+/// Writes the `resolv.conf` of the attempt in this directory, readable by every user.
 ///
-/// It may be reading: what is mounted has to stay the same file, so it is written in place, all at once and always as long.
+/// A bind mount needs the same inode, and the workload may be reading. So the file is overwritten in place, in one
+/// write, and padded to a constant length.
 pub(crate) fn write(dir: &Path, text: &str) -> io::Result<()> {
-    let text = format!("{text:ROOM$}\n");
-    let file = File::options().write(true).create(true).truncate(false).open(dir.join(OWN))?;
+    let text = format!("{text:MIN_FILE_LEN$}\n");
+    let file = File::options().write(true).create(true).truncate(false).open(dir.join(RESOLV_FILE))?;
     file.write_all_at(text.as_bytes(), 0)?;
     file.set_len(text.len() as u64)?;
     file.set_permissions(Permissions::from_mode(0o644))
 }
 
-/// The same for a workload that runs, unless it sees the host's file or has named other servers itself.
+/// Updates the `resolv.conf` of a running workload, unless it uses the host's file or has set its own servers.
 pub(crate) fn rewrite(dir: &Path, text: &str) -> io::Result<()> {
-    let before = fs::read_to_string(dir.join(OWN)).unwrap_or_default();
+    let before = fs::read_to_string(dir.join(RESOLV_FILE)).unwrap_or_default();
     if before.lines().next() == text.lines().next() { write(dir, text) } else { Ok(()) }
 }
 
-/// The mount namespace of the attempt in this directory; none if it has the host's, or does not run.
-pub(crate) fn of(dir: &Path) -> Option<File> {
-    if !dir.join(OWN).exists() {
+/// Opens the mount namespace of the attempt in this directory. None if it uses the host's, or is not running.
+pub(crate) fn open_namespace(dir: &Path) -> Option<File> {
+    if !dir.join(RESOLV_FILE).exists() {
         return None;
     }
-    let started: Started = record::read(dir, STARTED).ok()??;
+    let started: StartRecord = record::read(dir, STARTED).ok()??;
     let namespace = File::open(format!("/proc/{}/ns/mnt", started.keeper.pid)).ok()?;
-    // Looked at afterwards: until then the number was still its own.
+    // Check after opening: if the keeper is still alive, its process id was not reused before the open.
     started.keeper.is_alive().then_some(namespace)
 }
 
@@ -161,25 +162,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_root_that_is_shared_passes_on_what_is_mounted_later() {
+    fn only_shared_root_mount_propagates_later_mounts() {
         let dev = "24 28 0:6 / /dev rw shared:2 - devtmpfs dev rw";
         let root = |options: &str| format!("{dev}\n28 1 8:1 / / rw,relatime {options}- ext4 /dev/shared:1 rw\n");
         for options in ["shared:1 ", "master:1 ", "shared:7 master:1 "] {
             assert!(is_shared(&root(options)), "{options}");
         }
         assert!(!is_shared(&root("")) && !is_shared(&root("unbindable ")) && !is_shared(""));
-        // The last one mounted there is the one that is seen.
+        // The last mount on a path hides earlier ones.
         assert!(!is_shared(&(root("shared:1 ") + &root(""))));
     }
 
     #[test]
-    fn what_is_written_again_is_the_same_file_and_as_long() {
+    fn rewrite_keeps_inode_and_length() {
         let dir = tempfile::tempdir().unwrap();
-        let own = dir.path().join(OWN);
+        let own = dir.path().join(RESOLV_FILE);
         let [one, two] =
             ["", "nameserver 192.0.2.7\n"].map(|second| format!("nameserver 127.1.2.3\n{second}search a.b\n"));
         rewrite(dir.path(), &one).unwrap();
-        assert!(!own.exists(), "it sees the host's");
+        assert!(!own.exists(), "the workload uses the host's file");
         write(dir.path(), &one).unwrap();
         let mounted = File::open(&own).unwrap();
         let seen = || {
@@ -194,22 +195,22 @@ mod tests {
         }
         fs::write(&own, "nameserver 10.8.0.1\n").unwrap();
         rewrite(dir.path(), &two).unwrap();
-        assert_eq!(seen(), "nameserver 10.8.0.1\n", "its own");
+        assert_eq!(seen(), "nameserver 10.8.0.1\n", "the workload's own servers are kept");
     }
 
     #[test]
-    fn a_link_that_leads_nowhere_is_followed_there() {
+    fn symlink_chain_includes_dangling_target_and_stops_at_loops() {
         let dir = tempfile::tempdir().unwrap();
         let [conf, circle] = ["resolv.conf", "circle"].map(|name| dir.path().join(name));
         std::os::unix::fs::symlink("resolve/stub.conf", &conf).unwrap();
-        assert_eq!(places(&conf).collect::<Vec<_>>(), [conf, dir.path().join("resolve/stub.conf")]);
+        assert_eq!(symlink_chain(&conf).collect::<Vec<_>>(), [conf, dir.path().join("resolve/stub.conf")]);
         std::os::unix::fs::symlink("circle", &circle).unwrap();
-        assert_eq!(places(&circle).count(), MOST_LINKS);
+        assert_eq!(symlink_chain(&circle).count(), MAX_SYMLINKS);
     }
 
     #[tokio::test]
-    async fn whoever_does_not_come_back_well_has_no_mounts() {
-        assert!(can_be_had(Path::new("/bin/true")).await);
-        assert!(!can_be_had(Path::new("/bin/false")).await && !can_be_had(Path::new("/nonexistent")).await);
+    async fn mounts_are_unsupported_if_check_fails() {
+        assert!(is_supported(Path::new("/bin/true")).await);
+        assert!(!is_supported(Path::new("/bin/false")).await && !is_supported(Path::new("/nonexistent")).await);
     }
 }

@@ -1,9 +1,13 @@
-//! The words between an agent and a keeper: version 1, guarded by golden bytes.
+//! The protocol between an agent and a keeper, version 1. Golden tests pin its bytes.
 //!
-//! A frame is `version (1 byte), length of the rest (4 bytes, big endian), kind (1 byte), body`. Integers are big endian.
-//! Agents and keepers of different releases meet (a running keeper is never replaced), hence: kinds that the reader does
-//! not know are skipped, bytes after the body that it knows are skipped, and only the version byte can end the talk.
-//! The face is synchronous and owns no socket: the keeper has no runtime, the agent has one, both feed a [`Decoder`].
+//! A frame is `version (1 byte), length of the rest (4 bytes, big endian), kind (1 byte), body`. Integers are big
+//! endian.
+//!
+//! A running keeper is never replaced, so agents and keepers of different releases talk to each other. A reader
+//! therefore skips unknown kinds and extra bytes after a known body. Only a different version byte ends the connection.
+//!
+//! The interface is synchronous and owns no socket, because the agent has a runtime and the keeper has none. Both feed
+//! a [`Decoder`].
 
 use std::marker::PhantomData;
 
@@ -11,78 +15,79 @@ use dunlin_core::contract::Exit;
 
 /// The version that this release speaks.
 pub(crate) const VERSION: u8 = 1;
-/// No frame is longer than this; a longer one is a fault of the peer.
+/// The maximum length of a frame. A longer one is a protocol error.
 pub(crate) const MAX_FRAME: usize = 64 * 1024;
 
 const HEAD: usize = 5;
 
-/// What an agent asks of a keeper.
+/// A message from an agent to a keeper.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Ask {
-    /// Say how it stands.
+pub(crate) enum Request {
+    /// Report the status.
     Status,
-    /// Send this signal to the workload, SIGKILL after the grace.
+    /// Send this signal to the workload, and SIGKILL after the grace period.
     Stop {
         /// The signal's number.
         signal: i32,
         /// Milliseconds until SIGKILL.
         grace_ms: u64,
     },
-    /// SIGKILL, now.
+    /// Send SIGKILL immediately.
     Kill,
-    /// The lease ends then, and no earlier.
+    /// Extend the lease to this time.
     Extend {
         /// Nanoseconds of `CLOCK_BOOTTIME`.
         until: u64,
     },
 }
 
-/// What a keeper says. `Status` comes unasked as the first word on each connection once the workload runs.
+/// A message from a keeper to an agent. Once the workload runs, each new connection first gets a `Status`.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Say {
-    /// It runs.
+pub(crate) enum Reply {
+    /// The workload is running.
     Status(Status),
-    /// It ended, nothing of it is left, and the exit record is on disk. The keeper's last word.
+    /// All of the workload's processes have exited and the exit record is on disk. The keeper's last message.
     Exited(Exit),
-    /// It could not be started. The keeper's last word.
+    /// The workload could not be started. The keeper's last message.
     Failed(String),
 }
 
-/// How a workload stands.
+/// The state of a running workload.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Status {
-    /// True once it was told to stop or its main process has ended.
+    /// True once a stop was requested or the main process has exited.
     pub(crate) stopping: bool,
-    /// Its main process.
+    /// The id of the main process.
     pub(crate) pid: u32,
-    /// That process's start time, in the kernel's ticks since boot.
+    /// The start time of the main process, in kernel ticks since boot.
     pub(crate) start: u64,
-    /// When its lease ends, in nanoseconds of `CLOCK_BOOTTIME`. None: it needs none, or its keeper is of a release that knew none.
+    /// When the lease expires, in nanoseconds of `CLOCK_BOOTTIME`. None if the workload has no lease, or the keeper's
+    /// release does not support leases.
     pub(crate) lease: Option<u64>,
 }
 
-/// The other side cannot be understood; hang up.
+/// The peer sent invalid data. Close the connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub(crate) enum ProtoError {
-    /// It speaks another version.
+    /// The peer speaks another protocol version.
     #[error("the other side speaks version {0} of the keeper protocol, this is version {VERSION}")]
     Version(u8),
-    /// A frame is longer than any can be.
+    /// A frame is longer than [`MAX_FRAME`].
     #[error("a frame of {0} bytes is longer than the {MAX_FRAME} allowed")]
     TooLong(usize),
-    /// A body is shorter than its kind says.
+    /// A body is shorter than its kind requires.
     #[error("the frame of kind {0} is cut short")]
     Short(u8),
 }
 
-/// One side's words.
-pub(crate) trait Word: Sized {
-    /// Adds the frame of this word to `out`.
+/// A message that can be encoded as a frame and decoded from one.
+pub(crate) trait Message: Sized {
+    /// Appends this message's frame to `out`.
     fn encode(&self, out: &mut Vec<u8>);
-    /// Reads the body of a frame; none for a kind that is not known.
+    /// Decodes the body of a frame. Returns none for an unknown kind.
     fn decode(kind: u8, body: &[u8]) -> Result<Option<Self>, ProtoError>;
 
-    /// This word's frame.
+    /// Encodes this message as a frame.
     fn to_frame(&self) -> Vec<u8> {
         let mut out = Vec::new();
         self.encode(&mut out);
@@ -98,7 +103,7 @@ fn frame(out: &mut Vec<u8>, kind: u8, body: &[u8]) {
     out.extend_from_slice(body);
 }
 
-/// Takes integers from the front of a body.
+/// Reads integers from the front of a body.
 struct Reader<'a> {
     kind: u8,
     rest: &'a [u8],
@@ -112,7 +117,7 @@ impl Reader<'_> {
     }
 }
 
-impl Word for Ask {
+impl Message for Request {
     fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Self::Status => frame(out, 1, &[]),
@@ -140,14 +145,14 @@ impl Word for Ask {
     }
 }
 
-impl Word for Say {
+impl Message for Reply {
     fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Self::Status(status) => {
                 let mut body = vec![u8::from(status.stopping)];
                 body.extend_from_slice(&status.pid.to_be_bytes());
                 body.extend_from_slice(&status.start.to_be_bytes());
-                // Appended: who knows no leases skips it, and without one nothing is.
+                // The lease comes last, so that older readers skip it. Without a lease nothing is appended.
                 body.extend(status.lease.into_iter().flat_map(u64::to_be_bytes));
                 frame(out, 1, &body);
             }
@@ -193,26 +198,26 @@ impl Word for Say {
     }
 }
 
-/// Cuts a stream of bytes into words.
+/// Splits a byte stream into messages.
 #[derive(Debug)]
 pub(crate) struct Decoder<T> {
     buffer: Vec<u8>,
-    word: PhantomData<T>,
+    message: PhantomData<T>,
 }
 
 impl<T> Default for Decoder<T> {
     fn default() -> Self {
-        Self { buffer: Vec::new(), word: PhantomData }
+        Self { buffer: Vec::new(), message: PhantomData }
     }
 }
 
-impl<T: Word> Decoder<T> {
-    /// Adds what was read.
+impl<T: Message> Decoder<T> {
+    /// Appends received bytes.
     pub(crate) fn push(&mut self, bytes: &[u8]) {
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// The next whole word, or none until more has been read.
+    /// Returns the next complete message, or none if more bytes are needed.
     pub(crate) fn next(&mut self) -> Result<Option<T>, ProtoError> {
         loop {
             let Some((head, rest)) = self.buffer.split_first_chunk::<HEAD>() else { return Ok(None) };
@@ -225,13 +230,13 @@ impl<T: Word> Decoder<T> {
                 return Err(ProtoError::TooLong(length));
             }
             let Some(content) = rest.get(..length) else { return Ok(None) };
-            let word = match content.split_first() {
+            let message = match content.split_first() {
                 Some((kind, body)) => T::decode(*kind, body)?,
                 None => None,
             };
             self.buffer.drain(..HEAD + length);
-            if let Some(word) = word {
-                return Ok(Some(word));
+            if let Some(message) = message {
+                return Ok(Some(message));
             }
         }
     }
@@ -241,75 +246,75 @@ impl<T: Word> Decoder<T> {
 mod tests {
     use super::*;
 
-    fn back<T: Word>(bytes: &[u8]) -> Result<Option<T>, ProtoError> {
+    fn decode_one<T: Message>(bytes: &[u8]) -> Result<Option<T>, ProtoError> {
         let mut decoder = Decoder::default();
         decoder.push(bytes);
         decoder.next()
     }
 
     #[test]
-    fn golden_bytes_of_what_agents_ask() {
-        let golden: [(Ask, &[u8]); 4] = [
-            (Ask::Status, &[1, 0, 0, 0, 1, 1]),
+    fn requests_match_golden_bytes() {
+        let golden: [(Request, &[u8]); 4] = [
+            (Request::Status, &[1, 0, 0, 0, 1, 1]),
             (
-                Ask::Stop { signal: 15, grace_ms: 10_000 },
+                Request::Stop { signal: 15, grace_ms: 10_000 },
                 &[1, 0, 0, 0, 13, 2, 0, 0, 0, 15, 0, 0, 0, 0, 0, 0, 0x27, 0x10],
             ),
-            (Ask::Kill, &[1, 0, 0, 0, 1, 3]),
-            (Ask::Extend { until: 0x0102_0304_0506_0708 }, &[1, 0, 0, 0, 9, 4, 1, 2, 3, 4, 5, 6, 7, 8]),
+            (Request::Kill, &[1, 0, 0, 0, 1, 3]),
+            (Request::Extend { until: 0x0102_0304_0506_0708 }, &[1, 0, 0, 0, 9, 4, 1, 2, 3, 4, 5, 6, 7, 8]),
         ];
-        for (word, bytes) in golden {
-            assert_eq!(word.to_frame(), bytes);
-            assert_eq!(back::<Ask>(bytes), Ok(Some(word)));
+        for (message, bytes) in golden {
+            assert_eq!(message.to_frame(), bytes);
+            assert_eq!(decode_one::<Request>(bytes), Ok(Some(message)));
         }
     }
 
     #[test]
-    fn golden_bytes_of_what_keepers_say() {
-        let golden: [(Say, &[u8]); 6] = [
+    fn replies_match_golden_bytes() {
+        let golden: [(Reply, &[u8]); 6] = [
             (
-                Say::Status(Status { stopping: false, pid: 258, start: 7, lease: None }),
+                Reply::Status(Status { stopping: false, pid: 258, start: 7, lease: None }),
                 &[1, 0, 0, 0, 14, 1, 0, 0, 0, 1, 2, 0, 0, 0, 0, 0, 0, 0, 7],
             ),
             (
-                Say::Status(Status { stopping: true, pid: 258, start: 7, lease: Some(9) }),
+                Reply::Status(Status { stopping: true, pid: 258, start: 7, lease: Some(9) }),
                 &[1, 0, 0, 0, 22, 1, 1, 0, 0, 1, 2, 0, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 0, 9],
             ),
-            (Say::Exited(Exit::Code(3)), &[1, 0, 0, 0, 6, 2, 0, 0, 0, 0, 3]),
-            (Say::Exited(Exit::Signal(9)), &[1, 0, 0, 0, 6, 2, 1, 0, 0, 0, 9]),
-            (Say::Exited(Exit::Lost), &[1, 0, 0, 0, 6, 2, 2, 0, 0, 0, 0]),
-            (Say::Failed("no".into()), &[1, 0, 0, 0, 3, 3, b'n', b'o']),
+            (Reply::Exited(Exit::Code(3)), &[1, 0, 0, 0, 6, 2, 0, 0, 0, 0, 3]),
+            (Reply::Exited(Exit::Signal(9)), &[1, 0, 0, 0, 6, 2, 1, 0, 0, 0, 9]),
+            (Reply::Exited(Exit::Lost), &[1, 0, 0, 0, 6, 2, 2, 0, 0, 0, 0]),
+            (Reply::Failed("no".into()), &[1, 0, 0, 0, 3, 3, b'n', b'o']),
         ];
-        for (word, bytes) in golden {
-            assert_eq!(word.to_frame(), bytes);
-            assert_eq!(back::<Say>(bytes), Ok(Some(word)));
+        for (message, bytes) in golden {
+            assert_eq!(message.to_frame(), bytes);
+            assert_eq!(decode_one::<Reply>(bytes), Ok(Some(message)));
         }
     }
 
     #[test]
-    fn words_of_later_releases_are_skipped_and_longer_bodies_are_read() {
+    fn decoder_skips_unknown_kinds_and_extra_bytes() {
         let mut bytes = vec![1, 0, 0, 0, 2, 99, 0];
         bytes.extend_from_slice(&[1, 0, 0, 0, 8, 2, 0, 0, 0, 0, 3, 0xff, 0xff]);
-        assert_eq!(back::<Say>(&bytes), Ok(Some(Say::Exited(Exit::Code(3)))));
+        assert_eq!(decode_one::<Reply>(&bytes), Ok(Some(Reply::Exited(Exit::Code(3)))));
     }
 
     #[test]
-    fn a_word_arrives_in_pieces() {
-        let bytes = Ask::Stop { signal: 2, grace_ms: 1 }.to_frame();
+    fn message_split_across_reads_is_decoded() {
+        let bytes = Request::Stop { signal: 2, grace_ms: 1 }.to_frame();
         let mut decoder = Decoder::default();
         for byte in &bytes[..bytes.len() - 1] {
             decoder.push(&[*byte]);
             assert_eq!(decoder.next(), Ok(None));
         }
         decoder.push(&bytes[bytes.len() - 1..]);
-        assert_eq!(decoder.next(), Ok(Some(Ask::Stop { signal: 2, grace_ms: 1 })));
+        assert_eq!(decoder.next(), Ok(Some(Request::Stop { signal: 2, grace_ms: 1 })));
     }
 
     #[test]
-    fn garbage_is_refused_without_a_panic() {
-        assert_eq!(back::<Ask>(&[2, 0, 0, 0, 1, 1]), Err(ProtoError::Version(2)));
-        assert_eq!(back::<Ask>(&[1, 0xff, 0, 0, 0, 1]), Err(ProtoError::TooLong(0xff00_0000)));
-        assert_eq!(back::<Ask>(&[1, 0, 0, 0, 2, 2, 0]), Err(ProtoError::Short(2)));
-        assert_eq!(back::<Ask>(&[1, 0, 0, 0, 0]), Ok(None));
+    fn invalid_frames_are_rejected_without_panic() {
+        assert_eq!(decode_one::<Request>(&[2, 0, 0, 0, 1, 1]), Err(ProtoError::Version(2)));
+        assert_eq!(decode_one::<Request>(&[1, 0xff, 0, 0, 0, 1]), Err(ProtoError::TooLong(0xff00_0000)));
+        assert_eq!(decode_one::<Request>(&[1, 0, 0, 0, 2, 2, 0]), Err(ProtoError::Short(2)));
+        assert_eq!(decode_one::<Request>(&[1, 0, 0, 0, 0]), Ok(None));
     }
 }

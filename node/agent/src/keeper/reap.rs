@@ -1,5 +1,5 @@
-//! Ends everything that belongs to a workload: what descends from the keeper, what is in its control groups, and, when
-//! the keeper itself is gone, what still carries the allocation's mark in its environment.
+//! Finds and kills a workload's processes: the keeper's descendants and the members of its control groups. If the
+//! keeper is gone, it also finds them by the allocation's environment variable.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -13,19 +13,19 @@ use super::record::{Identity, ProcStat};
 use crate::driver::cgroup;
 
 /// The environment variable that marks every process of an allocation.
-pub(crate) const MARK: &str = "DUNLIN_ALLOC";
+pub(crate) const ALLOC_VARIABLE: &str = "DUNLIN_ALLOC";
 
 fn processes() -> impl Iterator<Item = u32> {
     fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok())
 }
 
-/// Every process that descends from this one, the dead but unreaped ones left out.
+/// All descendants of a process, except zombies.
 #[must_use]
 pub(crate) fn descendants(of: u32) -> Vec<u32> {
     let mut children: BTreeMap<u32, Vec<u32>> = BTreeMap::new();
     let mut dead = Vec::new();
     for pid in processes() {
-        // What vanished meanwhile is no matter.
+        // Skip processes that have exited in the meantime.
         let Ok(stat) = ProcStat::read(pid) else { continue };
         children.entry(stat.parent).or_default().push(pid);
         if stat.is_dead() {
@@ -45,7 +45,7 @@ pub(crate) fn descendants(of: u32) -> Vec<u32> {
     found
 }
 
-/// SIGKILL to every descendant of this process and to everything in these groups.
+/// Sends SIGKILL to every descendant of this process and to every process in these groups.
 pub(crate) fn kill_descendants(groups: &[PathBuf]) {
     cgroup::kill_all(groups);
     for pid in descendants(std::process::id()) {
@@ -63,23 +63,23 @@ pub(crate) fn signal_outside_group(leader: u32, signal: Signal) {
     }
 }
 
-/// What an agent does when a keeper died before its workload: ends everything of it. True once nothing is left.
+/// Kills all processes of a workload whose keeper has died. The agent calls this. Returns true if none is left.
 ///
-/// Waits, at most so long: for a thread that may block.
+/// Blocks for up to `time_limit`, so call it from a thread that may block.
 #[must_use]
-pub(crate) fn end_orphans(alloc: &str, main: Option<&Identity>, groups: &[PathBuf], patience: Duration) -> bool {
-    let mark = format!("{MARK}={alloc}");
-    let deadline = Instant::now() + patience;
+pub(crate) fn kill_orphans(alloc: &str, main: Option<&Identity>, groups: &[PathBuf], time_limit: Duration) -> bool {
+    let mark = format!("{ALLOC_VARIABLE}={alloc}");
+    let deadline = Instant::now() + time_limit;
     let mut pause = Duration::from_millis(5);
     loop {
         let mut left = cgroup::is_populated(groups);
         cgroup::kill_all(groups);
         if let Some(main) = main.filter(|main| main.is_alive()) {
             left = true;
-            // It led a session of its own, hence a group of its own.
+            // The main process leads its own session, and so its own process group.
             signal_group(main.pid, Some(Signal::SIGKILL));
         }
-        for pid in processes().filter(|pid| carries(*pid, &mark)) {
+        for pid in processes().filter(|pid| has_variable(*pid, &mark)) {
             left = true;
             send(pid, Signal::SIGKILL);
         }
@@ -87,52 +87,52 @@ pub(crate) fn end_orphans(alloc: &str, main: Option<&Identity>, groups: &[PathBu
             return !left;
         }
         std::thread::sleep(pause);
-        // What waits for a disk that hangs may do so for hours, and each look reads all of `/proc`.
+        // Back off: a process can be blocked on a disk for hours, and each round reads all of `/proc`.
         pause = (pause * 2).min(Duration::from_millis(250));
     }
 }
 
-/// The processes that run in a container. Engines name its control groups by its id, from before its first process runs; their own
-/// helpers in such groups (Podman's) are in no inner pid namespace.
-pub(crate) fn inside(container: &str) -> impl Iterator<Item = u32> {
+/// The processes of a container. Engines put its id into the names of its control groups before its first process runs.
+/// Podman's helpers are in these groups too, but are excluded because they are not in a child pid namespace.
+pub(crate) fn container_processes(container: &str) -> impl Iterator<Item = u32> {
     let is_id = is_id(container);
     processes().filter(move |pid| {
         let dir = PathBuf::from(format!("/proc/{pid}"));
         is_id
-            && ProcStat::read(*pid).is_ok_and(|stat| !stat.is_dead() && is_in(&dir, stat, container))
-            && fs::read(dir.join("status")).is_ok_and(|status| is_inner(&String::from_utf8_lossy(&status)))
+            && ProcStat::read(*pid).is_ok_and(|stat| !stat.is_dead() && is_in_cgroup(&dir, stat, container))
+            && fs::read(dir.join("status")).is_ok_and(|status| is_in_child_namespace(&String::from_utf8_lossy(&status)))
     })
 }
 
-/// True if a process, of which this is the directory, is in a control group of that name.
-fn is_in(dir: &Path, stat: ProcStat, name: &str) -> bool {
-    // Names in there need not be text.
-    let tells =
+/// True if the process with this `/proc` directory is in a control group whose path contains `name`.
+fn is_in_cgroup(dir: &Path, stat: ProcStat, name: &str) -> bool {
+    // Control group names need not be UTF-8.
+    let is_member =
         |dir: &Path| fs::read(dir.join("cgroup")).is_ok_and(|groups| String::from_utf8_lossy(&groups).contains(name));
-    // Groups of version 1 let a thread go when it ends: then only the others say where the process is.
+    // Version 1 removes an exited thread from its groups. If that is the main thread, check the other threads.
     let threads = || fs::read_dir(dir.join("task")).into_iter().flatten().flatten();
-    tells(dir) || (stat.state == b'Z' && threads().any(|thread| tells(&thread.path())))
+    is_member(dir) || (stat.state == b'Z' && threads().any(|thread| is_member(&thread.path())))
 }
 
-/// Less than an id could be in the names of others' groups.
+/// True for a full container id. A shorter string could match the names of unrelated groups.
 fn is_id(container: &str) -> bool {
     container.len() == 64 && container.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-/// True for a process of a pid namespace below this one.
-fn is_inner(status: &str) -> bool {
-    // Its number here, then in each namespace down to its own.
+/// True if `/proc/<pid>/status` shows a process in a pid namespace below this one.
+fn is_in_child_namespace(status: &str) -> bool {
+    // The line lists the process's id in this namespace, then in each nested one.
     let numbers = status.lines().find_map(|line| line.strip_prefix("NSpid:"));
     numbers.is_some_and(|numbers| numbers.split_ascii_whitespace().count() > 1)
 }
 
-/// SIGKILL to everything in a container; true if there was anything. The kernel would end the others with the first process, but only
-/// once that has ended altogether, and one of its threads may wait for a disk that hangs.
+/// Sends SIGKILL to all processes of a container. Returns true if there were any. Killing only the first is not enough:
+/// the kernel kills the others once it has fully exited, and one of its threads may be blocked on a disk.
 pub(crate) fn kill_container(container: &str) -> bool {
-    inside(container).inspect(|pid| send(*pid, Signal::SIGKILL)).count() > 0
+    container_processes(container).inspect(|pid| send(*pid, Signal::SIGKILL)).count() > 0
 }
 
-fn carries(pid: u32, mark: &str) -> bool {
+fn has_variable(pid: u32, mark: &str) -> bool {
     pid != std::process::id()
         && fs::read(format!("/proc/{pid}/environ"))
             .is_ok_and(|environ| environ.split(|byte| *byte == 0).any(|entry| entry == mark.as_bytes()))
@@ -141,16 +141,15 @@ fn carries(pid: u32, mark: &str) -> bool {
 
 fn send(pid: u32, signal: Signal) {
     if let Ok(pid @ 2..) = i32::try_from(pid) {
-        // Gone already is as good.
+        // The process may have exited already.
         let _gone = kill(Pid::from_raw(pid), signal);
     }
 }
 
-/// Signals the process group that this process leads; nothing for a number that can be none (0 would be our own group,
-/// 1 everybody).
+/// Signals the process group of this leader. Ignores 0, which means our own group, and 1, which means all processes.
 pub(crate) fn signal_group(leader: u32, signal: Option<Signal>) {
     if let Ok(leader @ 2..) = i32::try_from(leader) {
-        // Gone already is as good.
+        // The group may be gone already.
         let _gone = kill(Pid::from_raw(-leader), signal);
     }
 }
@@ -160,28 +159,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_processes_of_inner_namespaces_are_a_container_s_and_no_helper_of_its_engine() {
+    fn only_processes_in_child_pid_namespace_belong_to_container() {
         let cases = [("812\t1", true), ("812\t7", true), ("812\t40\t1", true), ("1", false), ("812", false)];
         for (numbers, is_its) in cases {
-            assert_eq!(is_inner(&format!("Name:\tdb\nNSpid:\t{numbers}\nNSsid:\t0\t1\n")), is_its, "{numbers}");
+            assert_eq!(
+                is_in_child_namespace(&format!("Name:\tdb\nNSpid:\t{numbers}\nNSsid:\t0\t1\n")),
+                is_its,
+                "{numbers}"
+            );
         }
-        assert!(!is_inner("Name:\tdb\n"));
+        assert!(!is_in_child_namespace("Name:\tdb\n"));
     }
 
     #[test]
-    fn a_process_whose_first_thread_has_ended_is_where_its_others_are() {
+    fn cgroup_is_read_from_other_threads_after_main_thread_exits() {
         let dir = tempfile::tempdir().unwrap();
         let thread = dir.path().join("task/8");
         fs::create_dir_all(&thread).unwrap();
         fs::write(dir.path().join("cgroup"), "4:memory:/\n").unwrap();
         fs::write(thread.join("cgroup"), "4:memory:/docker/0f\n").unwrap();
         let stat = ProcStat { state: b'Z', parent: 4, threads: 2, start: 4242 };
-        assert!(is_in(dir.path(), stat, "0f"));
-        assert!(!is_in(dir.path(), stat, "1f"));
+        assert!(is_in_cgroup(dir.path(), stat, "0f"));
+        assert!(!is_in_cgroup(dir.path(), stat, "1f"));
     }
 
     #[test]
-    fn what_is_in_every_path_is_no_id() {
+    fn only_64_hex_digits_are_a_container_id() {
         assert!(is_id(&"0f".repeat(32)));
         for other in ["", "/", "0f", &"/a".repeat(32)] {
             assert!(!is_id(other), "{other:?}");

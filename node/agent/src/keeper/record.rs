@@ -1,7 +1,7 @@
-//! What a keeper and its agents leave for each other on disk: the specification, the start, the end.
+//! The files that a keeper and its agent share on disk: the spec, the start record and the exit record.
 //!
-//! Records are small JSON files, written whole (temporary file, fsync, rename), readable only by their owner since the
-//! environment may hold secrets. Unknown fields are ignored, so that releases can meet.
+//! They are small JSON files, written atomically (temporary file, fsync, rename). Only their owner can read them,
+//! because the environment may hold secrets. Unknown fields are ignored, so different releases can read them.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -23,32 +23,32 @@ pub(crate) const STARTED: &str = "started";
 pub(crate) const EXIT: &str = "exit";
 /// Name of the control socket.
 pub(crate) const CONTROL: &str = "ctl";
-/// Name of the file whose lock a keeper holds as long as it lives.
+/// Name of the file that a keeper keeps locked while it runs.
 pub(crate) const LOCK: &str = "lock";
 
-/// The format of a specification that a lease asks for.
-pub(crate) const LEASED: u32 = 2;
-/// The newest one, which a user asks for: a keeper that knew none would run it as root.
-pub(crate) const AS_USER: u32 = 3;
+/// The format version of a spec with a lease.
+pub(crate) const VERSION_WITH_LEASE: u32 = 2;
+/// The format version of a spec with a user, and the newest one. An older keeper would run the workload as root.
+pub(crate) const VERSION_WITH_USER: u32 = 3;
 
 /// Everything that a keeper needs to know.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct KeepSpec {
-    /// Format: [`AS_USER`] with a user, else [`LEASED`] with a lease, else 1.
+    /// Format version: [`VERSION_WITH_USER`] with a user, else [`VERSION_WITH_LEASE`] with a lease, else 1.
     pub(crate) version: u32,
-    /// Whose it is: the cluster, in hexadecimal.
+    /// The cluster that owns the workload, in hexadecimal.
     pub(crate) cluster: String,
-    /// Whose it is: the node, in hexadecimal.
+    /// The node that owns the workload, in hexadecimal.
     pub(crate) node: String,
     /// The allocation, in hexadecimal.
     pub(crate) alloc: String,
-    /// Which run of it.
+    /// The number of this run of the allocation.
     pub(crate) attempt: u32,
     /// The replica, `stack/service.slot`.
     pub(crate) replica: String,
     /// Program and arguments.
     pub(crate) argv: Vec<String>,
-    /// Where it runs.
+    /// The workload's working directory.
     pub(crate) working_dir: PathBuf,
     /// The whole environment of the workload.
     pub(crate) environment: BTreeMap<String, String>,
@@ -56,26 +56,26 @@ pub(crate) struct KeepSpec {
     pub(crate) log: PathBuf,
     /// Size at which the log is rotated.
     pub(crate) log_max_bytes: u64,
-    /// Control groups that the workload joins; removed at its end.
+    /// Control groups that the workload joins. They are removed when it exits.
     pub(crate) cgroups: Vec<PathBuf>,
     /// True if the workload may not run outside its control groups (it has limits).
     pub(crate) cgroups_required: bool,
-    /// Signal of an orderly stop that the keeper itself begins.
+    /// The signal for a graceful stop that the keeper starts itself.
     pub(crate) stop_signal: i32,
-    /// Its grace.
+    /// The grace period of such a stop, in milliseconds.
     pub(crate) stop_grace_ms: u64,
-    /// When it is killed unless it is told otherwise, in nanoseconds of `CLOCK_BOOTTIME`.
+    /// When the workload is killed unless the lease is extended, in nanoseconds of `CLOCK_BOOTTIME`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) lease: Option<u64>,
-    /// As whom it runs; none: as its keeper does.
+    /// The user that the workload runs as. None means the keeper's user.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) user: Option<RunAs>,
-    /// The workload's soft limit on open files; none: the keeper's.
+    /// The workload's soft limit on open files. None means the keeper's limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) open_files: Option<u64>,
 }
 
-// Environments hold secrets: only their names are shown.
+// The environment holds secrets, so only the variable names are shown.
 impl std::fmt::Debug for KeepSpec {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("KeepSpec")
@@ -87,24 +87,24 @@ impl std::fmt::Debug for KeepSpec {
     }
 }
 
-/// A process that cannot be confused with a later one of the same number.
+/// Identifies a process, even if its process id is reused later.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Identity {
-    /// The host's boot.
+    /// The host's boot id.
     pub(crate) boot: String,
-    /// The process.
+    /// The process id.
     pub(crate) pid: u32,
-    /// When it started, in the kernel's ticks since boot.
+    /// The start time of the process, in kernel ticks since boot.
     pub(crate) start: u64,
 }
 
 impl Identity {
-    /// Of a process that runs now.
+    /// Returns the identity of a running process.
     pub(crate) fn of(pid: u32) -> io::Result<Self> {
         Ok(Self { boot: boot_id()?, pid, start: ProcStat::read(pid)?.start })
     }
 
-    /// True if exactly this process runs (a zombie does not).
+    /// True if exactly this process is running. A zombie does not count.
     #[must_use]
     pub(crate) fn is_alive(&self) -> bool {
         boot_id().is_ok_and(|boot| boot == self.boot)
@@ -114,8 +114,8 @@ impl Identity {
 
 /// The start record.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct Started {
-    /// Format, 1.
+pub(crate) struct StartRecord {
+    /// Format version, 1.
     pub(crate) version: u32,
     /// The keeper.
     pub(crate) keeper: Identity,
@@ -125,26 +125,26 @@ pub(crate) struct Started {
 
 /// The exit record.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct Ended {
-    /// Format, 1.
+pub(crate) struct ExitRecord {
+    /// Format version, 1.
     pub(crate) version: u32,
-    /// How.
+    /// How the main process exited.
     pub(crate) exit: Exit,
-    /// Why it was never started, if so.
+    /// The reason, if the workload could not be started.
     pub(crate) failed: Option<String>,
     /// True if the kernel killed a process of this run for lack of memory.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) oom_killed: bool,
 }
 
-impl Ended {
-    /// How the run ended. A main process that outlived the kill of a child did not end for lack of memory.
+impl ExitRecord {
+    /// How the run ended. It counts as out of memory only if the main process was killed, not just a child.
     pub(crate) const fn cause(&self) -> Exit {
         if self.oom_killed && self.exit.is_kill() { Exit::OutOfMemory } else { self.exit }
     }
 }
 
-/// The boot of this host.
+/// Reads this host's boot id.
 pub(crate) fn boot_id() -> io::Result<String> {
     Ok(fs::read_to_string("/proc/sys/kernel/random/boot_id")?.trim().to_owned())
 }
@@ -152,31 +152,31 @@ pub(crate) fn boot_id() -> io::Result<String> {
 /// The few fields of `/proc/<pid>/stat` that matter here.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct ProcStat {
-    /// The kernel's letter.
+    /// The state letter, such as `Z` for a zombie.
     pub(crate) state: u8,
-    /// The parent.
+    /// The parent's process id.
     pub(crate) parent: u32,
-    /// How many threads are left, the first one included until all others have ended.
+    /// The number of threads. An exited main thread is counted until all others have exited.
     pub(crate) threads: u32,
-    /// Ticks since boot.
+    /// The start time, in kernel ticks since boot.
     pub(crate) start: u64,
 }
 
 impl ProcStat {
-    /// Of a process.
+    /// Reads the fields for a process.
     pub(crate) fn read(pid: u32) -> io::Result<Self> {
         let text = fs::read(format!("/proc/{pid}/stat"))?;
         Self::parse(&text).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, format!("/proc/{pid}/stat")))
     }
 
-    /// True for a zombie or what is about to vanish. A process whose first thread has ended is called a zombie, too, while the others
-    /// run on.
+    /// True if the process is dead or a zombie. The kernel also shows a process as a zombie if only its main thread has
+    /// exited; such a process is still alive.
     #[must_use]
     pub(crate) const fn is_dead(&self) -> bool {
         matches!(self, Self { state: b'X' | b'x', .. } | Self { state: b'Z', threads: 0 | 1, .. })
     }
 
-    // The name may hold spaces and parentheses: fields count from the last one.
+    // The process name may contain spaces and parentheses, so fields are counted from the last `)`.
     fn parse(text: &[u8]) -> Option<Self> {
         let after = text.iter().rposition(|byte| *byte == b')')?;
         let rest = std::str::from_utf8(text.get(after + 1..)?).ok()?;
@@ -190,7 +190,7 @@ impl ProcStat {
     }
 }
 
-/// Writes a record whole: a reader sees the old one or the new one.
+/// Writes a record atomically: a reader sees either the old or the new content.
 pub(crate) fn write<T: Serialize>(dir: &Path, name: &str, record: &T) -> io::Result<()> {
     let bytes = serde_json::to_vec(record).map_err(io::Error::other)?;
     let temporary = dir.join(format!("{name}.tmp"));
@@ -200,7 +200,7 @@ pub(crate) fn write<T: Serialize>(dir: &Path, name: &str, record: &T) -> io::Res
     fs::rename(temporary, dir.join(name))
 }
 
-/// Reads a record; none if there is none.
+/// Reads a record. Returns none if the file does not exist.
 pub(crate) fn read<T: DeserializeOwned>(dir: &Path, name: &str) -> io::Result<Option<T>> {
     match fs::read(dir.join(name)) {
         Ok(bytes) => serde_json::from_slice(&bytes).map(Some).map_err(io::Error::other),
@@ -209,7 +209,7 @@ pub(crate) fn read<T: DeserializeOwned>(dir: &Path, name: &str) -> io::Result<Op
     }
 }
 
-/// A new or emptied file that only its owner can read.
+/// Creates or truncates a file that only its owner can read.
 pub(crate) fn create_private(path: &Path) -> io::Result<File> {
     OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)
 }
@@ -220,7 +220,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     #[test]
-    fn this_process_is_itself_and_not_a_later_one() {
+    fn identity_with_other_start_time_or_boot_is_not_alive() {
         let me = Identity::of(std::process::id()).unwrap();
         assert!(me.is_alive());
         assert!(!Identity { start: me.start + 1, ..me.clone() }.is_alive());
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_with_parentheses_does_not_shift_the_fields() {
+    fn stat_parses_process_name_with_parentheses() {
         let text = b"7 (a) b ) S 4 7 7 0 -1 0 0 0 0 0 0 0 0 0 20 0 1 0 4242 0 0";
         assert_eq!(ProcStat::parse(text), Some(ProcStat { state: b'S', parent: 4, threads: 1, start: 4242 }));
         assert_eq!(ProcStat::parse(b"7 (cut"), None);
@@ -236,23 +236,23 @@ mod tests {
     }
 
     #[test]
-    fn a_process_is_dead_with_its_last_thread() {
+    fn process_is_dead_only_after_its_last_thread_exits() {
         let stat = |state, threads| ProcStat { state, parent: 4, threads, start: 4242 };
         assert!(stat(b'Z', 1).is_dead() && stat(b'X', 0).is_dead());
-        assert!(!stat(b'Z', 2).is_dead(), "only the first has ended");
+        assert!(!stat(b'Z', 2).is_dead(), "only the main thread has exited");
         assert!(!stat(b'D', 1).is_dead());
     }
 
     #[test]
-    fn records_are_whole_private_and_tolerant_of_later_fields() {
+    fn record_round_trips_is_private_and_ignores_unknown_fields() {
         let dir = tempfile::tempdir().unwrap();
-        assert_eq!(read::<Ended>(dir.path(), EXIT).unwrap(), None);
-        let ended = Ended { version: 1, exit: Exit::Code(3), failed: None, oom_killed: false };
+        assert_eq!(read::<ExitRecord>(dir.path(), EXIT).unwrap(), None);
+        let ended = ExitRecord { version: 1, exit: Exit::Code(3), failed: None, oom_killed: false };
         write(dir.path(), EXIT, &ended).unwrap();
         assert_eq!(read(dir.path(), EXIT).unwrap(), Some(ended.clone()));
         let mode = fs::metadata(dir.path().join(EXIT)).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
-        // Golden: an earlier release's record, with a field of a later one.
+        // Golden bytes: a record of an earlier release, plus a field from a later one.
         fs::write(dir.path().join(EXIT), br#"{"version":1,"exit":{"Code":3},"failed":null,"later":1}"#).unwrap();
         assert_eq!(read(dir.path(), EXIT).unwrap(), Some(ended));
     }

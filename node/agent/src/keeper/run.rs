@@ -1,4 +1,4 @@
-//! The keeper's life: start, one poll loop, end.
+//! The keeper's main code: it starts the workload, supervises it in one poll loop and records its exit.
 
 use std::io::{self, PipeReader, Read};
 use std::os::fd::AsFd;
@@ -17,61 +17,61 @@ use nix::unistd::{Pid, dup2_stdout, setsid};
 
 use super::control::Control;
 use super::launch::launch;
-use super::lease::{self, Executioner};
+use super::lease::{self, LeaseWatchdog};
 use super::log::LogWriter;
+use super::memory::{release_memory, release_memory_and_wait};
 use super::mounts::Mounts;
-use super::proto::{Ask, Say, Status};
+use super::proto::{Reply, Request, Status};
 use super::reap::{kill_descendants, signal_group, signal_outside_group};
-use super::record::{self, AS_USER, EXIT, Ended, Identity, KeepSpec, SPEC, STARTED, Started};
-use super::slim::{slim, slim_and_wait};
+use super::record::{self, EXIT, ExitRecord, Identity, KeepSpec, SPEC, STARTED, StartRecord, VERSION_WITH_USER};
 use crate::driver::cgroup;
 
-/// How often the end of what was killed is looked for (its end normally comes by SIGCHLD, at once).
-const KICK: Duration = Duration::from_millis(20);
-/// After this time of killing in vain a line in the log says so, and commands of `dunlin exec` are not waited for.
-const STUBBORN: Duration = Duration::from_secs(10);
-/// After this time without anything to do, memory is given back once more.
-const REST: Duration = Duration::from_secs(1);
-/// Read from the workload at a time.
+/// How often to check whether killed processes have exited. Normally SIGCHLD reports that at once.
+const KILL_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// If killed processes survive this long, the keeper logs a warning and stops waiting for `dunlin exec` commands.
+const KILL_TIMEOUT: Duration = Duration::from_secs(10);
+/// The keeper releases memory again after being idle for this long.
+const IDLE_DELAY: Duration = Duration::from_secs(1);
+/// Bytes of workload output per read.
 const CHUNK: usize = 32 * 1024;
-/// Output that still comes while the end is written down: at most so much.
+/// The maximum number of bytes of remaining output that are read after the workload has exited.
 const MAX_DRAIN: usize = 16 * 1024 * 1024;
 
-/// What is going on.
+/// The workload's lifecycle stage.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Stage {
     Running,
-    /// Told to stop; SIGKILL then.
+    /// A stop was requested. SIGKILL follows at `kill_at`.
     Stopping {
         kill_at: Instant,
     },
-    /// The main process has ended during a stop. Its descendants have the rest of the grace period.
+    /// The main process has exited during a stop. Its descendants have the rest of the grace period.
     Lingering {
         exit: Exit,
         kill_at: Instant,
     },
-    /// The main process has ended so; what it left behind is being killed.
+    /// The main process has exited, and its remaining descendants are being killed.
     Ending {
         exit: Exit,
         since: Instant,
-        complained: bool,
+        has_warned: bool,
     },
 }
 
 impl Stage {
-    /// True until the main process is reaped. After that its process id may belong to a stranger.
+    /// True until the main process is reaped. After that, another process may reuse its id.
     const fn has_main(self) -> bool {
         matches!(self, Self::Running | Self::Stopping { .. })
     }
 
-    /// How it ended, now that the keeper has no child any more; none while something is left in its control groups.
-    fn end(self, groups: &[PathBuf]) -> Option<Exit> {
+    /// Returns the exit status once the keeper has no children left. None while the control groups have processes.
+    fn final_exit(self, groups: &[PathBuf]) -> Option<Exit> {
         match self {
-            // Commands of `dunlin exec` are the agent's children. What does not even end when it is killed waits for a
-            // device and does nothing more: that holds up no successor.
-            Self::Ending { since, .. } if since.elapsed() < STUBBORN && cgroup::is_populated(groups) => None,
+            // `dunlin exec` commands are the agent's children. A process that survives SIGKILL is blocked on a device
+            // and runs no more code, so the next attempt need not wait for it.
+            Self::Ending { since, .. } if since.elapsed() < KILL_TIMEOUT && cgroup::is_populated(groups) => None,
             Self::Lingering { exit, .. } | Self::Ending { exit, .. } => Some(exit),
-            // Cannot be: the main process is ours to reap. Nobody knows how it ended then.
+            // Unreachable, because only this keeper can reap the main process. The exit status would be unknown.
             Self::Running | Self::Stopping { .. } => Some(Exit::Lost),
         }
     }
@@ -87,20 +87,20 @@ struct Keeper {
     stage: Stage,
     /// The signal of the last stop.
     stop_signal: Signal,
-    /// Of what runs under a lease.
-    executioner: Option<Executioner>,
-    /// Of what does not see all as the host does.
+    /// Set if the workload has a lease.
+    watchdog: Option<LeaseWatchdog>,
+    /// Set if the workload has its own mount namespace.
     mounts: Option<Mounts>,
 }
 
-/// Keeps what the specification in this directory says, until its end.
+/// Runs the workload of the spec in this directory and supervises it until it exits.
 pub(super) fn run(dir: &Path) -> io::Result<()> {
-    close_strangers();
+    close_inherited_fds();
     std::env::set_current_dir(dir)?;
     let here = Path::new(".");
     let mut spec: KeepSpec =
         record::read(here, SPEC)?.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "there is no spec file"))?;
-    // Fails only for a group leader, who has its own group already.
+    // Fails only for a process group leader, which already has its own group.
     let _leader = setsid();
     set_child_subreaper(true)?;
     let signals = block_signals()?;
@@ -109,43 +109,47 @@ pub(super) fn run(dir: &Path) -> io::Result<()> {
         control.add(first, None);
     }
     let mut log = LogWriter::new(spec.log.clone(), spec.log_max_bytes);
-    let mounts = Mounts::take(&mut log);
-    let begun =
-        is_in_time(&spec).and_then(|()| launch(&mut spec)).and_then(|(pid, output)| match begin(here, pid, &spec) {
-            Ok((main, executioner)) => Ok((main, executioner, output)),
-            Err(error) => {
-                // Without its record nobody could ever tell what this process is.
-                kill_descendants(&spec.cgroups);
-                Err(format!("its start could not be written down in {}: {error}; is the disk full?", dir.display()))
+    let mounts = Mounts::set_up(&mut log);
+    let started =
+        check_spec(&spec).and_then(|()| launch(&mut spec)).and_then(|(pid, output)| {
+            match start_supervision(here, pid, &spec) {
+                Ok((main, watchdog)) => Ok((main, watchdog, output)),
+                Err(error) => {
+                    // Without a start record, no agent could identify the process.
+                    kill_descendants(&spec.cgroups);
+                    Err(format!("its start could not be written down in {}: {error}; is the disk full?", dir.display()))
+                }
             }
         });
-    match begun {
-        Ok((main, executioner, output)) => {
+    match started {
+        Ok((main, watchdog, output)) => {
             let (output, stage, stop_signal) = (Some(output), Stage::Running, Signal::SIGTERM);
-            let mut keeper =
-                Keeper { spec, control, log, signals, output, main, stage, stop_signal, executioner, mounts };
+            let mut keeper = Keeper { spec, control, log, signals, output, main, stage, stop_signal, watchdog, mounts };
             let status = keeper.status();
-            keeper.control.tell(&status);
-            slim();
-            let exit = keeper.keep().inspect_err(|_| kill_descendants(&keeper.spec.cgroups))?;
+            keeper.control.broadcast(&status);
+            release_memory();
+            let exit = keeper.supervise().inspect_err(|_| kill_descendants(&keeper.spec.cgroups))?;
             keeper.finish(here, exit)
         }
         Err(failure) => {
             log.note(&failure);
             cgroup::remove(&spec.cgroups);
-            let ended = Ended { version: 1, exit: Exit::Lost, failed: Some(failure.clone()), oom_killed: false };
+            let ended = ExitRecord { version: 1, exit: Exit::Lost, failed: Some(failure.clone()), oom_killed: false };
             let written = record::write(here, EXIT, &ended);
-            // Last: who hears this may start the next attempt.
-            control.tell(&Say::Failed(failure));
+            // Report the failure last: the agent may start the next attempt as soon as it hears of it.
+            control.broadcast(&Reply::Failed(failure));
             written
         }
     }
 }
 
-/// Nothing is started whose specification is not understood, or whose lease is over.
-fn is_in_time(spec: &KeepSpec) -> Result<(), String> {
-    if spec.version > AS_USER {
-        return Err(format!("its specification is of format {}, and this release knows {AS_USER}", spec.version));
+/// Rejects a spec whose format is too new or whose lease has expired.
+fn check_spec(spec: &KeepSpec) -> Result<(), String> {
+    if spec.version > VERSION_WITH_USER {
+        return Err(format!(
+            "its specification is of format {}, and this release knows {VERSION_WITH_USER}",
+            spec.version
+        ));
     }
     match spec.lease {
         Some(until) if until <= lease::now() => Err("its lease was over before it could start".to_owned()),
@@ -153,24 +157,24 @@ fn is_in_time(spec: &KeepSpec) -> Result<(), String> {
     }
 }
 
-/// Watches its lease, if it has one, and writes down who runs.
-fn begin(here: &Path, pid: u32, spec: &KeepSpec) -> io::Result<(Identity, Option<Executioner>)> {
-    let executioner = spec.lease.map(|until| Executioner::begin(until, spec.cgroups.clone())).transpose()?;
-    Ok((introduce(here, pid)?, executioner))
+/// Starts the lease watchdog, if there is a lease, and writes the start record.
+fn start_supervision(here: &Path, pid: u32, spec: &KeepSpec) -> io::Result<(Identity, Option<LeaseWatchdog>)> {
+    let watchdog = spec.lease.map(|until| LeaseWatchdog::start(until, spec.cgroups.clone())).transpose()?;
+    Ok((write_start_record(here, pid)?, watchdog))
 }
 
-/// Writes down who runs.
-fn introduce(here: &Path, pid: u32) -> io::Result<Identity> {
+/// Writes the start record and returns the workload's identity.
+fn write_start_record(here: &Path, pid: u32) -> io::Result<Identity> {
     let workload = Identity::of(pid)?;
     let keeper = Identity::of(std::process::id())?;
-    record::write(here, STARTED, &Started { version: 1, keeper, workload: workload.clone() })?;
+    record::write(here, STARTED, &StartRecord { version: 1, keeper, workload: workload.clone() })?;
     Ok(workload)
 }
 
-/// Closes every file that the agent itself happened to inherit: a keeper that holds, say, the pipe of the shell in which
-/// the agent was started would keep that shell waiting.
-pub(super) fn close_strangers() {
-    // SAFETY: this process has just begun and has opened nothing yet, so nothing owns a file number above 2.
+/// Closes all file descriptors inherited through the agent. For example, a keeper that held a pipe of the shell that
+/// started the agent would keep that shell waiting.
+pub(super) fn close_inherited_fds() {
+    // SAFETY: this process has just started and has opened nothing yet, so nothing owns a descriptor above 2.
     let _not_on_old_kernels = unsafe { libc::close_range(3, libc::c_uint::MAX, 0) };
 }
 
@@ -183,7 +187,7 @@ pub(super) fn block_signals() -> io::Result<SignalFd> {
     Ok(SignalFd::with_flags(&set, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)?)
 }
 
-/// Standard output is a socket to the agent that started this keeper (nothing of the kind when started by hand).
+/// Takes over standard output if it is a socket to the agent. It is not one if the keeper was started by hand.
 pub(super) fn take_first_client() -> io::Result<Option<UnixStream>> {
     let stdout = io::stdout().as_fd().try_clone_to_owned()?;
     let stream = UnixStream::from(stdout);
@@ -195,16 +199,16 @@ pub(super) fn take_first_client() -> io::Result<Option<UnixStream>> {
 }
 
 impl Keeper {
-    fn status(&self) -> Say {
+    fn status(&self) -> Reply {
         let stopping = self.stage != Stage::Running;
-        let lease = self.executioner.as_ref().map(Executioner::until);
-        Say::Status(Status { stopping, pid: self.main.pid, start: self.main.start, lease })
+        let lease = self.watchdog.as_ref().map(LeaseWatchdog::until);
+        Reply::Status(Status { stopping, pid: self.main.pid, start: self.main.start, lease })
     }
 
-    /// Until the main process and everything that it left behind have ended.
-    fn keep(&mut self) -> io::Result<Exit> {
+    /// Runs the poll loop until the main process and all of its descendants have exited.
+    fn supervise(&mut self) -> io::Result<Exit> {
         loop {
-            let (signalled, output, connected, spoken) = self.wait()?;
+            let (signalled, output, connected, requested) = self.wait()?;
             if output {
                 self.read_output(CHUNK * 8);
             }
@@ -218,17 +222,17 @@ impl Keeper {
                 let status = self.status();
                 self.control.accept(Some(&status));
             }
-            if spoken {
-                self.on_asked();
+            if requested {
+                self.on_requests();
             }
-            self.control.sweep();
-            self.on_time();
+            self.control.remove_closed();
+            self.on_deadline();
         }
     }
 
-    /// Sleeps until something happens: (signal, output, new connection, word of a client).
+    /// Waits for an event. Returns which sources are ready: (signal, output, new connection, client request).
     fn wait(&self) -> io::Result<(bool, bool, bool, bool)> {
-        // Once the output is closed its place is taken by a file that is watched anyway.
+        // Once the output is closed, the signal descriptor fills its slot, since that is polled anyway.
         let output = self.output.as_ref().map_or_else(|| self.signals.as_fd(), AsFd::as_fd);
         let mut fds = vec![
             PollFd::new(self.signals.as_fd(), PollFlags::POLLIN),
@@ -249,24 +253,24 @@ impl Keeper {
         })
     }
 
-    /// What is done now and then touches pages that the long waits between do not need, so they are given back before.
+    /// Polls, and releases memory before a long wait: handling events touches pages that an idle keeper does not need.
     fn poll(&self, fds: &mut [PollFd<'_>]) -> nix::Result<i32> {
         if self.stage == Stage::Running {
-            match poll(fds, PollTimeout::try_from(REST).unwrap_or(PollTimeout::MAX)) {
-                Ok(0) => return slim_and_wait(fds),
+            match poll(fds, PollTimeout::try_from(IDLE_DELAY).unwrap_or(PollTimeout::MAX)) {
+                Ok(0) => return release_memory_and_wait(fds),
                 ready => return ready,
             }
         }
-        poll(fds, self.patience())
+        poll(fds, self.poll_timeout())
     }
 
-    fn patience(&self) -> PollTimeout {
+    fn poll_timeout(&self) -> PollTimeout {
         let left = match self.stage {
             Stage::Running => return PollTimeout::NONE,
             Stage::Stopping { kill_at } | Stage::Lingering { kill_at, .. } => {
                 kill_at.saturating_duration_since(Instant::now())
             }
-            Stage::Ending { .. } => KICK,
+            Stage::Ending { .. } => KILL_POLL_INTERVAL,
         };
         // Rounded up, so that the loop does not spin through the last millisecond.
         PollTimeout::try_from(left + Duration::from_millis(1)).unwrap_or(PollTimeout::MAX)
@@ -279,14 +283,14 @@ impl Keeper {
                 self.stop(self.spec.stop_signal, self.spec.stop_grace_ms);
             }
             if number == Signal::SIGIO as i32 {
-                // Where the host has no such file now, the next one is told of as well.
-                let _later = self.mounts.as_mut().map(Mounts::renew);
+                // If the host has no `resolv.conf` right now, its creation raises another SIGIO.
+                let _later = self.mounts.as_mut().map(Mounts::remount);
             }
         }
         Ok(())
     }
 
-    /// Collects whoever has died. Gives the end once the main process and all others are gone.
+    /// Reaps dead children. Returns the exit status once the main process and all others are gone.
     fn reap(&mut self) -> Option<Exit> {
         loop {
             let (pid, exit) = match waitpid(None, Some(WaitPidFlag::WNOHANG)) {
@@ -297,9 +301,9 @@ impl Keeper {
                         // Commands of `dunlin exec` may be left in the control groups.
                         self.kill_rest(exit);
                     }
-                    return self.stage.end(&self.spec.cgroups);
+                    return self.stage.final_exit(&self.spec.cgroups);
                 }
-                // A real-time signal, which has no name here: the process is reaped, its status is not told.
+                // Killed by a real-time signal, which `nix` cannot name. The process is reaped but its status is lost.
                 Err(Errno::EINVAL) => match self.main_is_gone() {
                     true => (Pid::from_raw(i32::try_from(self.main.pid).unwrap_or_default()), Exit::Lost),
                     false => continue,
@@ -316,19 +320,19 @@ impl Keeper {
 
     fn on_main_exit(&mut self, exit: Exit) {
         let Stage::Stopping { kill_at } = self.stage else { return self.kill_rest(exit) };
-        // A stopped job is not done, however orderly it ended. The agent that reads this record may not know of the
-        // stop: the host may have been shutting down.
+        // A stopped job has not completed, even if it exits with code 0. The agent that reads the exit record may not
+        // know about the stop, for example after a host shutdown.
         let exit = if exit.is_success() { Exit::Signal(Signal::SIGTERM as i32) } else { exit };
         if self.stop_signal == Signal::SIGKILL {
             return self.kill_rest(exit);
         }
         self.stage = Stage::Lingering { exit, kill_at };
-        // A supervisor stops the children in other process groups itself, in its own order. Now nobody else will.
+        // A supervisor stops its children in other process groups in its own order. It has exited, so signal them here.
         signal_outside_group(self.main.pid, self.stop_signal);
     }
 
     fn kill_rest(&mut self, exit: Exit) {
-        self.stage = Stage::Ending { exit, since: Instant::now(), complained: false };
+        self.stage = Stage::Ending { exit, since: Instant::now(), has_warned: false };
         kill_descendants(&self.spec.cgroups);
     }
 
@@ -336,22 +340,22 @@ impl Keeper {
         self.stage.has_main() && record::ProcStat::read(self.main.pid).is_err()
     }
 
-    fn on_asked(&mut self) {
-        for (client, ask) in self.control.asked() {
-            match ask {
-                Ask::Status => {}
-                Ask::Stop { signal, grace_ms } => self.stop(signal, grace_ms),
-                Ask::Kill => self.stop(Signal::SIGKILL as i32, 0),
-                Ask::Extend { until } => self.executioner.iter().for_each(|executioner| executioner.extend(until)),
+    fn on_requests(&mut self) {
+        for (client, request) in self.control.read_requests() {
+            match request {
+                Request::Status => {}
+                Request::Stop { signal, grace_ms } => self.stop(signal, grace_ms),
+                Request::Kill => self.stop(Signal::SIGKILL as i32, 0),
+                Request::Extend { until } => self.watchdog.iter().for_each(|watchdog| watchdog.extend(until)),
             }
             let status = self.status();
-            self.control.answer(client, &status);
+            self.control.reply(client, &status);
         }
     }
 
-    /// Begins a stop, or shortens one.
+    /// Starts a stop, or shortens the grace period of one in progress.
     fn stop(&mut self, signal: i32, grace_ms: u64) {
-        // A year is as good as for ever, and fits every clock.
+        // The cap of one year is effectively unlimited, and overflows no clock.
         let grace = Duration::from_millis(grace_ms).min(Duration::from_secs(31_536_000));
         let kill_at = Instant::now() + grace;
         match self.stage {
@@ -368,36 +372,34 @@ impl Keeper {
         }
     }
 
-    fn on_time(&mut self) {
+    fn on_deadline(&mut self) {
         match &mut self.stage {
             Stage::Running => {}
             Stage::Stopping { kill_at } => {
                 if Instant::now() >= *kill_at {
                     self.stop_signal = Signal::SIGKILL;
-                    // Again only if the main process should survive this.
-                    *kill_at = Instant::now() + STUBBORN;
+                    // The next deadline matters only if the main process survives this kill.
+                    *kill_at = Instant::now() + KILL_TIMEOUT;
                     signal_group(self.main.pid, Some(Signal::SIGKILL));
                     kill_descendants(&self.spec.cgroups);
                 }
             }
             &mut Stage::Lingering { exit, kill_at } => {
-                if Instant::now() >= kill_at || self.executioner.as_ref().is_some_and(Executioner::is_over) {
+                if Instant::now() >= kill_at || self.watchdog.as_ref().is_some_and(LeaseWatchdog::is_expired) {
                     self.kill_rest(exit);
                 }
             }
-            Stage::Ending { since, complained, .. } => {
+            Stage::Ending { since, has_warned, .. } => {
                 kill_descendants(&self.spec.cgroups);
-                if !*complained && since.elapsed() >= STUBBORN {
-                    *complained = true;
-                    self.log.note(
-                        "some processes do not end though they were killed (waiting for a device?); still trying",
-                    );
+                if !*has_warned && since.elapsed() >= KILL_TIMEOUT {
+                    *has_warned = true;
+                    self.log.note("some processes have not exited after SIGKILL (blocked on a device?); still trying");
                 }
             }
         }
     }
 
-    /// Moves output to the log, at most about so much. Gives false once there is none left for now.
+    /// Copies up to about `at_most` bytes of output to the log. Returns false if no more output is available.
     fn read_output(&mut self, at_most: usize) -> bool {
         let mut moved = 0;
         let mut chunk = [0; CHUNK];
@@ -417,17 +419,17 @@ impl Keeper {
         true
     }
 
-    /// Everything is dead: the rest of the output, the record, the news.
+    /// After all processes have exited: logs the remaining output, writes the exit record and notifies clients.
     fn finish(mut self, here: &Path, exit: Exit) -> io::Result<()> {
         self.read_output(MAX_DRAIN);
-        if self.executioner.as_ref().is_some_and(Executioner::is_over) {
+        if self.watchdog.as_ref().is_some_and(LeaseWatchdog::is_expired) {
             self.log.note("its lease is over: it was killed, since too few voters were heard in time");
         }
         let oom_killed = cgroup::has_oom_kill(&self.spec.cgroups);
         cgroup::remove(&self.spec.cgroups);
-        let written = record::write(here, EXIT, &Ended { version: 1, exit, failed: None, oom_killed });
-        // A full disk shall not keep the news from an agent that listens.
-        self.control.tell(&Say::Exited(exit));
+        let written = record::write(here, EXIT, &ExitRecord { version: 1, exit, failed: None, oom_killed });
+        // Notify a connected agent even if the record could not be written, for example on a full disk.
+        self.control.broadcast(&Reply::Exited(exit));
         written
     }
 }
@@ -437,13 +439,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_command_is_waited_for_though_not_for_ever() {
+    fn keeper_waits_for_exec_commands_until_kill_timeout() {
         let group = tempfile::tempdir().unwrap();
         let groups = [group.path().to_owned()];
-        let end = |since| Stage::Ending { exit: Exit::Code(3), since, complained: false }.end(&groups);
-        assert_eq!(end(Instant::now()), Some(Exit::Code(3)), "there is none");
+        let end = |since| Stage::Ending { exit: Exit::Code(3), since, has_warned: false }.final_exit(&groups);
+        assert_eq!(end(Instant::now()), Some(Exit::Code(3)), "no command is running");
         std::fs::write(group.path().join("cgroup.procs"), "4242\n").unwrap();
         assert_eq!(end(Instant::now()), None);
-        assert_eq!(end(Instant::now().checked_sub(STUBBORN).unwrap()), Some(Exit::Code(3)));
+        assert_eq!(end(Instant::now().checked_sub(KILL_TIMEOUT).unwrap()), Some(Exit::Code(3)));
     }
 }

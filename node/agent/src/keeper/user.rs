@@ -1,6 +1,7 @@
-//! As whom a workload runs, where that is not the agent's own user.
+//! The user that a workload runs as, if it differs from the agent's.
 //!
-//! The agent asks its host who has a name, since a keeper must stay small: that one and health checks know numbers alone.
+//! The agent resolves user and group names, because a keeper must stay small. Keepers and health checks get only
+//! numeric ids.
 
 use std::ffi::CString;
 use std::io;
@@ -10,18 +11,18 @@ use nix::errno::Errno;
 use nix::unistd::{Gid, Group, Uid, User, getgrouplist, setgid, setgroups, setuid};
 use serde::{Deserialize, Serialize};
 
-/// A user in all of its groups, by their numbers.
+/// The numeric ids of a user and its groups.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct RunAs {
     pub(crate) uid: u32,
-    /// The group of its new files.
+    /// The primary group.
     pub(crate) gid: u32,
     pub(crate) groups: Vec<u32>,
 }
 
 impl RunAs {
-    /// Who `USER[:GROUP]` is on this host, and that user's home; none if this process is that user itself. Waits for whoever knows
-    /// the host's users.
+    /// Resolves `USER[:GROUP]` on this host to the user and its home directory. The user is none if no switch is
+    /// needed. Blocks on the host's user database.
     pub(crate) fn find(text: &str) -> Result<(Option<Self>, PathBuf), String> {
         let (name, group) = text.split_once(':').map_or((text, None), |(name, group)| (name, Some(group)));
         let failed = |error: Errno| format!("this node could not look up user {text}: {error}");
@@ -30,7 +31,7 @@ impl RunAs {
         let known = number.map_or_else(|| User::from_name(name), User::from_uid).map_err(failed)?;
         let uid = number.or_else(|| known.as_ref().map(|known| known.uid)).ok_or_else(unknown)?;
         let (gid, groups) = match (group, &known) {
-            // As in Docker: who names a group is in that one alone.
+            // As in Docker, an explicit group replaces all of the user's groups.
             (Some(group), _) => {
                 let gid = group_id(group).map_err(failed)?.ok_or_else(unknown)?;
                 (gid, vec![gid])
@@ -43,11 +44,12 @@ impl RunAs {
         };
         let user = Self { uid: uid.as_raw(), gid: gid.as_raw(), groups: groups.into_iter().map(Gid::as_raw).collect() };
         let home = known.map_or_else(|| PathBuf::from("/"), |known| known.dir);
-        Ok((user.started_by(Uid::effective(), Gid::effective())?, home))
+        Ok((user.check_starter(Uid::effective(), Gid::effective())?, home))
     }
 
-    /// None if that is who starts it. Only root can start what runs as somebody else.
-    fn started_by(self, uid: Uid, gid: Gid) -> Result<Option<Self>, String> {
+    /// Checks that a process with these ids can start a workload as this user: only root can switch users. Returns none
+    /// if it is not root and already is this user.
+    fn check_starter(self, uid: Uid, gid: Gid) -> Result<Option<Self>, String> {
         if uid.is_root() {
             return Ok(Some(self));
         }
@@ -61,12 +63,12 @@ impl RunAs {
         ))
     }
 
-    /// What makes a process this user for good. For the time between fork and exec: it makes system calls only.
-    pub(crate) fn taking(&self) -> impl Fn() -> io::Result<()> + Send + Sync + use<> {
+    /// Returns a `pre_exec` hook that permanently switches to this user. The hook makes only system calls.
+    pub(crate) fn switch_hook(&self) -> impl Fn() -> io::Result<()> + Send + Sync + use<> {
         let (uid, gid) = (Uid::from_raw(self.uid), Gid::from_raw(self.gid));
         let groups: Vec<Gid> = self.groups.iter().copied().map(Gid::from_raw).collect();
         move || {
-            // The user last: who is no longer root cannot leave root's groups.
+            // Set the user last: after that, the process is no longer allowed to change its groups.
             setgroups(&groups)?;
             setgid(gid)?;
             Ok(setuid(uid)?)
@@ -86,14 +88,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_root_starts_what_others_run() {
+    fn only_root_can_start_workload_as_another_user() {
         let user = |uid| RunAs { uid, gid: 100, groups: vec![100] };
         let (root, gid) = (Uid::from_raw(0), Gid::from_raw(100));
-        assert_eq!(user(1000).started_by(root, gid), Ok(Some(user(1000))));
-        assert_eq!(user(0).started_by(root, gid), Ok(Some(user(0))), "in its own groups");
-        assert_eq!(user(1000).started_by(Uid::from_raw(1000), gid), Ok(None));
+        assert_eq!(user(1000).check_starter(root, gid), Ok(Some(user(1000))));
+        assert_eq!(user(0).check_starter(root, gid), Ok(Some(user(0))), "root still sets its groups");
+        assert_eq!(user(1000).check_starter(Uid::from_raw(1000), gid), Ok(None));
         for other in [0, 1001] {
-            let why = user(other).started_by(Uid::from_raw(1000), gid).unwrap_err();
+            let why = user(other).check_starter(Uid::from_raw(1000), gid).unwrap_err();
             assert!(
                 why.starts_with(&format!("it is to run as user {other}:100, and this node's agent runs as 1000:100"))
             );
@@ -101,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn golden_bytes_of_a_user() {
+    fn user_matches_golden_bytes() {
         let golden = r#"{"uid":33,"gid":33,"groups":[33,4]}"#;
         let user = RunAs { uid: 33, gid: 33, groups: vec![33, 4] };
         assert_eq!(serde_json::to_string(&user).unwrap(), golden);

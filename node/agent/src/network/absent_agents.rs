@@ -1,9 +1,9 @@
-//! Keeps the replicas of a host reachable while only its agent is away.
+//! Keeps the replicas of a host reachable while only its agent is down.
 //!
-//! Gossip counts a node as down a second after its agent stops, and the core's map then lacks its replicas. But they still
-//! run and have open connections. The host's kernel tells the two cases apart: without an agent it refuses a connection
-//! to the DNS port of its pool address, and a dead host is silent. While it refuses, nobody there gives an address to
-//! another container, so its last known replicas stay valid. They count as suspect: other ready replicas go first.
+//! Gossip marks a node as down a second after its agent stops, and the core's map then lacks its replicas. But they
+//! still run and have open connections. A probe tells the two cases apart: a host without an agent refuses a connection
+//! to the DNS port of its pool address, and a dead host is silent. Without an agent, no address is reassigned on that
+//! host, so its last known replicas stay valid. They count as suspect, so other ready replicas are preferred.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;

@@ -1,7 +1,7 @@
 //! The names of everything that the service network puts on a host, and its files in the data directory.
 //!
-//! The names carry a tag that comes from the data directory's path and not from the node's id. A host that is wiped and
-//! joins again therefore replaces what its former self left, and a removal needs no file to find it.
+//! The names carry a tag derived from the data directory's path, not from the node's id. So a host that is wiped and
+//! joins again replaces its own leftovers, and a removal needs no file to find them.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};

@@ -1,8 +1,9 @@
-//! This host's part of the service network: a WireGuard device, firewall rules, and the way from the core's map to both.
+//! This host's part of the service network: applies the core's map to a WireGuard device and to firewall rules.
 //!
-//! The loop hands each new map to a worker, which applies it off the loop and repairs what others undo. The DNS server
-//! and the container driver get a map after the worker, so that no name and no container is ahead of the rules. An agent
-//! that stops leaves device and rules in place, and the next one changes nothing before its node knows the whole cluster.
+//! The loop hands each new map to a worker, which applies it off the loop and repairs what other programs undo. The DNS
+//! server and the container driver get a map after the worker, so that no name and no container is ahead of the rules.
+//! A stopping agent leaves the device and the rules in place. The next agent changes nothing until its node knows the
+//! whole cluster.
 
 mod absent_agents;
 mod checkup;
@@ -34,7 +35,7 @@ pub(crate) use removal::remove_for_good;
 pub use removal::{RemovalError, remove_network};
 pub use settings::{NetworkMode, NetworkSettings, TUNNEL_PORT, parse_pool, save_pool};
 pub use startup::{NetworkError, Obstacle};
-pub(crate) use status::{ServiceNetworkSight, TunnelPeerSight};
+pub(crate) use status::{ServiceNetworkStatus, TunnelPeerStatus};
 pub(crate) use worker::Report;
 use worker::{Wanted, WorkerStatus};
 
@@ -44,7 +45,7 @@ use crate::host::clock;
 pub(crate) const MTU: u16 = dunlin_tunnel::DEFAULT_MTU;
 /// After building a map the loop pauses this many times as long, so that maps take at most a tenth of its time.
 const PAUSE: u32 = 9;
-/// The longest such pause: a map may have taken long because the host stood still.
+/// The upper limit of that pause. A map may have taken long only because the host was suspended.
 const LONGEST_PAUSE: Duration = Duration::from_millis(250);
 /// How often the loop checks whether a peer's agent has restarted.
 const CHECK_BOOTS: Duration = Duration::from_secs(1);
@@ -99,7 +100,7 @@ impl Network {
     }
 
     /// Hands the core's map to the worker at the end of a turn, if it has changed and the pause is over.
-    /// Returns the first map of this agent. The rules of the agent before serve until the worker has applied it.
+    /// Returns this agent's first map. The previous agent's rules stay in effect until the worker has applied it.
     pub(crate) fn publish(&mut self, node: &Node) -> Option<Arc<NetworkMap>> {
         let active = self.active.as_mut().ok()?;
         // An earlier map may lack replicas whose connections the existing rules still carry.

@@ -12,7 +12,7 @@ use crate::identity::lock::{DataLock, LockError};
 #[derive(Debug, thiserror::Error)]
 pub enum RemovalError {
     /// The agent would set it up again.
-    #[error("the agent runs (process {0}); stop it first, or restart it with --network off")]
+    #[error("the agent is running (process {0}); stop it first, or restart it with --network off")]
     AgentRuns(String),
     /// The data directory cannot be locked.
     #[error(transparent)]
@@ -35,7 +35,7 @@ pub enum RemovalError {
 /// containers move to the engine's default network.
 ///
 /// # Errors
-/// [`RemovalError`]. A second call goes on where the first has failed.
+/// [`RemovalError`]. A second call continues where the first one failed.
 pub fn remove_network(data: &Path) -> Result<(), RemovalError> {
     let _lock = data.exists().then(|| DataLock::take(data)).transpose().map_err(|error| match error {
         LockError::Held { holder, .. } => RemovalError::AgentRuns(holder),

@@ -15,12 +15,12 @@ pub const TUNNEL_PORT: u16 = 7401;
 /// Whether a node takes part in the service network: `--network`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum NetworkMode {
-    /// It takes part if its host can. Once it has, it must.
+    /// It takes part if its host can. Once it has taken part, the agent refuses to start without the network.
     #[default]
     Auto,
     /// It takes part, or the agent does not start.
     On,
-    /// As `On`, and never with the kernel's WireGuard.
+    /// Like `On`, but never with the kernel's WireGuard.
     UserSpace,
     /// It takes no part, and removes what an earlier agent has set up.
     Off,

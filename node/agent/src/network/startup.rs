@@ -29,7 +29,7 @@ const REPORT_QUEUE: usize = 64;
 /// Why a node takes no part in the service network.
 #[derive(Debug, thiserror::Error)]
 pub enum Obstacle {
-    /// The operator said so.
+    /// The operator turned it off.
     #[error("the agent runs with --network off")]
     TurnedOff,
     /// Nodes on loopback addresses share a machine, whose network they leave alone.
@@ -38,7 +38,7 @@ pub enum Obstacle {
     /// Containers would not find each other's names.
     #[error("the agent runs with --workload-dns off")]
     NoDns,
-    /// The container engine cannot have our networks.
+    /// The container engine cannot create dunlin's networks.
     #[error(transparent)]
     Engine(#[from] EngineObstacle),
     /// A host has one route to a pool, so it has one agent in the network.
@@ -53,7 +53,7 @@ pub enum Obstacle {
     /// There is no device or no port for the tunnel.
     #[error(transparent)]
     Tunnel(#[from] dunlin_tunnel::Error),
-    /// A file or a socket cannot be had.
+    /// A file or a socket cannot be opened.
     #[error("cannot {action}: {source}")]
     System {
         /// The action that failed.
@@ -66,10 +66,10 @@ pub enum Obstacle {
 /// Why an agent does not start without the service network.
 #[derive(Debug, thiserror::Error)]
 pub enum NetworkError {
-    /// The operator asked for it.
+    /// The operator required the network.
     #[error("cannot start the service network: {0}")]
     Required(Obstacle),
-    /// Its replicas would count as healthy, and nobody would reach them.
+    /// The node had the network. Without it, its replicas would count as healthy but be unreachable.
     #[error("this node had the service network and cannot start it: {0}; to go on without it, give --network off")]
     Lost(Obstacle),
 }
@@ -165,7 +165,7 @@ async fn open(
 ) -> Result<Opened, Obstacle> {
     match settings.network.mode {
         NetworkMode::Off => return Err(Obstacle::TurnedOff),
-        // A node that had the network is on loopback when its host boots before the cable is in.
+        // A node that had the network may be on loopback because its host booted before its link came up.
         NetworkMode::Auto if own.is_loopback() && saved.is_none() => return Err(Obstacle::Loopback),
         _ if settings.workload_dns == WorkloadDns::Off => return Err(Obstacle::NoDns),
         _ => {}

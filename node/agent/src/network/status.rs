@@ -12,7 +12,8 @@ use super::worker::Part;
 
 /// This node's part in the service network.
 #[derive(Default, Serialize, JsonSchema)]
-pub(crate) struct ServiceNetworkSight {
+#[schemars(rename = "ServiceNetworkSight")]
+pub(crate) struct ServiceNetworkStatus {
     /// The kind of its WireGuard device: `kernel`, `user-space`, or `off` if the node takes no part.
     pub(crate) kind: &'static str,
     /// Why it is of this kind.
@@ -27,11 +28,11 @@ pub(crate) struct ServiceNetworkSight {
     #[serde(skip)]
     pub(crate) repairs: Vec<(&'static str, u64)>,
     #[serde(skip)]
-    pub(crate) peers: Vec<TunnelPeerSight>,
+    pub(crate) peers: Vec<TunnelPeerStatus>,
 }
 
 /// The tunnel to one other host.
-pub(crate) struct TunnelPeerSight {
+pub(crate) struct TunnelPeerStatus {
     pub(crate) node: String,
     pub(crate) id: String,
     /// The time of the last handshake, in seconds since 1970.
@@ -42,11 +43,11 @@ pub(crate) struct TunnelPeerSight {
 }
 
 impl Network {
-    pub(crate) fn sight(&self) -> ServiceNetworkSight {
+    pub(crate) fn snapshot(&self) -> ServiceNetworkStatus {
         let status = match &self.active {
             Ok(active) => active.status.borrow(),
             Err(obstacle) => {
-                return ServiceNetworkSight { kind: "off", reason: obstacle.to_string(), ..Default::default() };
+                return ServiceNetworkStatus { kind: "off", reason: obstacle.to_string(), ..Default::default() };
             }
         };
         let (kind, reason) = match status.kind {
@@ -58,7 +59,7 @@ impl Network {
             }
         };
         let repairs = |part: Part| (part.as_str(), status.repairs.get(&part).copied().unwrap_or_default());
-        ServiceNetworkSight {
+        ServiceNetworkStatus {
             kind,
             reason: reason.to_owned(),
             device: Some(status.device.clone()),
@@ -69,12 +70,12 @@ impl Network {
         }
     }
 
-    fn name_peers(&self, peers: &[PeerStatus]) -> Vec<TunnelPeerSight> {
+    fn name_peers(&self, peers: &[PeerStatus]) -> Vec<TunnelPeerStatus> {
         let by_key: BTreeMap<[u8; 32], &PeerStatus> = peers.iter().map(|peer| (peer.public_key.0, peer)).collect();
         let map = self.applied.borrow();
         let named = map.iter().flat_map(|map| &map.hosts).filter_map(|(id, host)| {
             let peer = by_key.get(&host.tunnel?.public_key)?;
-            Some(TunnelPeerSight {
+            Some(TunnelPeerStatus {
                 node: host.name.to_string(),
                 id: id.to_string(),
                 last_handshake: peer.last_handshake.and_then(|at| Some(at.duration_since(UNIX_EPOCH).ok()?.as_secs())),

@@ -29,7 +29,7 @@ pub(super) struct Wanted {
     pub(super) boots: BTreeMap<NodeId, u64>,
 }
 
-/// One of the two things that the worker looks after.
+/// A part of the network that the worker maintains.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Part {
     Firewall,
@@ -56,7 +56,7 @@ pub(crate) enum Report {
     Applied { map: Arc<NetworkMap>, has_rules: bool },
     /// A probe has found a host up and its agent away.
     AgentAbsent(NodeId),
-    /// Something that people should know.
+    /// An event for the operator.
     Event(NodeEvent),
     /// The worker has panicked.
     Crashed,
@@ -206,9 +206,9 @@ impl Worker {
     fn record_repairs(&mut self, part: Part, outcome: Result<Vec<impl ToString>, impl ToString>) {
         for repair in outcome.iter().flatten() {
             self.status.send_modify(|status| *status.repairs.entry(part).or_default() += 1);
-            self.tell(NodeEvent::NetworkRepaired { repair: repair.to_string() });
+            self.report_event(NodeEvent::NetworkRepaired { repair: repair.to_string() });
         }
-        // The outcome of applying the map speaks for a part that still lacks it.
+        // For a part that still lacks the map, the outcome of applying the map takes precedence.
         if !self.pending.as_ref().is_some_and(|pending| pending.parts.contains(&part)) {
             self.record_outcome(part, outcome.map(drop).map_err(|error| error.to_string()));
         }
@@ -222,8 +222,10 @@ impl Worker {
             status.failures.extend(outcome.clone().err().map(|why| (part, why)));
         });
         match &outcome {
-            Ok(()) if had_failed => self.tell(NodeEvent::NetworkRecovered { part: part.as_str() }),
-            Err(why) if !had_failed => self.tell(NodeEvent::NetworkFailed { part: part.as_str(), error: why.clone() }),
+            Ok(()) if had_failed => self.report_event(NodeEvent::NetworkRecovered { part: part.as_str() }),
+            Err(why) if !had_failed => {
+                self.report_event(NodeEvent::NetworkFailed { part: part.as_str(), error: why.clone() })
+            }
             Ok(()) | Err(_) => {}
         }
         outcome.is_ok()
@@ -251,7 +253,7 @@ impl Worker {
         }
     }
 
-    fn tell(&self, event: NodeEvent) {
+    fn report_event(&self, event: NodeEvent) {
         self.report(Report::Event(event));
     }
 

@@ -4,7 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use dunlin_core::contract::DriverEvent;
-use dunlin_net::{Handed, NetEvent};
+use dunlin_net::{HandoverReply, NetEvent};
 use futures_util::FutureExt as _;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, watch};
@@ -16,9 +16,8 @@ use crate::disk::Progress;
 use crate::host::clock;
 use crate::network::Report;
 
-/// Its thread always says why it ends; if it does not, what is new would be kept nowhere without anybody noticing.
-const DISK_GONE: &str =
-    "the thread that writes to the disk has ended; start the agent again, and report this with the log";
+/// The error for a disk thread that exits without reporting why. Otherwise writes would be lost unnoticed.
+const DISK_GONE: &str = "the disk thread has exited; restart the agent, and report this with the log";
 
 /// What woke the loop.
 pub(super) enum Wake {
@@ -28,8 +27,8 @@ pub(super) enum Wake {
     Api(Call),
     Disk(Progress),
     Deadline,
-    Custody,
-    Handed(Handed),
+    CertificateCheck,
+    HandoverReply(HandoverReply),
     Signal(&'static str),
 }
 
@@ -42,53 +41,53 @@ impl Wake {
             Self::Api(_) => "the API",
             Self::Disk(_) => "the disk",
             Self::Deadline => "a deadline",
-            Self::Custody | Self::Handed(_) => "certificates",
+            Self::CertificateCheck | Self::HandoverReply(_) => "certificates",
             Self::Signal(_) => "a signal",
         }
     }
 }
 
-/// What the loop listens to.
+/// The channels that the loop listens to.
 pub(crate) struct Sources {
     pub(crate) net: mpsc::Receiver<NetEvent>,
     pub(crate) drivers: mpsc::Receiver<DriverEvent>,
     pub(crate) network: mpsc::Receiver<Report>,
     pub(crate) calls: CallQueue,
     pub(crate) disk: watch::Receiver<Progress>,
-    pub(crate) handed: mpsc::Receiver<Handed>,
-    /// When certificates are looked at next.
-    pub(crate) custody_at: Instant,
+    pub(crate) handed: mpsc::Receiver<HandoverReply>,
+    /// The time of the next certificate check.
+    pub(crate) certs_at: Instant,
 }
 
-/// The signals by which somebody asks the agent to stop.
-pub(crate) struct Asked {
+/// The signals that stop the agent.
+pub(crate) struct StopSignals {
     terminate: Signal,
     interrupt: Signal,
 }
 
-impl Asked {
+impl StopSignals {
     pub(crate) fn listen() -> io::Result<Self> {
         Ok(Self { terminate: signal(SignalKind::terminate())?, interrupt: signal(SignalKind::interrupt())? })
     }
 
-    /// Comes back when one has come, with its name.
-    pub(crate) async fn heard(&mut self) -> &'static str {
+    /// Waits for a stop signal and returns its name.
+    pub(crate) async fn wait(&mut self) -> &'static str {
         tokio::select! {
             _ = self.terminate.recv() => "SIGTERM",
             _ = self.interrupt.recv() => "SIGINT",
         }
     }
 
-    /// The same of one that has come while nobody listened.
-    pub(crate) fn heard_meanwhile(&mut self) -> Option<&'static str> {
-        self.heard().now_or_never()
+    /// Returns the name of a pending stop signal, without waiting.
+    pub(crate) fn pending(&mut self) -> Option<&'static str> {
+        self.wait().now_or_never()
     }
 }
 
 impl Sources {
     pub(super) async fn next(
         &mut self,
-        asked: &mut Asked,
+        signals: &mut StopSignals,
         deadline: Option<dunlin_gossip::time::Instant>,
         pause: Duration,
     ) -> Wake {
@@ -110,12 +109,12 @@ impl Sources {
                 }
                 Wake::Disk(progress)
             }
-            name = asked.heard() => Wake::Signal(name),
+            name = signals.wait() => Wake::Signal(name),
             () = deadline => Wake::Deadline,
-            Some(handed) = self.handed.recv() => Wake::Handed(handed),
-            () = tokio::time::sleep_until(self.custody_at) => {
-                self.custody_at = Instant::now() + pause;
-                Wake::Custody
+            Some(handed) = self.handed.recv() => Wake::HandoverReply(handed),
+            () = tokio::time::sleep_until(self.certs_at) => {
+                self.certs_at = Instant::now() + pause;
+                Wake::CertificateCheck
             }
         }
     }
@@ -126,29 +125,29 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_disk_that_is_silent_for_good_has_failed() {
+    async fn closed_progress_channel_is_a_disk_failure() {
         let ((_net, net), (_drivers, drivers)) = (mpsc::channel(1), mpsc::channel(1));
-        let ((_door, calls), (_handed, handed)) = (crate::api::call::Door::new(), mpsc::channel(1));
+        let ((_handle, calls), (_handed, handed)) = (crate::api::call::LoopHandle::new(), mpsc::channel(1));
         let (report, disk) = watch::channel(Progress::default());
         drop(report);
         let hour = Duration::from_secs(3_600);
         let (_network, network) = mpsc::channel(1);
-        let mut sources = Sources { net, drivers, network, calls, disk, handed, custody_at: Instant::now() + hour };
-        // Others than the agent's own: who ends the tests does so by those.
+        let mut sources = Sources { net, drivers, network, calls, disk, handed, certs_at: Instant::now() + hour };
+        // Avoid SIGTERM and SIGINT, which must still stop the test run.
         let other = || signal(SignalKind::user_defined1()).unwrap();
-        let mut asked = Asked { terminate: other(), interrupt: other() };
-        let wake = tokio::time::timeout(Duration::from_secs(20), sources.next(&mut asked, None, hour)).await;
+        let mut signals = StopSignals { terminate: other(), interrupt: other() };
+        let wake = tokio::time::timeout(Duration::from_secs(20), sources.next(&mut signals, None, hour)).await;
         assert!(matches!(wake, Ok(Wake::Disk(Progress { failed: Some(_), .. }))));
     }
 
     #[tokio::test]
-    async fn who_asked_while_nobody_listened_is_heard_afterwards() {
+    async fn signal_that_arrives_between_waits_stays_pending() {
         let other = || signal(SignalKind::user_defined2()).unwrap();
-        let mut asked = Asked { terminate: other(), interrupt: other() };
-        assert_eq!(asked.heard_meanwhile(), None);
+        let mut signals = StopSignals { terminate: other(), interrupt: other() };
+        assert_eq!(signals.pending(), None);
         nix::sys::signal::raise(nix::sys::signal::Signal::SIGUSR2).unwrap();
         let heard = async {
-            while asked.heard_meanwhile().is_none() {
+            while signals.pending().is_none() {
                 tokio::task::yield_now().await;
             }
         };

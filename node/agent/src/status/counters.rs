@@ -1,5 +1,5 @@
-//! What this agent has seen of its peers and of itself since its start: when each was heard, how often it was doubted, what
-//! went over links, how long turns took. Bounded by the members; it must never decide anything.
+//! Counters since the agent's start: when each peer was last heard and how often it was suspect, traffic over links,
+//! and the duration of turns. Their size is bounded by the number of members. No decision may depend on them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,19 +13,19 @@ use dunlin_net::NetEvent;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// What was seen of a peer.
+/// The counters for one peer.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Seen {
-    /// Its last packet or frame.
+pub(crate) struct PeerCounters {
+    /// When its last packet or frame arrived.
     pub(crate) heard: Option<Instant>,
     /// When its state changed, and to what.
     pub(crate) changed: Option<(Wall, MemberState)>,
     pub(crate) suspicions: u64,
-    /// Returns after it had been suspect or down.
+    /// How often it was alive again after being suspect or down.
     pub(crate) flaps: u64,
 }
 
-/// Frames of one kind, one way.
+/// Frames of one class in one direction.
 #[derive(Clone, Copy, Debug, Default, Serialize, JsonSchema)]
 #[schemars(rename = "FrameCount")]
 pub(crate) struct Flow {
@@ -33,12 +33,12 @@ pub(crate) struct Flow {
     pub(crate) bytes: u64,
 }
 
-/// Frames by kind, one way.
+/// Frames by class in one direction.
 #[derive(Clone, Copy, Debug, Default, Serialize, JsonSchema)]
 pub(crate) struct Flows {
-    /// Greetings, acknowledgements, lists of members.
+    /// Greetings, acknowledgements and member lists.
     pub(crate) control: Flow,
-    /// Fresh records.
+    /// New records.
     pub(crate) push: Flow,
     /// Anti-entropy and full copies.
     pub(crate) sync: Flow,
@@ -56,7 +56,7 @@ impl Flows {
     }
 }
 
-/// Turns of the loop.
+/// The count and duration of the loop's turns.
 #[derive(Clone, Copy, Debug, Default, Serialize, JsonSchema)]
 pub(crate) struct Turns {
     pub(crate) count: u64,
@@ -64,23 +64,23 @@ pub(crate) struct Turns {
     pub(crate) longest_us: u64,
 }
 
-/// Everything seen.
+/// All counters of the agent.
 #[derive(Debug)]
-pub(crate) struct Watch {
+pub(crate) struct Counters {
     pub(crate) started: Wall,
-    pub(crate) peers: BTreeMap<NodeId, Seen>,
+    pub(crate) peers: BTreeMap<NodeId, PeerCounters>,
     pub(crate) sent: Flows,
     pub(crate) received: Flows,
     pub(crate) turns: Turns,
-    /// Events of the network and calls of the API that wait for a turn.
+    /// The number of network events and of API calls that wait for the loop.
     pub(crate) waiting: [usize; 2],
-    /// How often others held this node for dead, and when that was last noticed.
+    /// How often peers declared this node dead. `renewed` is when that was last noticed.
     renewals: u64,
     pub(crate) renewed: Option<Instant>,
     links: BTreeMap<LinkId, NodeId>,
 }
 
-impl Watch {
+impl Counters {
     pub(crate) fn new(started: Wall) -> Self {
         Self {
             started,
@@ -95,8 +95,8 @@ impl Watch {
         }
     }
 
-    /// Something came from the network.
-    pub(crate) fn arrived(&mut self, now: Instant, event: &NetEvent) {
+    /// Counts an event from the network.
+    pub(crate) fn record_received(&mut self, now: Instant, event: &NetEvent) {
         match event {
             NetEvent::Packet { from, .. } => self.peers.entry(*from).or_default().heard = Some(now),
             NetEvent::Frame { link, bytes } => {
@@ -115,8 +115,8 @@ impl Watch {
             | NetEvent::Request { .. }
             | NetEvent::Join(_)
             | NetEvent::Expelled { .. }
-            | NetEvent::Outlasted { .. }
-            | NetEvent::Met { .. }
+            | NetEvent::DuplicateNode { .. }
+            | NetEvent::Located { .. }
             | NetEvent::Stale { .. }
             | NetEvent::Handover(_)
             | NetEvent::Vouched(_)
@@ -124,12 +124,12 @@ impl Watch {
         }
     }
 
-    pub(crate) fn sent(&mut self, class: FrameClass, bytes: usize) {
+    pub(crate) fn record_sent(&mut self, class: FrameClass, bytes: usize) {
         self.sent.count(class, bytes);
     }
 
-    /// The core tells something; of interest is what became of members.
-    pub(crate) fn told(&mut self, event: &Event) {
+    /// Counts an event that changes a member's state, and ignores all others.
+    pub(crate) fn record_event(&mut self, event: &Event) {
         let (Some(node), Some(MemberEvent { state, .. })) = (event.node, event.member()) else { return };
         let seen = self.peers.entry(node).or_default();
         let was = seen.changed.replace((event.at, state)).map(|(_, was)| was);
@@ -138,22 +138,22 @@ impl Watch {
         seen.flaps += u64::from(is_back);
     }
 
-    pub(crate) fn turned(&mut self, took: Duration) {
+    pub(crate) fn record_turn(&mut self, took: Duration) {
         let took = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         self.turns.count += 1;
         self.turns.spent_us += took;
         self.turns.longest_us = self.turns.longest_us.max(took);
     }
 
-    /// So often has this boot renewed its identity by now.
-    pub(crate) fn renewals(&mut self, now: Instant, renewals: u64) {
+    /// Records the total number of times that this boot has renewed its identity.
+    pub(crate) fn record_renewals(&mut self, now: Instant, renewals: u64) {
         if renewals > self.renewals {
             (self.renewals, self.renewed) = (renewals, Some(now));
         }
     }
 
-    /// Forgets who is no member.
-    pub(crate) fn keep(&mut self, is_member: impl Fn(NodeId) -> bool) {
+    /// Drops the counters of nodes that are not members.
+    pub(crate) fn retain_members(&mut self, is_member: impl Fn(NodeId) -> bool) {
         self.peers.retain(|node, _| is_member(*node));
     }
 }
@@ -165,28 +165,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn doubts_and_returns_are_counted_and_strangers_forgotten() {
-        let mut watch = Watch::new(Wall(0));
+    fn suspicions_and_flaps_are_counted_and_non_members_dropped() {
+        let mut counters = Counters::new(Wall(0));
         let node = NodeId([7; 16]);
-        let told = |state| Event {
+        let event = |state| Event {
             at: Wall(9),
             ..Event::about_node(node, MemberEvent { state, reason: MemberReason::Gossip })
         };
         use MemberState::{Alive, Down, Suspect};
-        [Alive, Suspect, Alive, Suspect, Down, Alive].into_iter().for_each(|state| watch.told(&told(state)));
-        let seen = watch.peers[&node];
+        [Alive, Suspect, Alive, Suspect, Down, Alive]
+            .into_iter()
+            .for_each(|state| counters.record_event(&event(state)));
+        let seen = counters.peers[&node];
         assert_eq!((seen.suspicions, seen.flaps, seen.changed), (2, 2, Some((Wall(9), Alive))), "joining is no flap");
-        watch.keep(|_| false);
-        assert!(watch.peers.is_empty());
+        counters.retain_members(|_| false);
+        assert!(counters.peers.is_empty());
     }
 
     #[test]
-    fn only_one_more_renewal_is_news() {
-        let mut watch = Watch::new(Wall(0));
+    fn renewal_time_changes_only_when_the_count_rises() {
+        let mut counters = Counters::new(Wall(0));
         let after = |seconds| Instant::ZERO + Duration::from_secs(seconds);
         let seen = [(1, 0), (2, 1), (3, 1), (4, 3)].map(|(at, renewals)| {
-            watch.renewals(after(at), renewals);
-            watch.renewed
+            counters.record_renewals(after(at), renewals);
+            counters.renewed
         });
         assert_eq!(seen, [None, Some(after(2)), Some(after(2)), Some(after(4))]);
     }

@@ -1,4 +1,4 @@
-//! The last events of this node, for `dunlin events`, and a channel for those who follow.
+//! The recent events of this node, for `dunlin events`, and a channel for clients that follow them.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -10,17 +10,17 @@ use tokio::sync::broadcast;
 
 use crate::api::types::EventRow;
 
-/// Events kept in memory.
+/// The number of events kept in memory.
 const KEPT: usize = 1_000;
-/// Events that a slow follower may lag behind before it misses some (and is told).
+/// How many events a slow follower may lag behind. Beyond that it misses events and is notified.
 const LAG: usize = 256;
 
-/// Events as the lines of JSON that they are served as.
+/// Recent events, stored as the JSON lines that the API serves.
 #[derive(Debug)]
 pub(crate) struct EventLog {
     kept: VecDeque<Arc<str>>,
     followers: broadcast::Sender<Arc<str>>,
-    /// How nodes were called in the last event about each.
+    /// The name of each node in the last event about it.
     names: BTreeMap<NodeId, String>,
 }
 
@@ -29,8 +29,8 @@ impl EventLog {
         Self { kept: VecDeque::new(), followers: broadcast::channel(LAG).0, names: BTreeMap::new() }
     }
 
-    /// What to call a node in an event. That it was removed is told when nothing is held of it any more, nor its name; that is its
-    /// last event, and the name goes with it: else this would grow with all who ever came.
+    /// Returns the name to use for a node in an event. By the time of a removal event the node's records are gone, so
+    /// the cached name is used. It is then dropped, or the cache would grow with every node that ever joined.
     pub(crate) fn name(&mut self, node: NodeId, known: Option<String>) -> String {
         match known {
             Some(name) => {
@@ -41,7 +41,7 @@ impl EventLog {
         }
     }
 
-    /// Logs an event, keeps it, and tells it to followers.
+    /// Logs an event, stores it, and sends it to followers.
     pub(crate) fn push(&mut self, event: &Event, node: Option<String>) {
         let row = EventRow::new(event, node);
         let about = row.replica.as_deref().or(row.service.as_deref()).unwrap_or_default();
@@ -60,7 +60,7 @@ impl EventLog {
         let _nobody_follows = self.followers.send(line);
     }
 
-    /// What is kept, and what comes.
+    /// Returns the stored events, and a receiver for new ones.
     pub(crate) fn follow(&self) -> (Vec<Arc<str>>, broadcast::Receiver<Arc<str>>) {
         (self.kept.iter().cloned().collect(), self.followers.subscribe())
     }
@@ -72,7 +72,7 @@ mod tests {
     use dunlin_core::contract::NodeEvent;
 
     #[test]
-    fn who_was_removed_keeps_its_name() {
+    fn removed_node_keeps_its_name_in_its_last_event() {
         let (mut log, node) = (EventLog::new(), NodeId([7; 16]));
         assert_eq!(log.name(node, None), node.to_string());
         assert_eq!(log.name(node, Some("n5".to_owned())), "n5");
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_last_are_kept() {
+    fn only_the_latest_events_are_kept() {
         let mut log = EventLog::new();
         let (_, mut follower) = log.follow();
         for n in 0..KEPT + 5 {
@@ -90,6 +90,6 @@ mod tests {
         let (kept, _) = log.follow();
         assert_eq!(kept.len(), KEPT);
         assert!(kept[0].contains("number 5") && kept[KEPT - 1].contains("number 1004"));
-        assert!(follower.try_recv().is_err(), "a follower that lags is told so");
+        assert!(follower.try_recv().is_err(), "a lagging follower gets an error");
     }
 }

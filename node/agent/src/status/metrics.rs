@@ -1,37 +1,39 @@
-//! `/metrics`: the figures of [`Sight`] in the text format of Prometheus (0.0.4), written by hand because a table of names and
-//! a loop are all there is to it. Labels are members and fixed words only, so that the number of series is bounded by the
-//! members. The names and units are documented in the reference, which a test compares with the table here.
+//! Renders [`StatusSnapshot`] for `/metrics` in the Prometheus text format (0.0.4). It needs no library: a table and a
+//! loop are enough.
+//!
+//! Label values are members or fixed words, so the number of series is bounded by the number of members. A test
+//! compares the table with the reference page.
 
 use std::fmt::Write as _;
 
 use dunlin_dns::{AnswerTimes, DnsAnswers};
 use dunlin_gossip::contract::MemberState;
 
-use crate::network::{ServiceNetworkSight, TunnelPeerSight};
+use crate::network::{ServiceNetworkStatus, TunnelPeerStatus};
 use crate::status::counters::Flow;
-use crate::status::snapshot::{PeerSight, Sight};
+use crate::status::snapshot::{PeerSnapshot, StatusSnapshot};
 
-/// Grows only, or not.
+/// The Prometheus type of a metric.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Kind {
     Counter,
     Gauge,
-    /// Counts up to some bounds, their sum and their number.
+    /// Bucket counts, a sum and a total count.
     Histogram,
 }
 use Kind::{Counter, Gauge, Histogram};
 
-/// What is served: name, kind, meaning.
+/// All metrics: name, type, help text.
 const FAMILIES: &[(&str, Kind, &str)] = &[
     ("dunlin_build_info", Gauge, "Always 1; the agent's version is the label."),
     ("dunlin_start_time_seconds", Gauge, "When this agent started, in seconds since 1970."),
-    ("dunlin_synced", Gauge, "1 once this boot has copied from a peer, or there was none."),
-    ("dunlin_failed", Gauge, "1 once the disk failed: nothing is accepted any more."),
+    ("dunlin_synced", Gauge, "1 once this boot has synced with a peer, or found no peer."),
+    ("dunlin_failed", Gauge, "1 if the disk has failed; the node then accepts no writes."),
     ("dunlin_members", Gauge, "Members by state, this node included."),
     ("dunlin_member_alive", Gauge, "1 if the member is alive, 0 if it is not."),
     ("dunlin_member_view_age_seconds", Gauge, "Time since the member's last packet or frame reached this node."),
-    ("dunlin_member_clock_offset_seconds", Gauge, "The member's clock minus this node's, transit included."),
-    ("dunlin_member_rtt_seconds", Gauge, "Smoothed round trip over the link to the member."),
+    ("dunlin_member_clock_offset_seconds", Gauge, "The member's clock minus this node's, including network delay."),
+    ("dunlin_member_rtt_seconds", Gauge, "Smoothed round-trip time of the link to the member."),
     ("dunlin_member_suspicions_total", Counter, "Times that the member became suspect here."),
     (
         "dunlin_member_flaps_total",
@@ -39,75 +41,79 @@ const FAMILIES: &[(&str, Kind, &str)] = &[
         "Times that the member was alive again after it had been suspect or down here.",
     ),
     ("dunlin_clock_offset_seconds", Gauge, "Median of all members' clocks minus this node's."),
-    ("dunlin_renewals_total", Counter, "Times that this node renewed its identity since others held it for dead."),
+    ("dunlin_renewals_total", Counter, "Times that this node renewed its identity after peers declared it dead."),
     (
         "dunlin_queue_length",
         Gauge,
-        "What waits: received records, records to push, disk requests, network events, API calls.",
+        "Queued items by queue: received records, records to push, disk requests, network events, API calls.",
     ),
-    ("dunlin_queue_bytes", Gauge, "Bytes that wait: received, without credit of a link, not taken by QUIC."),
-    ("dunlin_writes_refused_total", Counter, "Writes refused since this node was asked for more than its share."),
+    ("dunlin_queue_bytes", Gauge, "Queued bytes: received, waiting for link credit, or waiting for QUIC."),
+    ("dunlin_writes_refused_total", Counter, "Writes refused because they exceeded this node's rate limit."),
     (
         "dunlin_records_held_back_total",
         Counter,
-        "Records not passed on at once since their origin wrote more than its share; anti-entropy carries them.",
+        "Records left to anti-entropy because their origin exceeded its rate limit.",
     ),
-    ("dunlin_frames_dropped_total", Counter, "Frames dropped since a link's queue was full, by kind."),
+    ("dunlin_frames_dropped_total", Counter, "Frames dropped because a link's queue was full, by kind."),
     ("dunlin_udp_bytes_total", Counter, "UDP payload by kind and direction."),
     ("dunlin_udp_datagrams_total", Counter, "UDP datagrams by kind and direction."),
-    ("dunlin_udp_turned_away_total", Counter, "Datagrams that were neither QUIC nor a packet of a member."),
-    ("dunlin_udp_refusals_total", Counter, "Refusals by hosts of members."),
-    ("dunlin_udp_lost_total", Counter, "Packets and refusals lost here for want of room."),
+    ("dunlin_udp_turned_away_total", Counter, "Datagrams that were neither QUIC nor a packet from a member."),
+    ("dunlin_udp_refusals_total", Counter, "Times that a member's host refused a packet."),
+    ("dunlin_udp_lost_total", Counter, "Packets and refusals dropped here because a queue was full."),
     ("dunlin_frames_total", Counter, "Frames over links by kind and direction."),
-    ("dunlin_frame_bytes_total", Counter, "Bytes of frames over links, likewise."),
+    ("dunlin_frame_bytes_total", Counter, "Bytes of frames over links by kind and direction."),
     ("dunlin_connections", Gauge, "QUIC connections."),
-    ("dunlin_links", Gauge, "Links that stand."),
+    ("dunlin_links", Gauge, "Open links to peers."),
     ("dunlin_quic_packets_sent_total", Counter, "QUIC packets sent."),
-    ("dunlin_quic_packets_lost_total", Counter, "QUIC packets held for lost; what they carried was sent again."),
-    ("dunlin_quic_bytes_lost_total", Counter, "Bytes in QUIC packets held for lost."),
-    ("dunlin_quic_congestion_events_total", Counter, "Times that a QUIC connection slowed down for loss."),
-    ("dunlin_syncs_total", Counter, "Anti-entropy walks that this node began."),
+    ("dunlin_quic_packets_lost_total", Counter, "QUIC packets declared lost; their data was retransmitted."),
+    ("dunlin_quic_bytes_lost_total", Counter, "Bytes in QUIC packets declared lost."),
+    (
+        "dunlin_quic_congestion_events_total",
+        Counter,
+        "Times that a QUIC connection slowed down because of packet loss.",
+    ),
+    ("dunlin_syncs_total", Counter, "Anti-entropy rounds that this node started."),
     ("dunlin_state_records", Gauge, "Registers held, tombstones included."),
     (
         "dunlin_state_differs_seconds",
         Gauge,
-        "How long peers' packets have shown another state than this node's; 0 if they agree.",
+        "How long peers have reported a different state hash than this node's; 0 if they agree.",
     ),
     ("dunlin_state_conflicts", Gauge, "Registers that hold more than one value."),
-    ("dunlin_records_left_out", Gauge, "Records whose meaning is left out here, since a handler panicked over them."),
+    ("dunlin_records_left_out", Gauge, "Records that this node skips because they caused a panic."),
     ("dunlin_unreadable_total", Counter, "Packets, frames and records that could not be read."),
     ("dunlin_allocations", Gauge, "Allocations of this node by phase."),
-    ("dunlin_replicas", Gauge, "Replicas of all services as this node sees them: wanted, ready, waiting for an owner."),
+    ("dunlin_replicas", Gauge, "Replicas of all services by state: wanted, ready, or waiting for a node."),
     ("dunlin_driver_commands_total", Counter, "Commands to drivers, health probes included."),
     ("dunlin_disk_commits_total", Counter, "Commits to disk."),
-    ("dunlin_disk_commit_seconds_total", Counter, "Time that commits took."),
+    ("dunlin_disk_commit_seconds_total", Counter, "Total duration of commits."),
     ("dunlin_turns_total", Counter, "Turns of the agent's loop."),
-    ("dunlin_turn_seconds_total", Counter, "Time that turns took."),
+    ("dunlin_turn_seconds_total", Counter, "Total duration of turns."),
     ("dunlin_turn_seconds_max", Gauge, "The longest turn since the start."),
     ("dunlin_dns_answers_total", Counter, "DNS answers by type and code."),
-    ("dunlin_dns_answer_seconds", Histogram, "Time from a DNS question to its answer, within this node."),
-    ("dunlin_dns_quick_answers_total", Counter, "DNS answers from packet to packet, among them."),
-    ("dunlin_dns_disallowed_total", Counter, "DNS questions from networks that may not ask."),
-    ("dunlin_dns_limited_total", Counter, "DNS datagrams of clients over their rate: dropped, or sent to TCP."),
-    ("dunlin_dns_ignored_total", Counter, "DNS datagrams that got no answer: broken, or answers themselves."),
-    ("dunlin_dns_connections_turned_away_total", Counter, "DNS connections turned away because there were too many."),
-    ("dunlin_dns_forwarded_total", Counter, "DNS questions for other zones by what became of them."),
-    ("dunlin_dns_cached_answers", Gauge, "Answers of other zones that are kept."),
-    ("dunlin_dns_resolvers", Gauge, "Resolvers that names of other zones are asked of, by whether they answer."),
+    ("dunlin_dns_answer_seconds", Histogram, "Time from a DNS query to its answer, within this node."),
+    ("dunlin_dns_quick_answers_total", Counter, "DNS answers served by the fast path."),
+    ("dunlin_dns_disallowed_total", Counter, "DNS queries from networks that are not allowed."),
+    ("dunlin_dns_limited_total", Counter, "DNS datagrams over a client's rate limit: dropped or redirected to TCP."),
+    ("dunlin_dns_ignored_total", Counter, "DNS datagrams ignored because they were malformed or not queries."),
+    ("dunlin_dns_connections_turned_away_total", Counter, "DNS connections refused because of the connection limit."),
+    ("dunlin_dns_forwarded_total", Counter, "DNS queries for other zones by result."),
+    ("dunlin_dns_cached_answers", Gauge, "Cached answers for other zones."),
+    ("dunlin_dns_resolvers", Gauge, "Upstream resolvers by state: healthy or failing."),
     ("dunlin_network_info", Gauge, "Always 1; the label is the kind of this node's WireGuard device, or off."),
     ("dunlin_network_failed", Gauge, "1 while the service network's rules or tunnel are out of date."),
     ("dunlin_network_repairs_total", Counter, "Times that the agent restored a part of the service network."),
-    ("dunlin_tunnel_peers", Gauge, "Other hosts in the tunnel, by whether they answer what is sent to them."),
+    ("dunlin_tunnel_peers", Gauge, "Other hosts in the tunnel, by state: answering or silent."),
     ("dunlin_tunnel_last_handshake_seconds", Gauge, "The last handshake with the member, in seconds since 1970."),
     ("dunlin_tunnel_sent_bytes_total", Counter, "Bytes sent to the member through the tunnel."),
     ("dunlin_tunnel_received_bytes_total", Counter, "Bytes received from the member through the tunnel."),
 ];
 
-/// A figure: labels and value.
+/// One sample: its labels and its value.
 type Sample = (String, String);
 
-/// The whole page.
-pub(crate) fn text(sight: &Sight) -> String {
+/// Renders all metrics.
+pub(crate) fn text(snapshot: &StatusSnapshot) -> String {
     let mut out = String::new();
     for (name, kind, help) in FAMILIES {
         let kind = match kind {
@@ -118,20 +124,20 @@ pub(crate) fn text(sight: &Sight) -> String {
         // Writing to a string does not fail.
         let _infallible = writeln!(out, "# HELP {name} {help}\n# TYPE {name} {kind}");
         let family = name.strip_prefix("dunlin_").unwrap_or(name);
-        for (labels, value) in samples(family, sight) {
+        for (labels, value) in samples(family, snapshot) {
             let _infallible = writeln!(out, "{name}{labels} {value}");
         }
     }
     out
 }
 
-fn samples(family: &str, sight: &Sight) -> Vec<Sample> {
-    let found = own(family, sight).or_else(|| moved(family, sight));
-    found.or_else(|| service_network(family, &sight.service_network)).unwrap_or_else(|| members(family, sight))
+fn samples(family: &str, snapshot: &StatusSnapshot) -> Vec<Sample> {
+    let found = own(family, snapshot).or_else(|| traffic(family, snapshot));
+    found.or_else(|| service_network(family, &snapshot.service_network)).unwrap_or_else(|| members(family, snapshot))
 }
 
-/// Figures of the node itself.
-fn own(family: &str, s: &Sight) -> Option<Vec<Sample>> {
+/// Samples about the node itself.
+fn own(family: &str, s: &StatusSnapshot) -> Option<Vec<Sample>> {
     let flag = |b: bool| one(u64::from(b));
     Some(match family {
         "build_info" => vec![(labels(&[("version", env!("CARGO_PKG_VERSION"))]), "1".into())],
@@ -164,7 +170,7 @@ fn own(family: &str, s: &Sight) -> Option<Vec<Sample>> {
     })
 }
 
-/// What was answered by name.
+/// Samples about DNS.
 fn names(family: &str, dns: &DnsAnswers) -> Option<Vec<Sample>> {
     let forwarded = &dns.forwarded;
     Some(match family {
@@ -198,8 +204,8 @@ fn names(family: &str, dns: &DnsAnswers) -> Option<Vec<Sample>> {
     })
 }
 
-/// What moved, and what waits.
-fn moved(family: &str, s: &Sight) -> Option<Vec<Sample>> {
+/// Samples about traffic and queues.
+fn traffic(family: &str, s: &StatusSnapshot) -> Option<Vec<Sample>> {
     let udp = |what: fn(&crate::status::snapshot::Counted) -> [u64; 2]| {
         let both = [("packets", &s.network_packets), ("quic", &s.network_quic)];
         both.into_iter().flat_map(|(kind, counted)| both_ways(kind, what(counted))).collect()
@@ -249,10 +255,10 @@ fn moved(family: &str, s: &Sight) -> Option<Vec<Sample>> {
     })
 }
 
-/// Figures of the service network and its tunnel.
-fn service_network(family: &str, network: &ServiceNetworkSight) -> Option<Vec<Sample>> {
-    let each = |value: fn(&TunnelPeerSight) -> Option<u64>| {
-        let sample = |peer: &TunnelPeerSight| {
+/// Samples about the service network and its tunnel.
+fn service_network(family: &str, network: &ServiceNetworkStatus) -> Option<Vec<Sample>> {
+    let each = |value: fn(&TunnelPeerStatus) -> Option<u64>| {
+        let sample = |peer: &TunnelPeerStatus| {
             Some((labels(&[("node", &peer.node), ("id", &peer.id)]), value(peer)?.to_string()))
         };
         network.peers.iter().filter_map(sample).collect()
@@ -272,10 +278,10 @@ fn service_network(family: &str, network: &ServiceNetworkSight) -> Option<Vec<Sa
     })
 }
 
-/// Figures by member.
-fn members(family: &str, s: &Sight) -> Vec<Sample> {
-    let each = |value: fn(&PeerSight) -> Option<String>| {
-        let sample = |peer: &PeerSight| Some((labels(&[("node", &peer.node), ("id", &peer.id)]), value(peer)?));
+/// Samples about members.
+fn members(family: &str, s: &StatusSnapshot) -> Vec<Sample> {
+    let each = |value: fn(&PeerSnapshot) -> Option<String>| {
+        let sample = |peer: &PeerSnapshot| Some((labels(&[("node", &peer.node), ("id", &peer.id)]), value(peer)?));
         s.peers.iter().filter_map(sample).collect()
     };
     let counts = &s.node.members;
@@ -304,7 +310,7 @@ fn by(label: &str, word: &str, value: impl ToString) -> Sample {
     (labels(&[(label, word)]), value.to_string())
 }
 
-/// The lines of a histogram: the ends of their names stand before the labels.
+/// The samples of a histogram. Each label string starts with the suffix of the metric's name, such as `_bucket`.
 fn histogram(way: &str, times: &AnswerTimes) -> Vec<Sample> {
     let bucket =
         |bound: &str, count: u64| (format!("_bucket{}", labels(&[("way", way), ("le", bound)])), count.to_string());
@@ -358,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn values_and_labels_are_as_the_format_wants_them() {
+    fn values_and_labels_follow_the_prometheus_format() {
         assert_eq!([millis(-1_250), millis(7), micros(1_000_002)], ["-1.250", "0.007", "1.000002"]);
         assert_eq!(labels(&[("node", "a\"b\\c\n")]), r#"{node="a\"b\\c\n"}"#);
         let lines = histogram("udp", &AnswerTimes::default());

@@ -1,5 +1,5 @@
-//! What `status` and `/metrics` show, gathered in one turn of the loop: the core's row, what the agent has watched, what
-//! passed the port. One set of figures for both, so that they cannot tell different things.
+//! The snapshot behind `status` and `/metrics`: the core's status, the agent's counters and the network's statistics.
+//! It is taken in one turn of the loop, and both use it, so they cannot disagree.
 
 use std::collections::BTreeMap;
 
@@ -12,24 +12,24 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::host::clock;
-use crate::network::ServiceNetworkSight;
+use crate::network::ServiceNetworkStatus;
 use crate::run::Agent;
 use crate::status::counters::{Flows, Turns};
 
-/// How this agent is.
+/// The status of this agent.
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct Sight {
+pub(crate) struct StatusSnapshot {
     #[serde(flatten)]
     pub(crate) node: StatusRow,
     /// When this agent started (milliseconds since 1970).
     pub(crate) started_ms: u64,
     /// Registers in conflict.
     pub(crate) conflicts: usize,
-    /// The median of all members' clocks minus ours; null while nobody was heard.
+    /// The median of all members' clocks minus this node's; null until a peer is heard.
     pub(crate) clock_offset_ms: Option<i64>,
-    /// How long peers' packets have shown another state than ours; null if they agree.
+    /// How long peers have reported a different state hash; null if they agree.
     pub(crate) differs_ms: Option<u64>,
-    /// Times that this node renewed its identity since others held it for dead.
+    /// How often this node renewed its identity after peers declared it dead.
     pub(crate) renewals: u64,
     /// Packets, frames and records that could not be read.
     pub(crate) unreadable: u64,
@@ -42,63 +42,64 @@ pub(crate) struct Sight {
     pub(crate) frames_sent: Flows,
     pub(crate) frames_received: Flows,
     pub(crate) quic: Quic,
-    pub(crate) disk: DiskSight,
+    pub(crate) disk: DiskStats,
     pub(crate) turns: Turns,
     pub(crate) dns: Dns,
-    pub(crate) service_network: ServiceNetworkSight,
-    /// Own allocations by phase.
+    pub(crate) service_network: ServiceNetworkStatus,
+    /// This node's allocations by phase.
     pub(crate) allocations: BTreeMap<&'static str, usize>,
-    /// Over all services: replicas wanted, ready.
+    /// The replicas that all services want. `replicas_ready` counts the ready ones.
     pub(crate) replicas_wanted: usize,
     pub(crate) replicas_ready: usize,
-    pub(crate) peers: Vec<PeerSight>,
+    pub(crate) peers: Vec<PeerSnapshot>,
 }
 
-/// The certificate and the authority.
+/// The node's certificate and the certificate authority (CA).
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Trust {
-    /// SHA-256 of the certificate of the authority in force.
+    /// SHA-256 of the current CA certificate.
     pub(crate) authority: String,
-    /// Authorities that are trusted: more than one while the authority changes.
+    /// The number of trusted CAs; more than one during a rotation.
     pub(crate) authorities: usize,
-    /// Nodes, this one included, whose certificates are by the authority in force.
+    /// The number of nodes, including this one, that present a certificate from the current CA.
     pub(crate) moved: usize,
-    /// Until when the certificate shown is good.
+    /// When this node's certificate expires, in milliseconds since 1970.
     pub(crate) certificate_until_ms: u64,
 }
 
-/// What waits where.
+/// The lengths of the agent's queues.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Queues {
-    /// Received records and frames before they are merged, and their bytes.
+    /// Received records and frames that wait to be merged. `inbox_bytes` is their size.
     pub(crate) inbox: usize,
     pub(crate) inbox_bytes: usize,
-    /// Merged records before they are pushed on.
+    /// Merged records that wait to be pushed to peers.
     pub(crate) spread: usize,
-    /// Requests at the disk.
+    /// Requests that wait for the disk.
     pub(crate) disk: usize,
-    /// Events of the network, calls of the API before their turn.
+    /// Network events that wait for the loop. `api` counts waiting API calls.
     pub(crate) network: usize,
     pub(crate) api: usize,
-    /// Bytes of frames that no link has credit for; bytes that QUIC has not taken.
+    /// Bytes of frames that wait for link credit. `quic_bytes` counts bytes that wait for QUIC.
     pub(crate) links_bytes: usize,
     pub(crate) quic_bytes: usize,
 }
 
-/// What was held up so that nobody starves.
+/// The effects of rate limits and flow control.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Flow {
-    /// Writes refused here since they came too fast, and whether that was so within the last minute.
+    /// Writes refused by the rate limit. `refused_of_late` is true if that happened in the last minute.
     pub(crate) writes_refused: u64,
     pub(crate) refused_of_late: bool,
-    /// Records of too fast origins that were left to anti-entropy, and which origin that was within the last minute.
+    /// Records left to anti-entropy because their origin wrote too fast. `held_back_of` names such an origin of the
+    /// last minute.
     pub(crate) held_back: u64,
     pub(crate) held_back_of: Option<String>,
-    /// Frames that full queues of links have cost.
+    /// Frames dropped because a link's queue was full.
     pub(crate) dropped: DroppedFrames,
 }
 
-/// By class; what is later here goes first.
+/// Dropped frames by class. `sync` frames are dropped first, then `push`, then `control`.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct DroppedFrames {
     pub(crate) control: u64,
@@ -106,22 +107,22 @@ pub(crate) struct DroppedFrames {
     pub(crate) sync: u64,
 }
 
-/// The port as a whole, since the agent's start.
+/// Totals for the node's UDP port since the agent's start.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Network {
     #[serde(flatten)]
     all: Counted,
-    /// Datagrams that were neither QUIC nor a packet of a member.
+    /// Datagrams that were neither QUIC nor a packet from a member.
     pub(crate) turned_away: u64,
-    /// Refusals by hosts of members.
+    /// How often a member's host refused a packet.
     pub(crate) refusals: u64,
-    /// Lost here, for want of room.
+    /// Packets and refusals dropped here because a queue was full.
     pub(crate) lost: u64,
     pub(crate) connections: usize,
     pub(crate) links: usize,
 }
 
-/// Payload bytes and datagrams of UDP.
+/// UDP payload bytes and datagrams.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Counted {
     pub(crate) bytes_sent: u64,
@@ -141,7 +142,7 @@ impl From<Traffic> for Counted {
     }
 }
 
-/// Losses on all connections.
+/// Packet loss over all QUIC connections.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Quic {
     pub(crate) packets_sent: u64,
@@ -150,15 +151,16 @@ pub(crate) struct Quic {
     pub(crate) congestion_events: u64,
 }
 
-/// Commits.
+/// The count and duration of disk commits.
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct DiskSight {
+#[schemars(rename = "DiskSight")]
+pub(crate) struct DiskStats {
     pub(crate) commits: u64,
     pub(crate) spent_us: u64,
     pub(crate) last_us: u64,
 }
 
-/// Answers by code.
+/// DNS answers by code, and the server's settings.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Dns {
     pub(crate) no_error: u64,
@@ -171,14 +173,15 @@ pub(crate) struct Dns {
     pub(crate) cache_misses: u64,
     pub(crate) listens: Vec<String>,
     pub(crate) zone: String,
-    /// All of it, for `/metrics`.
+    /// All DNS counters, for `/metrics`.
     #[serde(skip)]
     pub(crate) all: DnsAnswers,
 }
 
 /// A peer as this node sees it.
 #[derive(Debug, Serialize, JsonSchema)]
-pub struct PeerSight {
+#[schemars(rename = "PeerSight")]
+pub struct PeerSnapshot {
     /// Its name.
     pub node: String,
     /// Its id.
@@ -186,13 +189,13 @@ pub struct PeerSight {
     /// `alive`, `suspect`, `down` or `left`.
     #[schemars(with = "String")]
     pub state: MemberState,
-    /// Since when it is in that state here; null since before this agent's start.
+    /// When it entered that state, as seen here; null if that was before this agent's start.
     pub since_ms: Option<u64>,
-    /// How long ago its last packet or frame came; null if none did.
+    /// The time since its last packet or frame arrived; null if none has.
     pub view_age_ms: Option<u64>,
-    /// Its clock minus ours, transit included.
+    /// Its clock minus this node's, including network delay.
     pub clock_offset_ms: Option<i64>,
-    /// The round trip over its link; null without one.
+    /// The round-trip time of its link; null if there is no link.
     pub rtt_us: Option<u64>,
     /// How often it became suspect.
     pub suspicions: u64,
@@ -215,16 +218,16 @@ impl Agent {
         }
     }
 
-    pub(crate) fn sight(&self) -> Sight {
-        let Self { node, watch, .. } = self;
+    pub(crate) fn snapshot(&self) -> StatusSnapshot {
+        let Self { node, counters, .. } = self;
         let NetStats { sealed, quic, packets: _, unopened, refusals, lost, connections, links } = self.net.stats();
-        let ways = self.net.ways();
+        let ways = self.net.quic_stats();
         let (depths, progress) = (node.gossip().depths(), self.disk.progress().borrow().clone());
         let micros = |took: std::time::Duration| u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         let (replicas_wanted, replicas_ready) = query::replicas(node);
-        Sight {
+        StatusSnapshot {
             node: query::status(node, clock::now(), clock::wall()),
-            started_ms: watch.started.0,
+            started_ms: counters.started.0,
             conflicts: query::conflicts(node).len(),
             clock_offset_ms: node.gossip().clock_offset(),
             differs_ms: node
@@ -238,8 +241,8 @@ impl Agent {
                 inbox_bytes: depths.inbox_bytes,
                 spread: depths.spread,
                 disk: depths.disk,
-                network: watch.waiting[0],
-                api: watch.waiting[1],
+                network: counters.waiting[0],
+                api: counters.waiting[1],
                 links_bytes: depths.links_bytes,
                 quic_bytes: ways.queued_bytes,
             },
@@ -255,22 +258,22 @@ impl Agent {
             },
             network_packets: sealed.into(),
             network_quic: quic.into(),
-            frames_sent: watch.sent,
-            frames_received: watch.received,
+            frames_sent: counters.sent,
+            frames_received: counters.received,
             quic: Quic {
                 packets_sent: ways.paths.packets_sent,
                 packets_lost: ways.paths.packets_lost,
                 bytes_lost: ways.paths.bytes_lost,
                 congestion_events: ways.paths.congestion_events,
             },
-            disk: DiskSight {
+            disk: DiskStats {
                 commits: progress.commits,
                 spent_us: micros(progress.spent),
                 last_us: micros(progress.last),
             },
-            turns: watch.turns,
+            turns: counters.turns,
             dns: self.dns(),
-            service_network: self.network.sight(),
+            service_network: self.network.snapshot(),
             allocations: self.phases(),
             replicas_wanted,
             replicas_ready,
@@ -299,17 +302,17 @@ impl Agent {
 
     fn flow(&self) -> Flow {
         let gossip = self.node.gossip();
-        let (fast, [control, push, sync]) = (gossip.too_fast(), gossip.dropped());
+        let (fast, [control, push, sync]) = (gossip.throttle_stats(), gossip.dropped_frames());
         Flow {
             writes_refused: fast.refused,
-            refused_of_late: fast.refused_of_late,
+            refused_of_late: fast.refused_recently,
             held_back: fast.held_back,
             held_back_of: fast.origin.map(|origin| crate::api::read::name(&self.node, origin)),
             dropped: DroppedFrames { control, push, sync },
         }
     }
 
-    /// Own allocations; every phase is there, that a figure at zero is told from one that is missing.
+    /// Counts this node's allocations by phase. Every phase has an entry, so that zero differs from a missing value.
     fn phases(&self) -> BTreeMap<&'static str, usize> {
         let mut phases: BTreeMap<&'static str, usize> = Phase::ALL.iter().map(|phase| (phase.as_str(), 0)).collect();
         let own = self.node.view().nodes().get(&self.me);
@@ -319,13 +322,13 @@ impl Agent {
         phases
     }
 
-    fn peers(&self, rtt: &BTreeMap<dunlin_gossip::id::NodeId, std::time::Duration>) -> Vec<PeerSight> {
+    fn peers(&self, rtt: &BTreeMap<dunlin_gossip::id::NodeId, std::time::Duration>) -> Vec<PeerSnapshot> {
         let (gossip, now) = (self.node.gossip(), clock::now());
         let others = gossip.members().filter(|(id, _)| *id != self.me);
         let peer = |(id, state)| {
-            let seen = self.watch.peers.get(&id).copied().unwrap_or_default();
+            let seen = self.counters.peers.get(&id).copied().unwrap_or_default();
             let header = self.node.view().nodes().get(&id).and_then(|known| known.header.as_deref());
-            PeerSight {
+            PeerSnapshot {
                 node: crate::api::read::name(&self.node, id),
                 id: id.to_string(),
                 state,

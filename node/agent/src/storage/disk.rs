@@ -1,6 +1,6 @@
-//! Looks at a path of this host: what is there, and its content if that is small enough to travel.
+//! Inspects a path on this host: its kind, and its content if that is small enough to ship with a deploy.
 //!
-//! The command line and the agents use the same functions, so that their findings can be compared. Every walk is bounded.
+//! The CLI and the agents use the same functions, so that their findings can be compared. Every walk is bounded.
 
 use std::fs::{self, File, Metadata};
 use std::io::{self, ErrorKind, Read as _};
@@ -20,14 +20,14 @@ const PLACEHOLDERS: [&str; 3] = [".gitignore", ".gitkeep", ".keep"];
 const ENTRY_COST: usize = 16;
 /// Data counts as at rest once no file in it has changed for this long.
 const QUIET: Duration = Duration::from_secs(3);
-/// Entries that the search for recent changes looks at.
+/// Maximum number of entries that the search for recent changes visits.
 const MAX_WATCHED: usize = 50_000;
 
-/// What is at a path, and its content if that can travel. None if nothing is there.
+/// Returns what is at a path, and its content if that can be shipped. None if the path does not exist.
 ///
 /// # Errors
-/// The path cannot be looked at, so nobody knows whether it exists.
-pub fn look(path: &Path) -> io::Result<Option<(Finding, Option<FileTree>)>> {
+/// The path cannot be inspected, so it is unknown whether it exists.
+pub fn inspect(path: &Path) -> io::Result<Option<(Finding, Option<FileTree>)>> {
     let metadata = match fs::metadata(path) {
         Ok(metadata) => metadata,
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => return Ok(None),
@@ -53,7 +53,7 @@ pub(crate) fn is_empty(folder: &Path) -> bool {
     fs::read_dir(folder).is_ok_and(|mut entries| entries.all(is_placeholder))
 }
 
-/// Reads a file or a folder whole. None if it is too large, or holds something that cannot be read or cannot travel.
+/// Reads a whole file or folder. None if it is too large, or has an entry that cannot be read or shipped.
 fn read_tree(root: &Path, metadata: &Metadata) -> Option<FileTree> {
     // Reading the kernel's files can block, or consume what they hold.
     if ["/proc", "/sys", "/dev"].iter().any(|kernel| root.starts_with(kernel)) && !root.starts_with("/dev/shm") {
@@ -97,7 +97,7 @@ pub(crate) fn read_at_most(path: &Path, most: usize) -> io::Result<Option<Vec<u8
     Ok((bytes.len() <= most).then_some(bytes))
 }
 
-/// True if files at or below a path keep changing. If one has just changed, this blocks for [`QUIET`] and looks again.
+/// True if files at or below a path keep changing. If one has just changed, blocks for [`QUIET`] and checks again.
 pub(crate) fn is_changing(root: &Path) -> bool {
     let now = SystemTime::now();
     has_changed(root, now - QUIET) && {
@@ -106,7 +106,7 @@ pub(crate) fn is_changing(root: &Path) -> bool {
     }
 }
 
-/// Goes by ctime, since `tar` and `rsync` set mtime.
+/// True if an entry has changed since `since`. Uses ctime, because `tar` and `rsync` set mtime.
 fn has_changed(root: &Path, since: SystemTime) -> bool {
     let since = since.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let since = (i64::try_from(since.as_secs()).unwrap_or(i64::MAX), i64::from(since.subsec_nanos()));
@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     fn seen(path: &Path) -> (Finding, Option<FileTree>) {
-        look(path).unwrap().expect("it exists")
+        inspect(path).unwrap().expect("it exists")
     }
 
     #[test]
@@ -161,7 +161,7 @@ mod tests {
             let (finding, tree) = seen(&root.path().join(name));
             assert_eq!((finding.kind, tree), (kind, None), "{name}");
         }
-        assert_eq!(look(&root.path().join("large/below")).unwrap(), None);
+        assert_eq!(inspect(&root.path().join("large/below")).unwrap(), None);
     }
 
     #[test]

@@ -1,5 +1,5 @@
-//! The agent's part in placing data: it looks at this host's disk, asks the other nodes about theirs, and hands the answers
-//! to [`dunlin_core::storage`], which decides.
+//! The agent's part in placing data. It inspects this host's disk, asks the other nodes about theirs, and passes the
+//! answers to [`dunlin_core::storage`], which decides.
 
 pub mod disk;
 pub(crate) mod survey;

@@ -1,7 +1,7 @@
 //! Asks the nodes which volumes and folders they have, and answers that question for this node.
 //!
-//! After the other agent's consent ([`crate::api::relay`]) the inquiry goes out as one line of JSON, and the report comes back
-//! as JSON up to the end of the stream. An agent of an older version refuses, and counts as silent.
+//! Once the other agent accepts the request ([`crate::api::relay`]), the inquiry is sent as one line of JSON. The
+//! report is JSON up to the end of the stream. An older agent refuses the request, and counts as not answering.
 
 use std::io;
 use std::time::Duration;
@@ -16,22 +16,22 @@ use tokio::time::{Instant, timeout, timeout_at};
 use crate::api::relay;
 use crate::driver::Drivers;
 
-/// For the reports of all nodes together. A client gives the agent 15 s beyond the time of its write.
-const PATIENCE: Duration = Duration::from_secs(10);
-/// Nodes that are asked at a time.
-const AT_A_TIME: usize = 64;
-/// The longest inquiry or report that is read.
+/// Timeout for the reports of all nodes together. A client waits 15 s longer than its write timeout.
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// How many nodes are asked concurrently.
+const CONCURRENCY: usize = 64;
+/// Maximum size of an inquiry or a report.
 const MAX_MESSAGE: u64 = 4 << 20;
 
-/// The reports of those of `nodes` that answer in time.
+/// Sends the inquiry to `nodes`, and returns the reports that arrive in time.
 pub(crate) async fn ask(me: NodeId, net: &Net, drivers: &Drivers, nodes: Vec<NodeId>, inquiry: &Inquiry) -> Survey {
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + TIMEOUT;
     let report_of = |node: NodeId| async move {
         let asked =
             async { if node == me { Some(drivers.report(inquiry).await) } else { remote(net, node, inquiry).await } };
         Some((node, timeout_at(until, asked).await.ok()??))
     };
-    stream::iter(nodes).map(report_of).buffer_unordered(AT_A_TIME).filter_map(std::future::ready).collect().await
+    stream::iter(nodes).map(report_of).buffer_unordered(CONCURRENCY).filter_map(std::future::ready).collect().await
 }
 
 async fn remote(net: &Net, node: NodeId, inquiry: &Inquiry) -> Option<Report> {
@@ -52,5 +52,5 @@ pub(crate) async fn answer(drivers: &Drivers, recv: &mut RecvHalf, send: &mut Se
         let report = drivers.report(&serde_json::from_slice(&line)?).await;
         send.write_all(&serde_json::to_vec(&report)?).await
     };
-    timeout(PATIENCE, answered).await?
+    timeout(TIMEOUT, answered).await?
 }

@@ -8,7 +8,7 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{ReplicaKey, Slot};
 use tokio::time::timeout;
 
-use crate::api::call::Door;
+use crate::api::call::LoopHandle;
 use crate::api::read;
 use crate::driver::Drivers;
 
@@ -16,17 +16,17 @@ use crate::driver::Drivers;
 const SWEEP: Duration = Duration::from_secs(60);
 
 /// Sweeps whenever an allocation releases a directory, until the agent stops.
-pub(crate) async fn sweep(door: Door, drivers: Arc<Drivers>) {
+pub(crate) async fn sweep(handle: LoopHandle, drivers: Arc<Drivers>) {
     loop {
         let _either = timeout(SWEEP, drivers.wait_for_released_directory()).await;
-        let Ok(unneeded) = door.unneeded_directories(drivers.idle_directories().await).await else { return };
+        let Ok(unneeded) = handle.unneeded_directories(drivers.idle_directories().await).await else { return };
         if let Err(error) = drivers.remove_directories(unneeded).await {
             tracing::warn!(%error, "cannot delete the directory of a replica that has left this node");
         }
     }
 }
 
-/// Those of the replicas whose directories may be deleted. A name that is no replica's is left alone.
+/// Returns the replicas whose directories may be deleted. Names that are not replica names are skipped.
 pub(crate) fn unneeded(node: &Node, mut replicas: Vec<String>) -> Vec<String> {
     let me = node.view().me();
     replicas.retain(|text| parse_replica(text, me).is_some_and(|replica| !query::is_directory_needed(node, &replica)));

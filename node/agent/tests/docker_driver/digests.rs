@@ -1,4 +1,4 @@
-//! Digests of tags, and the tags that keep an image.
+//! Tests the digests of tags, and retention tags.
 
 use std::collections::BTreeSet;
 
@@ -32,7 +32,7 @@ async fn imported_image_and_closed_registry_have_no_digest() {
 async fn image_pulled_by_digest_has_a_tag_until_no_revision_names_it() {
     let Some(_engine) = image("image_pulled_by_digest_has_a_tag_until_no_revision_names_it", &[]) else { return };
     let (registry, first) = (Registry::serve(), Host::new().await);
-    // A cluster of its own, so that the release touches no tag of a test beside this one.
+    // Use a separate cluster, so that the release touches no tag of a concurrent test.
     let mut host = first.neighbour(ClusterId([0xd1; 16]), first.node()).await;
     host.adopted().await;
     let repository = format!("{}/dunlin-test/pinned", registry.address);
@@ -66,5 +66,5 @@ async fn policy_never_refuses_an_image_that_the_registry_has() {
     }
     host.start(spec);
     let failure = host.failure().await;
-    assert!(matches!(&failure, StartFailure::Other(said) if said.contains("pull_policy forbids")), "{failure:?}");
+    assert!(matches!(&failure, StartFailure::Other(output) if output.contains("pull_policy forbids")), "{failure:?}");
 }

@@ -1,51 +1,51 @@
-//! An engine that comes, hangs, and comes back, seen through a socket of the test's own.
+//! Tests an engine that starts, hangs and returns, simulated by a proxy.
 
 use std::sync::Arc;
 
 use dunlin_core::contract::{Adopted, DriverEvent, Exit, StartFailure};
 use dunlin_gossip::model::{AllocId, ContainerOption, DriverKind, HostPath, Mount, MountSource, Workload};
 
-use crate::host::{Host, PATIENCE, image};
-use crate::way::Way;
+use crate::host::{Host, TIMEOUT, image};
+use crate::proxy::EngineProxy;
 
 #[tokio::test]
-async fn an_engine_may_come_hang_and_go() {
-    let Some(image) = image("an_engine_may_come_hang_and_go", &[]) else { return };
+async fn driver_follows_engine_start_hang_and_stop() {
+    let Some(image) = image("driver_follows_engine_start_hang_and_stop", &[]) else { return };
     let dir = tempfile::tempdir().unwrap();
-    let mut way = Way::new(dir.path());
-    let mut host = Host::with_engine(&way.address()).await;
+    let mut proxy = EngineProxy::new(dir.path());
+    let mut host = Host::with_engine(&proxy.address()).await;
     assert_eq!(host.adopted().await, []);
     assert_eq!(host.drivers.kinds(), [DriverKind::Exec]);
     host.start(host.spec(1, &image.name, ""));
     assert_eq!(host.failure().await, StartFailure::NoDriver);
 
-    way.open();
+    proxy.open();
     let both = DriverEvent::Drivers(vec![DriverKind::Exec, DriverKind::Docker]);
-    assert_eq!(host.event().await, both, "an engine that comes is noticed");
+    assert_eq!(host.event().await, both, "a started engine is detected");
     assert_eq!(host.drivers.kinds(), [DriverKind::Exec, DriverKind::Docker]);
     let script = "trap 'exit 0' TERM; echo ready; while :; do sleep 0.05; done";
     host.run(host.spec(2, &image.name, script)).await;
-    host.log_has("ready").await;
+    host.wait_for_log("ready").await;
 
-    way.hang(true);
+    proxy.hang(true);
     let mut other = host.spec(1, &image.name, "");
     other.alloc = AllocId(host.alloc().0 ^ 1);
-    assert_eq!(host.event().await, DriverEvent::Drivers(vec![DriverKind::Exec]), "nor one that hangs");
+    assert_eq!(host.event().await, DriverEvent::Drivers(vec![DriverKind::Exec]), "a hanging engine is detected");
     host.start(other);
     assert_eq!(host.failure().await, StartFailure::NoDriver, "other allocations are answered at once");
-    host.stop("SIGTERM", PATIENCE);
-    way.hang(false);
+    host.stop("SIGTERM", TIMEOUT);
+    proxy.hang(false);
     // The signal is sent as soon as it can be.
     let events = [both.clone(), exited(&host, 2, Exit::Code(0))];
     in_any_order(&mut host, events).await;
 
     host.run(host.spec(3, &image.name, script)).await;
-    way.close();
+    proxy.close();
     assert_eq!(host.event().await, DriverEvent::Drivers(vec![DriverKind::Exec]));
     assert_eq!(host.containers().len(), 2, "nothing was touched");
-    // Forgotten while nobody can remove it: not for ever.
+    // A container that is forgotten while the engine is down is removed once it is back.
     host.forget();
-    way.open();
+    proxy.open();
     let events = [both, exited(&host, 3, Exit::Code(137))];
     in_any_order(&mut host, events).await;
     host.no_containers().await;
@@ -61,43 +61,43 @@ async fn in_any_order(host: &mut Host, expected: [DriverEvent; 2]) {
 }
 
 #[tokio::test]
-async fn what_an_absent_engine_had_is_removed_when_it_comes() {
-    let test = "what_an_absent_engine_had_is_removed_when_it_comes";
+async fn unadopted_container_is_removed_when_engine_returns() {
+    let test = "unadopted_container_is_removed_when_engine_returns";
     let Some(image) = image(test, &[]) else { return };
     let dir = tempfile::tempdir().unwrap();
-    let way = Arc::new(std::sync::Mutex::new(Way::new(dir.path())));
-    way.lock().unwrap().open();
-    let address = way.lock().unwrap().address();
+    let proxy = Arc::new(std::sync::Mutex::new(EngineProxy::new(dir.path())));
+    proxy.lock().unwrap().open();
+    let address = proxy.lock().unwrap().address();
     let mut host = Host::with_engine(&address).await;
     assert_eq!(host.adopted().await, []);
     host.run(host.spec(1, &image.name, "while :; do sleep 0.05; done")).await;
-    host = host.again(async || way.lock().unwrap().close()).await;
-    assert_eq!(host.adopted().await, [], "nobody can say");
+    host = host.restart(async || proxy.lock().unwrap().close()).await;
+    assert_eq!(host.adopted().await, [], "the engine is down");
     assert_eq!(host.containers().len(), 1);
-    way.lock().unwrap().open();
+    proxy.lock().unwrap().open();
     assert!(matches!(host.event().await, DriverEvent::Drivers(_)));
     host.no_containers().await;
 }
 
 #[tokio::test]
-async fn what_an_engine_runs_that_is_silent_at_first_is_adopted() {
-    let test = "what_an_engine_runs_that_is_silent_at_first_is_adopted";
+async fn container_is_adopted_if_engine_answers_late() {
+    let test = "container_is_adopted_if_engine_answers_late";
     let Some(image) = image(test, &[]) else { return };
     let dir = tempfile::tempdir().unwrap();
-    let mut way = Way::new(dir.path());
-    way.open();
-    let mut host = Host::with_engine(&way.address()).await;
+    let mut proxy = EngineProxy::new(dir.path());
+    proxy.open();
+    let mut host = Host::with_engine(&proxy.address()).await;
     assert_eq!(host.adopted().await, []);
     host.run(host.spec(1, &image.name, "while :; do sleep 0.05; done")).await;
-    host = host.again(async || way.hang(true)).await;
+    host = host.restart(async || proxy.hang(true)).await;
     assert_eq!(host.drivers.kinds(), [DriverKind::Exec], "the agent's start does not wait for it");
-    way.hang(false);
+    proxy.hang(false);
     let alloc = host.alloc();
     assert_eq!(
         host.adopted().await,
         [Adopted { alloc, attempt: 1, instance: None, network_address: None, exit: None }]
     );
-    host.stop("SIGKILL", PATIENCE);
+    host.stop("SIGKILL", TIMEOUT);
     assert_eq!(host.exit(1).await, Exit::Code(137));
     assert_eq!(host.drivers.kinds(), [DriverKind::Exec, DriverKind::Docker]);
 }
@@ -107,20 +107,20 @@ async fn container_stays_when_the_engine_is_silent_throughout_the_agent_s_start(
     let test = "container_stays_when_the_engine_is_silent_throughout_the_agent_s_start";
     let Some(image) = image(test, &[]) else { return };
     let dir = tempfile::tempdir().unwrap();
-    let mut way = Way::new(dir.path());
-    way.open();
-    let mut host = Host::with_engine(&way.address()).await;
+    let mut proxy = EngineProxy::new(dir.path());
+    proxy.open();
+    let mut host = Host::with_engine(&proxy.address()).await;
     assert_eq!(host.adopted().await, []);
     host.run(host.spec(1, &image.name, "trap 'exit 7' TERM; echo ready; while :; do sleep 0.05; done")).await;
-    host.log_has("ready").await;
-    host = host.again(async || way.hang(true)).await;
+    host.wait_for_log("ready").await;
+    host = host.restart(async || proxy.hang(true)).await;
     let alloc = host.alloc();
     assert_eq!(
         host.adopted().await,
         [Adopted { alloc, attempt: 1, instance: None, network_address: None, exit: None }]
     );
-    way.hang(false);
-    host.stop("SIGTERM", PATIENCE);
+    proxy.hang(false);
+    host.stop("SIGTERM", TIMEOUT);
     assert_eq!(host.exit(1).await, Exit::Code(7));
 }
 
@@ -128,9 +128,9 @@ async fn container_stays_when_the_engine_is_silent_throughout_the_agent_s_start(
 async fn unclaimed_container_gets_its_stop_signal_before_it_is_removed() {
     let Some(image) = image("unclaimed_container_gets_its_stop_signal_before_it_is_removed", &[]) else { return };
     let dir = tempfile::tempdir().unwrap();
-    let mut way = Way::new(dir.path());
-    way.open();
-    let mut host = Host::with_engine(&way.address()).await;
+    let mut proxy = EngineProxy::new(dir.path());
+    proxy.open();
+    let mut host = Host::with_engine(&proxy.address()).await;
     assert_eq!(host.adopted().await, []);
     let script = "trap 'touch /data/saved; exit 0' TERM; echo ready; while :; do sleep 0.05; done";
     let mut spec = host.spec(1, &image.name, script);
@@ -138,12 +138,12 @@ async fn unclaimed_container_gets_its_stop_signal_before_it_is_removed() {
     let source = MountSource::Host(HostPath { path: data.path().display().to_string(), ..HostPath::default() });
     let Workload::Docker(container) = &mut spec.workload else { panic!("no container") };
     container.options = vec![ContainerOption::Mounts(vec![Mount { target: "/data".into(), read_only: false, source }])];
-    spec.stop.grace = PATIENCE;
+    spec.stop.grace = TIMEOUT;
     host.run(spec).await;
-    host.log_has("ready").await;
-    host = host.again(async || way.close()).await;
+    host.wait_for_log("ready").await;
+    host = host.restart(async || proxy.close()).await;
     assert_eq!(host.adopted().await, []);
-    way.open();
+    proxy.open();
     host.no_containers().await;
     assert!(data.path().join("saved").exists());
 }

@@ -1,11 +1,11 @@
-//! Why a container failed, and what is no failure of it.
+//! Tests the causes of container failures, and engine problems that must not count as such.
 
 use std::time::Duration;
 
 use dunlin_core::contract::{DriverEvent, Exit, ProbeOutcome, StartFailure};
 
-use crate::host::{Host, PATIENCE, image};
-use crate::way::Way;
+use crate::host::{Host, TIMEOUT, image};
+use crate::proxy::EngineProxy;
 
 #[tokio::test]
 async fn container_over_its_memory_limit_ends_out_of_memory() {
@@ -22,17 +22,17 @@ async fn container_over_its_memory_limit_ends_out_of_memory() {
 async fn health_check_passes_when_the_engine_takes_longer_than_its_timeout() {
     let Some(image) = image("health_check_passes_when_the_engine_takes_longer_than_its_timeout", &[]) else { return };
     let dir = tempfile::tempdir().unwrap();
-    let mut way = Way::new(dir.path());
-    way.open();
-    let mut host = Host::with_engine(&way.address()).await;
+    let mut proxy = EngineProxy::new(dir.path());
+    proxy.open();
+    let mut host = Host::with_engine(&proxy.address()).await;
     assert_eq!(host.adopted().await, []);
     host.run(host.spec(1, &image.name, "exec sleep 1000")).await;
     let timeout = Duration::from_secs(2);
-    way.hang(true);
+    proxy.hang(true);
     let slow_engine = async {
         // The injected fault, not a wait for something.
         tokio::time::sleep(timeout + Duration::from_secs(1)).await;
-        way.hang(false);
+        proxy.hang(false);
     };
     let (outcome, ()) = tokio::join!(host.probe("true", timeout), slow_engine);
     assert_eq!(outcome, ProbeOutcome::Passed);
@@ -42,11 +42,11 @@ async fn health_check_passes_when_the_engine_takes_longer_than_its_timeout() {
 async fn start_right_after_the_engine_went_fails_for_lack_of_a_driver() {
     let Some(image) = image("start_right_after_the_engine_went_fails_for_lack_of_a_driver", &[]) else { return };
     let dir = tempfile::tempdir().unwrap();
-    let mut way = Way::new(dir.path());
-    way.open();
-    let mut host = Host::with_engine(&way.address()).await;
+    let mut proxy = EngineProxy::new(dir.path());
+    proxy.open();
+    let mut host = Host::with_engine(&proxy.address()).await;
     assert_eq!(host.adopted().await, []);
-    way.close();
+    proxy.close();
     host.start(host.spec(1, &image.name, ""));
     let failure = loop {
         if let DriverEvent::StartFailed { failure, .. } = host.event().await {
@@ -61,7 +61,7 @@ async fn container_stopped_while_it_is_created_never_starts() {
     let Some(image) = image("container_stopped_while_it_is_created_never_starts", &[]) else { return };
     let mut host = Host::new().await;
     host.start(host.spec(1, &image.name, "exec sleep 1000"));
-    host.stop("SIGTERM", PATIENCE);
+    host.stop("SIGTERM", TIMEOUT);
     assert_eq!(host.exit(1).await, Exit::Lost);
     host.no_containers().await;
 }
@@ -74,5 +74,5 @@ async fn output_of_a_container_outlives_its_removal() {
     assert_eq!(host.exit(1).await, Exit::Code(3));
     host.forget();
     host.no_containers().await;
-    host.log_has("no database\n").await;
+    host.wait_for_log("no database\n").await;
 }

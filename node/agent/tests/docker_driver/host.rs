@@ -1,4 +1,4 @@
-//! One node's drivers, an image for them, and their cleaning up.
+//! The test fixture: one node's drivers, a test image, and cleanup.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
@@ -10,42 +10,44 @@ use std::time::Duration;
 
 use dunlin_agent::dns::resolvers::Resolvers;
 use dunlin_agent::driver::{Drivers, DriversConfig};
-use dunlin_core::contract::{Adopted, DriverCommand, DriverEvent, Exit, ProbeOutcome, StartFailure, StartSpec, Trial};
+use dunlin_core::contract::{
+    Adopted, DriverCommand, DriverEvent, Exit, ProbeOutcome, ProbeRequest, StartFailure, StartSpec,
+};
 use dunlin_gossip::id::{ClusterId, NodeId};
 use dunlin_gossip::model::{
     AllocId, DriverKind, Image as ImageSpec, Probe, Protocol, PublishedPort, Reach, ReplicaKey, Resources, ServiceKey,
     ServiceName, Slot, StackName, StopPolicy, Workload,
 };
-use dunlin_test_host::engine::{Clean, Image, containers};
+use dunlin_test_host::engine::{ContainerCleanup, Image, containers};
 use dunlin_test_host::wait::{until, until_true};
 use tokio::sync::mpsc;
 
-/// Far beyond anything that works: what takes longer is broken.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+/// A timeout far above what any working step needs.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 /// The engine of this machine.
 pub(crate) const ENGINE: &str = "unix:///var/run/docker.sock";
 
 /// Keeps the nodes of one test process apart.
 static NODES: AtomicU8 = AtomicU8::new(0);
 
-/// The image for a test; none, with the reason noted, where there can be none.
+/// Builds the image for a test. If that is impossible, reports the test as skipped and returns none.
 pub(crate) fn image(test: &str, changes: &[&str]) -> Option<Image> {
-    Image::make(changes).map_err(|why| dunlin_test_host::left_out(test, &why)).ok()
+    Image::make(changes).map_err(|why| dunlin_test_host::skip_test(test, &why)).ok()
 }
 
 /// One node's drivers. Its containers are removed with it.
 pub(crate) struct Host {
     pub(crate) drivers: Drivers,
-    /// This agent's, which knows no servers at first.
+    /// This agent's resolvers, which start without any servers.
     pub(crate) resolvers: Arc<Resolvers>,
     events: mpsc::Receiver<DriverEvent>,
     pub(crate) dir: tempfile::TempDir,
     cluster: ClusterId,
     node: NodeId,
     engine: String,
-    /// The engine was there and too slow for the first look: that it answers is told after the list.
+    /// True if the engine missed the first ping. A `Drivers` event then follows the `Adopted` event.
     late: bool,
-    clean: Option<Clean>,
+    clean: Option<ContainerCleanup>,
 }
 
 impl Host {
@@ -56,11 +58,11 @@ impl Host {
     }
 
     pub(crate) async fn with_engine(engine: &str) -> Self {
-        // Unique, so that runs side by side do not meet.
+        // Unique, so that concurrent test runs do not interfere.
         let mut node = [NODES.fetch_add(1, Ordering::Relaxed); 16];
         node[..4].copy_from_slice(&std::process::id().to_be_bytes());
         let node = NodeId(node);
-        let clean = Some(Clean(format!("dunlin.node={node}")));
+        let clean = Some(ContainerCleanup(format!("dunlin.node={node}")));
         Self::at(tempfile::tempdir().unwrap(), ClusterId([7; 16]), node, engine.to_owned(), clean).await
     }
 
@@ -69,7 +71,7 @@ impl Host {
         cluster: ClusterId,
         node: NodeId,
         engine: String,
-        clean: Option<Clean>,
+        clean: Option<ContainerCleanup>,
     ) -> Self {
         let (sender, events) = mpsc::channel(64);
         let resolvers = Arc::new(Resolvers::new("dunlin.internal"));
@@ -77,7 +79,7 @@ impl Host {
             data_dir: dir.path().to_owned(),
             cluster,
             node,
-            // Only what runs under a lease needs one, and its tests put it there.
+            // Only leased containers need this program, and their tests create it.
             keeper: dir.path().join("keeper"),
             gpus: Vec::new(),
             resolvers: Arc::clone(&resolvers),
@@ -95,8 +97,8 @@ impl Host {
         Self::at(tempfile::tempdir().unwrap(), cluster, node, self.engine.clone(), None).await
     }
 
-    /// The agent goes, another comes.
-    pub(crate) async fn again(self, meanwhile: impl AsyncFnOnce()) -> Self {
+    /// Simulates an agent restart, and runs `meanwhile` while no agent is there.
+    pub(crate) async fn restart(self, meanwhile: impl AsyncFnOnce()) -> Self {
         let Self { drivers, events, dir, cluster, node, engine, clean, .. } = self;
         drop((drivers, events));
         meanwhile().await;
@@ -109,7 +111,7 @@ impl Host {
 
     pub(crate) async fn event(&mut self) -> DriverEvent {
         loop {
-            let event = tokio::time::timeout(PATIENCE, self.events.recv()).await;
+            let event = tokio::time::timeout(TIMEOUT, self.events.recv()).await;
             match event.expect("no event in time").expect("drivers ended") {
                 DriverEvent::Used { .. } => {}
                 DriverEvent::Drivers(_) if std::mem::take(&mut self.late) => {}
@@ -121,7 +123,7 @@ impl Host {
     pub(crate) async fn adopted(&mut self) -> Vec<Adopted> {
         match self.event().await {
             DriverEvent::Adopted(list) => list,
-            other => panic!("first of all comes the list, not {other:?}"),
+            other => panic!("expected Adopted as the first event, got {other:?}"),
         }
     }
 
@@ -129,7 +131,7 @@ impl Host {
         AllocId(self.node.short())
     }
 
-    /// A shell with this script, in this image.
+    /// A spec that runs this shell script in this image.
     pub(crate) fn spec(&self, attempt: u32, image: &str, script: &str) -> StartSpec {
         let command = Some(["/bin/sh", "-c", script].map(String::from).to_vec());
         StartSpec {
@@ -173,11 +175,11 @@ impl Host {
         self.drivers.command(DriverCommand::Start(Box::new(spec)));
     }
 
-    /// What a shell inside says.
+    /// Runs a shell script inside the container as a probe.
     pub(crate) async fn probe(&mut self, script: &str, timeout: Duration) -> ProbeOutcome {
         let probe = Probe::Command(["/bin/sh", "-c", script].map(String::from).to_vec());
         let address = IpAddr::V4(Ipv4Addr::LOCALHOST);
-        let trial = Box::new(Trial { probe, ports: Vec::new(), address, timeout });
+        let trial = Box::new(ProbeRequest { probe, ports: Vec::new(), address, timeout });
         self.drivers.command(DriverCommand::Probe { alloc: self.alloc(), token: 7, trial });
         match self.event().await {
             DriverEvent::Probed { outcome, .. } => outcome,
@@ -203,7 +205,7 @@ impl Host {
     pub(crate) async fn exit(&mut self, attempt: u32) -> Exit {
         match self.event().await {
             DriverEvent::Exited { attempt: of, exit, .. } if of == attempt => exit,
-            other => panic!("not an end: {other:?}"),
+            other => panic!("expected Exited, got {other:?}"),
         }
     }
 
@@ -218,8 +220,8 @@ impl Host {
         collect(self.drivers.logs(self.alloc(), false, tail)).await
     }
 
-    pub(crate) async fn log_has(&self, text: &str) {
-        until_true(&format!("{text:?} in the log"), PATIENCE, async || self.log(None).await.contains(text)).await;
+    pub(crate) async fn wait_for_log(&self, text: &str) {
+        until_true(&format!("{text:?} in the log"), TIMEOUT, async || self.log(None).await.contains(text)).await;
     }
 
     /// The ids of this node's containers, running or not.
@@ -228,14 +230,14 @@ impl Host {
     }
 
     pub(crate) async fn no_containers(&self) {
-        until_true("no container to be left", PATIENCE, async || self.containers().is_empty()).await;
+        until_true("no container to be left", TIMEOUT, async || self.containers().is_empty()).await;
     }
 }
 
-/// Everything that a log says to its end.
+/// Reads a log to its end.
 pub(crate) async fn collect(mut from: mpsc::Receiver<bytes::Bytes>) -> String {
     let mut text = Vec::new();
-    while let Some(piece) = tokio::time::timeout(PATIENCE, from.recv()).await.expect("the log does not end") {
+    while let Some(piece) = tokio::time::timeout(TIMEOUT, from.recv()).await.expect("the log does not end") {
         text.extend_from_slice(&piece);
     }
     String::from_utf8(text).unwrap()
@@ -249,9 +251,9 @@ pub(crate) fn free_port() -> u16 {
     TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
 }
 
-/// The first answer with status 200 to a request.
+/// Repeats a request until it gets status 200, and returns that response.
 pub(crate) fn get(port: u16) -> String {
-    until("an answer with status 200", PATIENCE, || {
+    until("an answer with status 200", TIMEOUT, || {
         let answer = TcpStream::connect(("127.0.0.1", port)).and_then(|mut stream| {
             stream.write_all(b"GET /index.html HTTP/1.0\r\n\r\n")?;
             let mut text = String::new();

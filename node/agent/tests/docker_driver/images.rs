@@ -1,4 +1,4 @@
-//! What an image says, and images that are not there.
+//! Tests the settings of images, and missing images.
 
 use std::net::TcpListener;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use dunlin_core::contract::{DriverCommand, DriverEvent, Exit, FetchOutcome, Star
 use dunlin_gossip::model::{Image, Workload};
 use dunlin_test_host::engine::docker;
 
-use crate::host::{Host, PATIENCE, image};
+use crate::host::{Host, TIMEOUT, image};
 use crate::registry::Registry;
 
 fn words(list: &[&str]) -> Option<Vec<String>> {
@@ -15,21 +15,21 @@ fn words(list: &[&str]) -> Option<Vec<String>> {
 }
 
 #[tokio::test]
-async fn entrypoint_and_command_mean_what_they_mean_in_docker() {
+async fn entrypoint_and_command_follow_docker_semantics() {
     let changes = ["ENTRYPOINT [\"/bin/echo\", \"entry\"]", "CMD [\"cmd\"]", "WORKDIR /bin", "ENV GREETING=image"];
-    let Some(image) = image("entrypoint_and_command_mean_what_they_mean_in_docker", &changes) else { return };
+    let Some(image) = image("entrypoint_and_command_follow_docker_semantics", &changes) else { return };
     let mut host = Host::new().await;
     let cases = [
         (None, None, "entry cmd\n"),
         (None, words(&["mine"]), "entry mine\n"),
-        // An entrypoint of one's own leaves the image's command out.
+        // An explicit entrypoint drops the image's command.
         (words(&["/bin/echo", "own"]), None, "own\n"),
         (words(&["/bin/echo", "own"]), words(&["mine"]), "own mine\n"),
-        // An empty one clears the image's.
+        // An empty entrypoint clears the image's.
         (words(&[]), words(&["/bin/echo", "bare"]), "bare\n"),
         (words(&[]), words(&["/bin/sh", "-c", "pwd; echo $GREETING"]), "/bin\nhello\n"),
     ];
-    for (attempt, (entrypoint, command, said)) in (1..).zip(cases) {
+    for (attempt, (entrypoint, command, output)) in (1..).zip(cases) {
         let mut spec = host.spec(attempt, &image.name, "");
         let name = image.name.clone();
         spec.workload =
@@ -37,13 +37,13 @@ async fn entrypoint_and_command_mean_what_they_mean_in_docker() {
         host.run(spec).await;
         assert_eq!(host.exit(attempt).await, Exit::Code(0));
         let log = host.log(None).await;
-        assert!(log.ends_with(said), "case {attempt}: {log:?}");
+        assert!(log.ends_with(output), "case {attempt}: {log:?}");
     }
 }
 
 #[tokio::test]
-async fn what_cannot_start_says_why_and_leaves_nothing() {
-    let Some(image) = image("what_cannot_start_says_why_and_leaves_nothing", &[]) else { return };
+async fn failed_start_reports_reason_and_leaves_no_container() {
+    let Some(image) = image("failed_start_reports_reason_and_leaves_no_container", &[]) else { return };
     let mut host = Host::new().await;
     let mut no_program = host.spec(1, &image.name, "");
     no_program.workload = Workload::Docker(Image {
@@ -53,7 +53,7 @@ async fn what_cannot_start_says_why_and_leaves_nothing() {
         working_dir: None,
         options: Vec::new(),
     });
-    // Port 9 of a loopback address: nobody serves images there.
+    // No registry listens on port 9 of a loopback address.
     let no_image = host.spec(2, "127.0.0.1:9/dunlin-test/none:1", "");
     let bad_name = host.spec(3, "Not A Name", "");
     let cases = [
@@ -64,7 +64,7 @@ async fn what_cannot_start_says_why_and_leaves_nothing() {
     for (spec, text) in cases {
         host.start(spec);
         match host.failure().await {
-            StartFailure::Other(said) => assert!(said.contains(text), "{said}"),
+            StartFailure::Other(output) => assert!(output.contains(text), "{output}"),
             other => panic!("{other:?}"),
         }
         assert_eq!(host.containers(), [""; 0]);
@@ -74,24 +74,24 @@ async fn what_cannot_start_says_why_and_leaves_nothing() {
 }
 
 #[tokio::test]
-async fn a_missing_image_is_pulled() {
-    let test = "a_missing_image_is_pulled";
+async fn missing_image_is_pulled() {
+    let test = "missing_image_is_pulled";
     let Some(_engine) = image(test, &[]) else { return };
     let registry = Registry::serve();
     let mut host = Host::new().await;
     let name = format!("{}/dunlin-test/pulled:1", registry.address);
     assert!(docker(&["image", "inspect", &name]).is_err());
     host.run(host.spec(1, &name, "trap 'exit 7' USR1; echo pulled; while :; do sleep 0.05; done")).await;
-    host.log_has("pulled\n").await;
-    // What nobody wrote a signal for is stopped by its image's.
-    host.stop("SIGTERM", PATIENCE);
+    host.wait_for_log("pulled\n").await;
+    // Without an explicit stop signal, the image's is used.
+    host.stop("SIGTERM", TIMEOUT);
     assert_eq!(host.exit(1).await, Exit::Code(7));
     host.forget();
     host.no_containers().await;
     docker(&["rmi", &name]).unwrap();
 }
 
-/// How far an image is that is needed later.
+/// Prefetches an image and returns the outcome.
 async fn fetch(host: &mut Host, name: &str) -> FetchOutcome {
     host.drivers.command(DriverCommand::Fetch { alloc: host.alloc(), image: name.to_owned(), may_pull: true });
     match host.event().await {
@@ -101,8 +101,8 @@ async fn fetch(host: &mut Host, name: &str) -> FetchOutcome {
 }
 
 #[tokio::test]
-async fn an_image_can_come_before_anything_needs_it() {
-    let Some(image) = image("an_image_can_come_before_anything_needs_it", &[]) else { return };
+async fn image_is_prefetched_before_start() {
+    let Some(image) = image("image_is_prefetched_before_start", &[]) else { return };
     let registry = Registry::serve();
     let mut host = Host::new().await;
     let name = format!("{}/dunlin-test/fetched:1", registry.address);
@@ -112,21 +112,23 @@ async fn an_image_can_come_before_anything_needs_it() {
     }
     docker(&["rmi", &name]).unwrap();
     match fetch(&mut host, "127.0.0.1:9/dunlin-test/none:1").await {
-        FetchOutcome::Failed(StartFailure::Other(said)) => assert!(said.contains("could not be pulled"), "{said}"),
+        FetchOutcome::Failed(StartFailure::Other(output)) => {
+            assert!(output.contains("could not be pulled"), "{output}")
+        }
         other => panic!("{other:?}"),
     }
 }
 
 #[tokio::test]
-async fn a_stop_does_not_wait_for_a_pull() {
-    let Some(_engine) = image("a_stop_does_not_wait_for_a_pull", &[]) else { return };
-    // A registry that takes every connection and says nothing.
+async fn stop_does_not_wait_for_pull() {
+    let Some(_engine) = image("stop_does_not_wait_for_pull", &[]) else { return };
+    // A registry that accepts every connection and never answers.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let name = format!("{}/dunlin-test/silent:1", silent.local_addr().unwrap());
     let mut host = Host::new().await;
     host.start(host.spec(1, &name, ""));
     let connected = tokio::task::spawn_blocking(move || silent.accept().map(|(stream, _)| (stream, silent)));
-    let _open = tokio::time::timeout(PATIENCE, connected).await.expect("nobody pulls").unwrap().unwrap();
+    let _open = tokio::time::timeout(TIMEOUT, connected).await.expect("the pull did not start").unwrap().unwrap();
     host.start(host.spec(1, &name, ""));
     host.stop("SIGTERM", Duration::from_secs(3600));
     assert_eq!(host.exit(1).await, Exit::Lost);

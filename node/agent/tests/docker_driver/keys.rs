@@ -11,9 +11,9 @@ use dunlin_gossip::model::{
 use dunlin_test_host::engine::{containers, docker};
 use dunlin_test_host::wait::until_true;
 
-use crate::host::{Host, PATIENCE, collect, free_port, get, http, image};
+use crate::host::{Host, TIMEOUT, collect, free_port, get, http, image};
 
-const STAYS: &str = "trap 'echo signal; exit 0' TERM; echo ready; while :; do sleep 0.05; done";
+const LOOP_SCRIPT: &str = "trap 'echo signal; exit 0' TERM; echo ready; while :; do sleep 0.05; done";
 
 fn with(mut spec: StartSpec, options: Vec<ContainerOption>) -> StartSpec {
     let Workload::Docker(container) = &mut spec.workload else { panic!("no container") };
@@ -53,27 +53,27 @@ async fn dns_keys_reach_the_resolver_file_and_the_server_also_after_an_agent_res
     let test = "dns_keys_reach_the_resolver_file_and_the_server_also_after_an_agent_restart";
     let Some(image) = image(test, &[]) else { return };
     let mut host = Host::new().await;
-    host.resolvers.here([172, 17, 0, 1].into());
-    host.resolvers.elsewhere(Some([192, 0, 2, 7].into()));
+    host.resolvers.set_container_server([172, 17, 0, 1].into());
+    host.resolvers.set_second_server(Some([192, 0, 2, 7].into()));
     let options = vec![
         ContainerOption::DnsServers(vec![[192, 0, 2, 53].into(), [127, 0, 0, 1].into()]),
         ContainerOption::DnsSearch(vec!["corp.example".into()]),
         ContainerOption::DnsOptions(vec!["timeout:5".into(), "use-vc".into()]),
     ];
-    host.run(with(host.spec(1, &image.name, STAYS), options)).await;
+    host.run(with(host.spec(1, &image.name, LOOP_SCRIPT), options)).await;
     let expected = "nameserver 172.17.0.1\nsearch t.dunlin.internal corp.example\noptions ndots:1 timeout:5 use-vc";
     assert_eq!(inside(&host, "cat /etc/resolv.conf").trim(), expected);
 
     let address: IpAddr = inspect(&host, "{{.NetworkSettings.Networks.bridge.IPAddress}}").parse().unwrap();
     let servers = Some(vec![SocketAddr::from(([192, 0, 2, 53], 53)), SocketAddr::new(address, 53)]);
-    until_true("its servers", PATIENCE, async || host.resolvers.clients().servers_of(address) == servers).await;
-    host = host.again(async || {}).await;
+    until_true("its servers", TIMEOUT, async || host.resolvers.clients().servers_of(address) == servers).await;
+    host = host.restart(async || {}).await;
     host.adopted().await;
-    until_true("its servers again", PATIENCE, async || host.resolvers.clients().servers_of(address) == servers).await;
+    until_true("its servers again", TIMEOUT, async || host.resolvers.clients().servers_of(address) == servers).await;
 
     host.forget();
     host.exit(1).await;
-    until_true("its entry to go", PATIENCE, async || host.resolvers.clients().servers_of(address).is_none()).await;
+    until_true("its entry to go", TIMEOUT, async || host.resolvers.clients().servers_of(address).is_none()).await;
 }
 
 #[tokio::test]
@@ -90,15 +90,15 @@ async fn dns_goes_to_the_engine_where_the_node_has_no_server() {
 async fn resolver_file_that_the_container_has_changed_is_left_alone() {
     let Some(image) = image("resolver_file_that_the_container_has_changed_is_left_alone", &[]) else { return };
     let mut host = Host::new().await;
-    host.resolvers.here([172, 17, 0, 1].into());
+    host.resolvers.set_container_server([172, 17, 0, 1].into());
     let script = "echo nameserver 127.0.0.1 > /etc/resolv.conf; trap 'cat /etc/resolv.conf; exit 0' TERM; echo ready
                   while :; do sleep 0.05; done";
     host.run(host.spec(1, &image.name, script)).await;
-    host.log_has("ready").await;
-    host.resolvers.elsewhere(Some([192, 0, 2, 7].into()));
-    // The allocation's task has seen the new server by the time that it is told to stop.
-    host.probe("true", PATIENCE).await;
-    host.stop("SIGTERM", PATIENCE);
+    host.wait_for_log("ready").await;
+    host.resolvers.set_second_server(Some([192, 0, 2, 7].into()));
+    // The probe's round trip lets the allocation's task see the new server before the stop.
+    host.probe("true", TIMEOUT).await;
+    host.stop("SIGTERM", TIMEOUT);
     host.exit(1).await;
     assert_eq!(host.log(None).await, "ready\nnameserver 127.0.0.1\n");
 }
@@ -118,13 +118,13 @@ async fn hooks_run_after_the_start_and_before_the_signal_also_after_an_agent_res
         ContainerOption::PostStart(vec![first, hook("cp /dev/shm/hooks /tmp/second")]),
         ContainerOption::PreStop(vec![hook("exit 1"), hook("echo hook > /proc/1/fd/1")]),
     ];
-    host.run(with(host.spec(1, &image.name, STAYS), options)).await;
+    host.run(with(host.spec(1, &image.name, LOOP_SCRIPT), options)).await;
     assert_eq!(inside(&host, "cat /tmp/second"), "1234 /bin b hello");
-    host.log_has("ready").await;
+    host.wait_for_log("ready").await;
 
-    host = host.again(async || {}).await;
+    host = host.restart(async || {}).await;
     host.adopted().await;
-    host.stop("SIGTERM", PATIENCE);
+    host.stop("SIGTERM", TIMEOUT);
     assert_eq!(host.exit(1).await, Exit::Code(0));
     assert_eq!(host.log(None).await, "ready\nhook\nsignal\n");
 }
@@ -134,9 +134,9 @@ async fn failed_post_start_fails_the_start_with_its_output() {
     let Some(image) = image("failed_post_start_fails_the_start_with_its_output", &[]) else { return };
     let mut host = Host::new().await;
     let options = vec![ContainerOption::PostStart(vec![hook("true"), hook("echo no luck; exit 3")])];
-    host.start(with(host.spec(1, &image.name, STAYS), options));
-    let StartFailure::Other(said) = host.failure().await else { panic!("another failure") };
-    assert!(said.starts_with("post_start[1]: the command exited with code 3: no luck"), "{said}");
+    host.start(with(host.spec(1, &image.name, LOOP_SCRIPT), options));
+    let StartFailure::Other(output) = host.failure().await else { panic!("another failure") };
+    assert!(output.starts_with("post_start[1]: the command exited with code 3: no luck"), "{output}");
     assert_eq!(host.containers(), [""; 0]);
 }
 
@@ -155,9 +155,9 @@ async fn container_joins_the_namespaces_of_its_peer_and_serves_the_peer_s_port()
     let test = "container_joins_the_namespaces_of_its_peer_and_serves_the_peer_s_port";
     let Some(image) = image(test, &[]) else { return };
     let mut host = Host::new().await;
-    host.resolvers.here([172, 17, 0, 1].into());
+    host.resolvers.set_container_server([172, 17, 0, 1].into());
     let port = free_port();
-    let first = with(host.spec(1, &image.name, STAYS), vec![ContainerOption::IpcMode("shareable".into())]);
+    let first = with(host.spec(1, &image.name, LOOP_SCRIPT), vec![ContainerOption::IpcMode("shareable".into())]);
     host.run(StartSpec { ports: vec![http(80, port)], ..first }).await;
 
     let look = "for kind in net pid ipc; do readlink /proc/self/ns/$kind; done; grep nameserver /etc/resolv.conf";
@@ -174,7 +174,7 @@ async fn volumes_from_shares_anonymous_volumes_which_a_restart_of_the_peer_keeps
     let test = "volumes_from_shares_anonymous_volumes_which_a_restart_of_the_peer_keeps";
     let Some(image) = image(test, &["VOLUME /image"]) else { return };
     let mut host = Host::new().await;
-    host.resolvers.here([172, 17, 0, 1].into());
+    host.resolvers.set_container_server([172, 17, 0, 1].into());
     let mount = Mount { target: "/file".into(), read_only: false, source: MountSource::Volume(Volume::default()) };
     let options = vec![ContainerOption::Mounts(vec![mount]), ContainerOption::SharesVolumes];
     for attempt in 1..=3 {
@@ -193,10 +193,10 @@ async fn volumes_from_shares_anonymous_volumes_which_a_restart_of_the_peer_keeps
     assert!(log.contains("123123") && log.contains("Read-only file system"), "{log}");
 
     host.forget();
-    until_true("the peer to go", PATIENCE, async || host.containers().len() == 1).await;
+    until_true("the peer to go", TIMEOUT, async || host.containers().len() == 1).await;
     host.drivers.command(DriverCommand::Forget { alloc: reader.alloc });
     let is_gone = |volume| docker(&["volume", "inspect", volume]).is_err();
-    until_true("the volumes to go", PATIENCE, async || volumes.split_whitespace().all(is_gone)).await;
+    until_true("the volumes to go", TIMEOUT, async || volumes.split_whitespace().all(is_gone)).await;
 }
 
 #[tokio::test]
@@ -204,7 +204,7 @@ async fn container_without_network_has_only_loopback_and_a_named_container_can_b
     let test = "container_without_network_has_only_loopback_and_a_named_container_can_be_joined";
     let Some(image) = image(test, &[]) else { return };
     let mut host = Host::new().await;
-    host.run(with(host.spec(1, &image.name, STAYS), vec![ContainerOption::NoNetwork])).await;
+    host.run(with(host.spec(1, &image.name, LOOP_SCRIPT), vec![ContainerOption::NoNetwork])).await;
     assert_eq!(inside(&host, "ls /sys/class/net | grep -E '^(lo|eth)'"), "lo");
 
     let named = ContainerOption::NetworkOf(Peer::Container(format!("dunlin-{}-1", host.alloc())));
@@ -274,8 +274,8 @@ async fn runtime_or_device_driver_that_the_engine_lacks_fails_the_start_by_name(
     let devices = EngineDevices { driver: Some("missing".into()), count: -1, ..EngineDevices::default() };
     for option in [ContainerOption::Runtime("missing".into()), ContainerOption::EngineDevices(vec![devices])] {
         host.start(with(host.spec(1, &image.name, "true"), vec![option]));
-        let StartFailure::Other(said) = host.failure().await else { panic!("another failure") };
-        assert!(said.contains("missing"), "{said}");
+        let StartFailure::Other(output) = host.failure().await else { panic!("another failure") };
+        assert!(output.contains("missing"), "{output}");
     }
 }
 

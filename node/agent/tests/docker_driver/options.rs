@@ -1,4 +1,4 @@
-//! What a specification says of a container is what its processes see.
+//! Tests that a spec's container options take effect inside the container.
 
 use std::collections::BTreeMap;
 
@@ -8,8 +8,8 @@ use dunlin_test_host::engine::docker;
 
 use crate::host::{Host, free_port, get, http, image};
 
-/// What a container looks like from inside.
-const LOOK: &str = "grep -E '^(Uid|Gid|Groups|CapBnd|NoNewPrivs):' /proc/self/status
+/// A script that prints the container's settings from inside.
+const REPORT_SCRIPT: &str = "grep -E '^(Uid|Gid|Groups|CapBnd|NoNewPrivs):' /proc/self/status
 cat /proc/sys/kernel/hostname /proc/sys/net/core/somaxconn /proc/self/oom_score_adj /proc/1/comm
 grep 'open files' /proc/self/limits
 grep -E ' (/run|/dev/shm) ' /proc/mounts
@@ -19,12 +19,12 @@ touch /run/x && ls -1 /run/x /dev/mine
 [ -t 1 ] && echo terminal";
 
 #[tokio::test]
-async fn a_container_is_as_its_specification_says() {
-    let Some(image) = image("a_container_is_as_its_specification_says", &[]) else { return };
+async fn container_options_take_effect() {
+    let Some(image) = image("container_options_take_effect", &[]) else { return };
     let mut host = Host::new().await;
     let pair = |key: &str, value: &str| BTreeMap::from([(key.to_owned(), value.to_owned())]);
     let texts = |text: &str| vec![text.to_owned()];
-    let mut spec = host.spec(1, &image.name, LOOK);
+    let mut spec = host.spec(1, &image.name, REPORT_SCRIPT);
     let Workload::Docker(container) = &mut spec.workload else { panic!("no container") };
     container.options = vec![
         ContainerOption::User("1234:5".into()),
@@ -80,10 +80,10 @@ async fn a_container_is_as_its_specification_says() {
 }
 
 #[tokio::test]
-async fn a_container_can_have_its_host_s_network() {
-    let Some(image) = image("a_container_can_have_its_host_s_network", &[]) else { return };
+async fn container_can_use_host_network() {
+    let Some(image) = image("container_can_use_host_network", &[]) else { return };
     let mut host = Host::new().await;
-    host.resolvers.here([172, 17, 0, 1].into());
+    host.resolvers.set_container_server([172, 17, 0, 1].into());
     let port = free_port();
     let script = format!("cat /etc/resolv.conf > index.html; exec httpd -f -p {port}");
     let mut web = host.spec(1, &image.name, &script);
@@ -91,7 +91,7 @@ async fn a_container_can_have_its_host_s_network() {
     container.options = vec![ContainerOption::HostNetwork];
     web.ports = vec![http(port, port)];
     host.run(web.clone()).await;
-    assert!(get(port).contains("nameserver 172.17.0.1"), "it asks for names as others do");
+    assert!(get(port).contains("nameserver 172.17.0.1"), "it uses the node's name server");
     let mode = docker(&["inspect", "--format", "{{.HostConfig.NetworkMode}}", &host.containers()[0]]);
     assert_eq!(mode.unwrap(), "host");
 
@@ -104,8 +104,8 @@ async fn a_container_can_have_its_host_s_network() {
 }
 
 #[tokio::test]
-async fn an_output_is_kept_as_the_specification_says() {
-    let Some(image) = image("an_output_is_kept_as_the_specification_says", &[]) else { return };
+async fn logging_options_reach_engine() {
+    let Some(image) = image("logging_options_reach_engine", &[]) else { return };
     let mut host = Host::new().await;
     for (attempt, driver, size) in [(1, None, "1m"), (2, Some("none"), "")] {
         let mut spec = host.spec(attempt, &image.name, "echo hello");
@@ -117,8 +117,8 @@ async fn an_output_is_kept_as_the_specification_says() {
         assert_eq!(host.exit(attempt).await, Exit::Code(0));
         if driver.is_none() {
             let format = "{{.HostConfig.LogConfig.Type}} {{.HostConfig.LogConfig.Config}}";
-            let told = docker(&["inspect", "--format", format, &host.containers()[0]]);
-            assert_eq!(told.unwrap(), "json-file map[max-file:2 max-size:1m]");
+            let inspected = docker(&["inspect", "--format", format, &host.containers()[0]]);
+            assert_eq!(inspected.unwrap(), "json-file map[max-file:2 max-size:1m]");
         }
     }
     let log = host.log(None).await;
@@ -128,8 +128,8 @@ async fn an_output_is_kept_as_the_specification_says() {
 }
 
 #[tokio::test]
-async fn what_a_node_lacks_is_told() {
-    let Some(image) = image("what_a_node_lacks_is_told", &[]) else { return };
+async fn missing_device_fails_start() {
+    let Some(image) = image("missing_device_fails_start", &[]) else { return };
     let mut host = Host::new().await;
     let mut spec = host.spec(1, &image.name, "");
     let Workload::Docker(container) = &mut spec.workload else { panic!("no container") };
@@ -138,7 +138,7 @@ async fn what_a_node_lacks_is_told() {
     container.options = vec![ContainerOption::Devices(vec![device])];
     host.start(spec);
     match host.failure().await {
-        StartFailure::Other(said) => assert!(said.contains("no-such-device"), "{said}"),
+        StartFailure::Other(output) => assert!(output.contains("no-such-device"), "{output}"),
         other => panic!("{other:?}"),
     }
     assert_eq!(host.containers(), [""; 0]);

@@ -1,25 +1,25 @@
-//! Where containers are published, who is named when a port is taken, and restarts by hand.
+//! Tests the addresses of published ports, the reported holder of a taken port, and manual restarts.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 
 use dunlin_core::contract::{AddressReport, DriverEvent, Exit, StartFailure, StartSpec};
 use dunlin_gossip::model::{AllocId, PortHolder};
-use dunlin_test_host::engine::{Clean, docker};
+use dunlin_test_host::engine::{ContainerCleanup, docker};
 use dunlin_test_host::wait::until_true;
 
-use crate::host::{Host, PATIENCE, free_port, get, http, image};
+use crate::host::{Host, TIMEOUT, free_port, get, http, image};
 
 const SERVE: &str = "echo run >> index.html; exec httpd -f -p 8080";
 
 /// A server on a node whose address is not a loopback one: the engine's bridge is on every host of these tests.
 async fn web(host: &Host, image: &str, port: u16) -> StartSpec {
-    until_true("the engine's bridge", PATIENCE, async || host.drivers.bridge().is_some()).await;
+    until_true("the engine's bridge", TIMEOUT, async || host.drivers.bridge().is_some()).await;
     let address = host.drivers.bridge().unwrap();
     StartSpec { ports: vec![http(8080, port)], address, ..host.spec(1, image, SERVE) }
 }
 
-/// The addresses at which the first attempt is published, as the core hears them.
+/// The addresses at which the first attempt is published, as reported to the core.
 async fn published(host: &mut Host) -> BTreeSet<IpAddr> {
     let report = AddressReport {
         addresses: Default::default(),
@@ -84,7 +84,7 @@ async fn taken_port_names_the_process_container_or_replica_that_holds_it() {
     assert!(matches!(holder, Some(PortHolder::Process { pid, .. }) if pid == std::process::id()), "{holder:?}");
 
     let (port, name) = (free_port(), format!("stranger-{}", host.node()));
-    let _clean = Clean(name.clone());
+    let _clean = ContainerCleanup(name.clone());
     let publish = format!("127.0.0.1:{port}:80");
     docker(&["run", "-d", "--name", &name, "--label", &name, "-p", &publish, &image.name, "sleep", "1000"]).unwrap();
     assert_eq!(holder_of(&mut host, port).await, Some(PortHolder::Container(name)));

@@ -1,4 +1,4 @@
-//! A registry with one image, as much of the distribution API as an engine's pull needs.
+//! A mock registry with one image. It implements as much of the distribution API as a pull needs.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use dunlin_test_host::engine::busybox_tree;
 
-/// It serves until the test program ends.
+/// A registry that serves until the test program exits.
 pub(crate) struct Registry {
     pub(crate) address: SocketAddr,
 }
@@ -18,11 +18,11 @@ fn digest(bytes: &[u8]) -> String {
     use std::process::{Command, Stdio};
     let mut sum = Command::new("sha256sum").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     sum.stdin.take().unwrap().write_all(bytes).unwrap();
-    let said = sum.wait_with_output().unwrap();
-    format!("sha256:{}", String::from_utf8_lossy(&said.stdout).split(' ').next().unwrap())
+    let output = sum.wait_with_output().unwrap();
+    format!("sha256:{}", String::from_utf8_lossy(&output.stdout).split(' ').next().unwrap())
 }
 
-/// Every blob by its digest, and the manifest by its own as well as by its tag.
+/// Every blob by its digest, and the manifest by both its digest and its tag.
 fn blobs() -> Blobs {
     const MANIFEST: &str = "application/vnd.docker.distribution.manifest.v2+json";
     let layer = busybox_tree().expect("an image was made of it");
@@ -69,7 +69,7 @@ impl Registry {
     }
 }
 
-/// One request a connection.
+/// Answers one request per connection.
 fn answer(mut stream: TcpStream, blobs: &Blobs) -> std::io::Result<()> {
     let mut lines = BufReader::new(stream.try_clone()?).lines();
     let request = lines.next().transpose()?.unwrap_or_default();

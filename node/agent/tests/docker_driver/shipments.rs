@@ -1,4 +1,4 @@
-//! Files and folders that travel, folders with a home, and parts of volumes, as a container finds them.
+//! Tests shipped files and folders, folders with a home, and volume subpaths from inside a container.
 
 use std::fs;
 
@@ -8,10 +8,10 @@ use dunlin_gossip::model::{
     ContainerOption, EntryKind, FileBytes, FileTree, HostPath, Mount, MountSource, Purpose, Shipment, StackName,
     TreeEntry, Volume, VolumeName, Workload,
 };
-use dunlin_test_host::engine::{Clean, docker};
+use dunlin_test_host::engine::{ContainerCleanup, docker};
 use dunlin_test_host::wait::until_true;
 
-use crate::host::{Host, PATIENCE, image};
+use crate::host::{Host, TIMEOUT, image};
 
 fn entry(path: &str, kind: EntryKind) -> TreeEntry {
     TreeEntry { path: path.to_owned(), kind, uid: 0, gid: 0, mode: 0o750 }
@@ -32,7 +32,7 @@ fn shipping(mut spec: StartSpec, source: &str, read_only: bool, purpose: Purpose
     spec
 }
 
-/// Runs it to its end, and returns the last line of its output.
+/// Runs a container to completion, and returns the last line of its output.
 async fn last_line(host: &mut Host, spec: StartSpec) -> String {
     let attempt = spec.attempt;
     host.run(spec).await;
@@ -82,7 +82,7 @@ async fn unchanged_copy_goes_with_its_last_allocation() {
     let copies = host.dir.path().join("files/t/web");
     assert!(copies.exists());
     host.forget();
-    until_true("the copy to be gone", PATIENCE, async || !copies.exists()).await;
+    until_true("the copy to be gone", TIMEOUT, async || !copies.exists()).await;
 }
 
 #[tokio::test]
@@ -100,7 +100,7 @@ async fn seed_fills_a_folder_once_and_never_replaces_lost_data() {
     }
     fs::remove_dir_all(&folder).unwrap();
     host.start(StartSpec { data: [VolumeName(folder.clone())].into(), ..seeded(&host, 3, "third\n") });
-    let StartFailure::Other(why) = host.failure().await else { panic!("it has words") };
+    let StartFailure::Other(why) = host.failure().await else { panic!("expected StartFailure::Other") };
     assert!(why.contains(&format!("`dunlin volume rm {folder} --forget`")), "{why}");
     assert!(!fs::exists(&folder).unwrap());
 }
@@ -137,7 +137,7 @@ async fn replica_does_not_start_on_a_restore_that_is_under_way() {
     let mut host = Host::new().await;
     let folder = host.dir.path().join("restored").display().to_string();
     let label = format!("dunlin-test-restore={}", std::process::id());
-    let restore = Clean(label.clone());
+    let restore = ContainerCleanup(label.clone());
     let mount = format!("{folder}:/data");
     let script = "echo half > /data/rows; sleep 1000";
     docker(&["run", "-d", "--label", &label, "-v", &mount, &image.name, "/bin/sh", "-c", script]).unwrap();
@@ -149,7 +149,7 @@ async fn replica_does_not_start_on_a_restore_that_is_under_way() {
         StartSpec { data: inquiry.names.clone(), ..spec }
     };
     host.start(start(&host, 1));
-    let StartFailure::Other(why) = host.failure().await else { panic!("it has words") };
+    let StartFailure::Other(why) = host.failure().await else { panic!("expected StartFailure::Other") };
     assert!(why.contains("is still being written to by container"), "{why}");
 
     drop(restore);

@@ -1,4 +1,4 @@
-//! What containers have at paths of their own, and what becomes of it.
+//! Tests the mounts of containers and the lifetime of their data.
 
 use std::fs;
 
@@ -23,21 +23,21 @@ fn mounting(mut spec: StartSpec, mounts: Vec<Mount>) -> StartSpec {
     spec
 }
 
-/// Removes a volume at the end of a test that failed.
-struct Gone(String);
+/// Removes a volume when dropped, so that a failed test leaves none behind.
+struct VolumeCleanup(String);
 
-impl Drop for Gone {
+impl Drop for VolumeCleanup {
     fn drop(&mut self) {
         let _gone = docker(&["volume", "rm", "--force", &self.0]);
     }
 }
 
 #[tokio::test]
-async fn data_outlives_its_container_and_ends_when_told() {
-    let Some(image) = image("data_outlives_its_container_and_ends_when_told", &[]) else { return };
-    // Its stack is called `t`.
+async fn volume_outlives_container_until_removed() {
+    let Some(image) = image("volume_outlives_container_until_removed", &[]) else { return };
+    // The stack is called `t`.
     let own = format!("_dunlin-{}", std::process::id());
-    let gone = Gone(format!("t{own}"));
+    let gone = VolumeCleanup(format!("t{own}"));
     let mut host = Host::new().await;
     let folder = tempfile::tempdir().unwrap();
     fs::write(folder.path().join("greeting"), "of the host\n").unwrap();
@@ -57,7 +57,7 @@ async fn data_outlives_its_container_and_ends_when_told() {
     }
     let log = host.log(None).await;
     assert!(log.contains("kept\nof the host\n") && log.contains("refused\ndrwx------"), "{log}");
-    assert!(!log.contains("left"), "what has no name goes with its container: {log}");
+    assert!(!log.contains("left"), "an anonymous volume is not reused: {log}");
     assert!(folder.path().join("new/made").exists() && !folder.path().join("x").exists());
 
     let refused = host.drivers.remove_volume(&gone.0).await.unwrap_err();
@@ -65,17 +65,17 @@ async fn data_outlives_its_container_and_ends_when_told() {
     host.forget();
     host.no_containers().await;
     for _ in 0..2 {
-        assert_eq!(host.drivers.remove_volume(&gone.0).await, Ok(()), "it is gone, then as before");
+        assert_eq!(host.drivers.remove_volume(&gone.0).await, Ok(()), "removal is idempotent");
     }
     assert!(docker(&["volume", "inspect", &gone.0]).is_err());
 }
 
 #[tokio::test]
-async fn what_a_failed_start_made_goes_again_and_what_was_there_stays_as_it_is() {
-    let test = "what_a_failed_start_made_goes_again_and_what_was_there_stays_as_it_is";
+async fn failed_start_removes_new_volume_and_keeps_existing_one() {
+    let test = "failed_start_removes_new_volume_and_keeps_existing_one";
     let Some(image) = image(test, &[]) else { return };
     let own = format!("_dunlin-fresh-{}", std::process::id());
-    let gone = Gone(format!("t{own}"));
+    let gone = VolumeCleanup(format!("t{own}"));
     let mut host = Host::new().await;
     let plain = Volume { name: Some(own), ..Volume::default() };
     let options = [("type", "cifs"), ("device", "//127.0.0.1/none"), ("o", "addr=127.0.0.1,password=hunter2")];
@@ -90,25 +90,25 @@ async fn what_a_failed_start_made_goes_again_and_what_was_there_stays_as_it_is()
     };
     for (attempt, program, volume) in [(1, Some("/nonexistent"), &plain), (2, None, &share)] {
         host.start(spec(&host, attempt, program, volume));
-        let StartFailure::Other(why) = host.failure().await else { panic!("it has words") };
+        let StartFailure::Other(why) = host.failure().await else { panic!("expected StartFailure::Other") };
         assert!(!why.contains("hunter2"), "{why}");
-        assert!(docker(&["volume", "inspect", &gone.0]).is_err(), "it is left: {why}");
+        assert!(docker(&["volume", "inspect", &gone.0]).is_err(), "the volume was left behind: {why}");
     }
     host.run(spec(&host, 3, None, &plain)).await;
     assert_eq!(host.exit(3).await, Exit::Code(0));
     for (attempt, volume, text) in [(4, &plain, "/nonexistent"), (5, &share, "`dunlin volume rm t_dunlin-fresh-")] {
         host.start(spec(&host, attempt, Some("/nonexistent"), volume));
-        let StartFailure::Other(why) = host.failure().await else { panic!("it has words") };
+        let StartFailure::Other(why) = host.failure().await else { panic!("expected StartFailure::Other") };
         assert!(why.contains(text), "{why}");
         assert!(docker(&["volume", "inspect", &gone.0]).is_ok(), "it has data");
     }
 }
 
 #[tokio::test]
-async fn a_volume_that_had_data_is_not_made_anew() {
-    let Some(image) = image("a_volume_that_had_data_is_not_made_anew", &[]) else { return };
+async fn missing_volume_with_data_is_not_recreated() {
+    let Some(image) = image("missing_volume_with_data_is_not_recreated", &[]) else { return };
     let [own, other] = ["had", "device"].map(|word| format!("_dunlin-{word}-{}", std::process::id()));
-    let [gone, _other] = [&own, &other].map(|name| Gone(format!("t{name}")));
+    let [gone, _other] = [&own, &other].map(|name| VolumeCleanup(format!("t{name}")));
     let mut host = Host::new().await;
     let plain = Volume { name: Some(own), ..Volume::default() };
     let folder = tempfile::tempdir().unwrap();
@@ -118,14 +118,14 @@ async fn a_volume_that_had_data_is_not_made_anew() {
     let spec = |host: &Host, attempt, volume: &Volume| {
         let mount = mount("/own", MountSource::Volume(volume.clone()));
         let mut spec = mounting(host.spec(attempt, &image.name, "touch /own/x"), vec![mount]);
-        spec.data.extend(volume.name.as_ref().map(|name| VolumeName::meant(name, &spec.replica.service.stack)));
+        spec.data.extend(volume.name.as_ref().map(|name| VolumeName::resolve(name, &spec.replica.service.stack)));
         spec
     };
     host.start(spec(&host, 1, &plain));
-    let StartFailure::Other(why) = host.failure().await else { panic!("it has words") };
+    let StartFailure::Other(why) = host.failure().await else { panic!("expected StartFailure::Other") };
     assert!(why.contains(&format!("`dunlin volume rm {} --forget`", gone.0)), "{why}");
-    assert!(docker(&["volume", "inspect", &gone.0]).is_err(), "nobody has made it");
-    docker(&["volume", "create", &gone.0]).expect("somebody brings it back");
+    assert!(docker(&["volume", "inspect", &gone.0]).is_err(), "the volume was not created");
+    docker(&["volume", "create", &gone.0]).expect("the volume is restored");
     for (attempt, volume) in [(2, &plain), (3, &elsewhere)] {
         host.run(spec(&host, attempt, volume)).await;
         assert_eq!(host.exit(attempt).await, Exit::Code(0));
@@ -134,8 +134,8 @@ async fn a_volume_that_had_data_is_not_made_anew() {
 }
 
 #[tokio::test]
-async fn what_a_host_lacks_is_not_made_up() {
-    let Some(image) = image("what_a_host_lacks_is_not_made_up", &[]) else { return };
+async fn missing_mount_source_fails_start() {
+    let Some(image) = image("missing_mount_source_fails_start", &[]) else { return };
     let mut host = Host::new().await;
     let external = Volume { name: Some("dunlin-test-none".to_owned()), external: true, ..Volume::default() };
     let cases = [
@@ -145,7 +145,7 @@ async fn what_a_host_lacks_is_not_made_up() {
     ];
     for (attempt, (source, text)) in (1..).zip(cases) {
         host.start(mounting(host.spec(attempt, &image.name, ""), vec![mount("/a", source)]));
-        let StartFailure::Other(why) = host.failure().await else { panic!("it has words") };
+        let StartFailure::Other(why) = host.failure().await else { panic!("expected StartFailure::Other") };
         assert!(why.contains(text), "{why}");
     }
 }

@@ -12,10 +12,10 @@ pub(super) async fn children_get_the_signal_and_the_grace_period() {
     std::fs::write(&server, SERVER).unwrap();
     let server = server.display();
     host.run(1, &format!("sh {server} child $$ & setsid sh {server} daemon $$ & wait")).await;
-    host.log_has("child up").await;
-    host.log_has("daemon up").await;
-    // Longer than the test waits: the end is told as soon as the last child has ended.
-    host.stop("SIGTERM", 10 * PATIENCE);
+    host.wait_for_log("child up").await;
+    host.wait_for_log("daemon up").await;
+    // The grace period exceeds the test's timeout: the exit must be reported as soon as the last child exits.
+    host.stop("SIGTERM", 10 * TIMEOUT);
     assert_eq!(host.exit(1).await, Exit::Signal(15));
     let log = host.log(None).await;
     assert!(log.contains("child saved"), "{log}");
@@ -25,11 +25,11 @@ pub(super) async fn children_get_the_signal_and_the_grace_period() {
 pub(super) async fn child_that_ignores_the_signal_is_killed_after_the_grace_period() {
     let mut host = Host::new().await;
     host.run(1, "echo main $$; sh -c 'trap \"\" TERM; echo deaf $$; while :; do sleep 0.01; done' & wait").await;
-    host.log_has("deaf").await;
+    host.wait_for_log("deaf").await;
     let log = host.log(None).await;
     let (main, deaf) = (pid_in(&log, "main"), pid_in(&log, "deaf"));
-    host.stop("SIGTERM", 10 * PATIENCE);
-    until_true("the main process to end", PATIENCE, async || !Path::new("/proc").join(&main).exists()).await;
+    host.stop("SIGTERM", 10 * TIMEOUT);
+    until_true("the main process to end", TIMEOUT, async || !Path::new("/proc").join(&main).exists()).await;
     assert!(runs(&deaf));
     host.stop("SIGTERM", Duration::from_millis(50));
     assert_eq!(host.exit(1).await, Exit::Signal(15));

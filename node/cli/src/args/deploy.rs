@@ -9,19 +9,25 @@ use super::{Durability, ProjectOptions};
 /// The options that `deploy` and `plan` share: which files make up which stack.
 #[derive(Debug, Default, Args)]
 pub(crate) struct StackSource {
-    /// A Compose file, or `-` for standard input; repeat to merge more [default: those that COMPOSE_FILE names, or
-    /// compose.yaml or docker-compose.yml here or in a folder above, with compose.override.yaml]
+    /// Read this Compose file, or `-` for standard input; repeat to merge several
+    ///
+    /// By default, reads the files in `COMPOSE_FILE`. Without that variable, reads compose.yaml or docker-compose.yml
+    /// from the current directory or the nearest parent, merged with compose.override.yaml if it exists.
     #[arg(short, long, value_name = "FILE")]
     pub(crate) file: Vec<PathBuf>,
     #[command(flatten)]
     pub(crate) project: ProjectOptions,
-    /// The stack's name [default: COMPOSE_PROJECT_NAME, the file's `name:`, or its folder's name]
-    #[arg(long, value_name = "S")]
+    /// Set the stack name [default: $COMPOSE_PROJECT_NAME, else `name:` in the file, else the directory name]
+    #[arg(long, value_name = "NAME")]
     pub(crate) stack: Option<String>,
-    /// Also the services with this profile, `*` for all; repeat for more [default: those that COMPOSE_PROFILES names]
-    #[arg(long, value_name = "P")]
+    /// Enable the services with this profile, or `*` for all (repeatable) [default: $COMPOSE_PROFILES]
+    #[arg(long, value_name = "PROFILE")]
     pub(crate) profile: Vec<String>,
-    /// Replace the stack even if it was deployed from another folder or host and has none of the file's services
+    /// Replace a stack of the same name that seems to belong to another project
+    ///
+    /// Without this option, a deploy is rejected if the files contain none of the stack's services and come from
+    /// another directory or host than the last deploy. Use --stack to keep both projects. A stack with no recorded
+    /// directory is replaced with only a warning.
     #[arg(long)]
     pub(crate) replace: bool,
 }
@@ -29,10 +35,10 @@ pub(crate) struct StackSource {
 /// When a deploy builds the images of services that have `build`. By default it builds those that are missing.
 #[derive(Clone, Copy, Debug, Default, Args)]
 pub(crate) struct BuildFlags {
-    /// Build every image that has a `build`, even if it exists
+    /// Build the images of all services with a `build` section, even if they exist
     #[arg(long)]
     pub(crate) build: bool,
-    /// Build no image, even if it is missing or its pull_policy is `build`
+    /// Do not build images, even if they are missing or have `pull_policy: build`
     #[arg(long, conflicts_with = "build")]
     pub(crate) no_build: bool,
 }
@@ -44,15 +50,24 @@ pub(crate) struct Deploy {
     pub(crate) source: StackSource,
     #[command(flatten)]
     pub(crate) builds: BuildFlags,
-    /// Wait until every replica is ready and every job complete; exits 1 if a job has failed. Ctrl-C ends only the waiting
+    /// Wait until all replicas are ready at the new revision and all jobs are complete
+    ///
+    /// Then waits for the `monitor` period of `update_config`, which --timeout does not include. It does so even if the
+    /// files change nothing, because an earlier rollout may still fail.
+    ///
+    /// Exits with 1 if a job, a rollout or the first wave fails, or a rollout is rolled back. Also exits with 1 if
+    /// another deploy, restart, rollback or removal supersedes this one, and names the new revision and its author. The
+    /// first revision of a service cannot be rolled back: it is retried, and the command exits with 3 on timeout.
+    ///
+    /// Ctrl-C stops waiting but does not cancel the deploy. If the local agent restarts, waits up to 60 s for it.
     #[arg(long)]
     pub(crate) wait: bool,
-    /// Act on it everywhere at once, whatever `x-dunlin.waves` of the file says; also where a first wave did not go well
+    /// Apply the deploy on all nodes at once, ignoring `x-dunlin.waves`, even after a failed first wave
     #[arg(long)]
     pub(crate) activate: bool,
     #[command(flatten)]
     pub(crate) durability: Durability,
-    /// One JSON document
+    /// Print the result as JSON
     #[arg(long)]
     pub(crate) json: bool,
 }

@@ -1,37 +1,42 @@
-//! `dunlin exec`, with the options that people know from `docker exec` and `docker compose exec`.
+//! The options of `dunlin exec`, which follow `docker exec` and `docker compose exec`.
 
 use clap::Args;
 
-/// What its help ends with.
+/// The examples at the end of the help.
 pub(super) const HELP: &str = "Examples:\n  dunlin exec shop/web.2 -- ps aux\n  dunlin exec db psql -U shop\n  \
-                               dunlin exec -i db -- psql -U shop < dump.sql\n\n\
-                               On a terminal the command gets one too, and every key, Ctrl-C as well. It ends with\n\
-                               this one, with its replica, and with the agent here or there. Exits with its exit\n\
-                               code, 128 and the signal's number where a signal ended it. Codes of this command\n\
-                               itself are those of all others: 1 failed, 2 bad input.";
+                               dunlin exec -i db -- psql -U shop < dump.sql";
 
 /// `dunlin exec`
 #[derive(Debug, Args)]
 pub(crate) struct Exec {
-    /// Pass on standard input; it is anyway where that and standard output are a terminal, and with --no-tty from files and pipes
+    /// Pass standard input to the command
+    ///
+    /// This is the default if standard input and output are a terminal. With --no-tty, input from a file or pipe is
+    /// passed on too, as with `docker compose exec`.
     #[arg(short, long)]
     pub(crate) interactive: bool,
-    /// Give the command a terminal; it gets one anyway where standard input and output are one
+    /// Allocate a terminal for the command
+    ///
+    /// This is the default if standard input and output are a terminal, and an error if they are not.
     #[arg(short, long, conflicts_with = "no_tty")]
     pub(crate) tty: bool,
-    /// Give it none
+    /// Do not allocate a terminal
     #[arg(short = 'T', long)]
     pub(crate) no_tty: bool,
-    /// A variable; without a value it is taken from here. Repeat for more
-    #[arg(short, long, value_name = "K[=V]")]
+    /// Set an environment variable; without a value, copy it from this shell (repeatable)
+    #[arg(short, long, value_name = "KEY[=VALUE]")]
     pub(crate) env: Vec<String>,
-    /// As whom it runs [default: as the replica does]
+    /// Run as this user [default: the replica's user]
+    ///
+    /// For a process workload, this requires the agent to run as root.
     #[arg(short, long, value_name = "USER[:GROUP]")]
     pub(crate) user: Option<String>,
-    /// The directory in which it runs [default: the replica's]
+    /// Run in this directory [default: the replica's working directory]
     #[arg(short, long, value_name = "DIR")]
     pub(crate) workdir: Option<String>,
-    /// Which replica; of a service with several, the first that is ready
+    /// The service or replica to run the command in
+    ///
+    /// If the service has several replicas, the first ready one is chosen and named on standard error.
     #[arg(value_name = "SERVICE[.N]")]
     pub(crate) what: String,
     /// The program and its arguments

@@ -7,31 +7,38 @@ use super::Listing;
 /// `dunlin image`
 #[derive(Debug, Subcommand)]
 pub(crate) enum Image {
-    /// List the images that nodes store, with their sizes and the nodes that have them
+    /// List the images stored on live nodes, with their sizes, nodes and services
     #[command(after_help = "Example:\n  dunlin image ls")]
     Ls(Listing),
-    /// Copy an image from the local engine into the cluster. Deploys of its name then run it on any node
+    /// Copy an image from the local container engine into the cluster
+    ///
+    /// Stores the image on this node and one more, and prints its reference. Services that name the image can then run
+    /// on any node.
     #[command(after_help = "Example:\n  dunlin image push web:1.2")]
     Push {
-        /// NAME[:TAG], as `docker images` shows it
+        /// The image, as `docker images` shows it: `NAME[:TAG]`
         name: String,
-        /// One JSON document
+        /// Print the result as JSON
         #[arg(long)]
         json: bool,
     },
-    /// Remove the images of a name from all nodes, except those that a service or a rollback needs
+    /// Remove the images with this name from all live nodes
+    ///
+    /// Images that a service or one of its earlier revisions uses are kept.
     #[command(after_help = "Example:\n  dunlin image rm web:1.2")]
     Rm {
-        /// NAME[:TAG], as `dunlin image ls` shows it
+        /// The image, as `dunlin image ls` shows it: `NAME[:TAG]`
         name: String,
-        /// One JSON document
+        /// Print the result as JSON
         #[arg(long)]
         json: bool,
     },
-    /// Print the address and the password at which tools such as skopeo reach this node's store as a registry
+    /// Print the registry address and password of this node's image store
+    ///
+    /// Tools such as skopeo can use the store as a registry on this loopback address.
     #[command(after_help = "Example:\n  dunlin image endpoint")]
     Endpoint {
-        /// One JSON document
+        /// Print the result as JSON
         #[arg(long)]
         json: bool,
     },

@@ -1,4 +1,4 @@
-//! What can be typed after `dunlin node`.
+//! The options of `dunlin node`.
 
 use clap::{Args, Subcommand};
 
@@ -7,128 +7,149 @@ use super::Durability;
 /// `dunlin node`
 #[derive(Debug, Subcommand)]
 pub(crate) enum Node {
-    /// Move everything that runs on a node elsewhere; nothing new comes until `undrain`
-    #[command(
-        after_help = "What runs there is ready elsewhere before it stops. Of each service as many move at a time as its \
-                      update_config has under way, with its delay between. What fits nowhere else stays, and `dunlin ps` says \
-                      why; with --deadline what is left stops then all the same.\n\n\
-                      Examples:\n  dunlin node drain n3\n  dunlin node drain n3 --deadline 10m --wait"
-    )]
+    /// Move all replicas off a node and place no new ones there
+    ///
+    /// Each replica is ready on another node before the old one stops. A service moves as many replicas at a time as
+    /// `parallelism` in its `update_config` allows, with `delay` between them.
+    ///
+    /// Replicas that fit nowhere else stay, and `dunlin ps` shows why. Undo the drain with `dunlin node undrain`.
+    #[command(after_help = "Examples:\n  dunlin node drain n3\n  dunlin node drain n3 --deadline 10m --wait")]
     Drain {
-        /// Its name, its id, or the beginning of its id
+        /// The node's name, id, or id prefix (at least 4 characters)
         node: String,
-        /// After this time, as 90s, 10m or 2h, what is left stops all the same
-        #[arg(long, value_name = "T")]
+        /// Stop the remaining replicas after this time, such as 90s, 10m or 2h, even if they fit nowhere else
+        #[arg(long, value_name = "DURATION")]
         deadline: Option<String>,
-        /// Wait until nothing runs there any more: for the deadline and --timeout
+        /// Wait until the node is empty, at most for --deadline plus --timeout
+        ///
+        /// Exits with 3 if the node is not empty by then. Exits with 1 if the node is down, because its replicas may
+        /// still be running.
         #[arg(long)]
         wait: bool,
         #[command(flatten)]
-        options: OrderOptions,
+        options: NodeEditOptions,
     },
-    /// Let a drained node keep what it has and take work again, its share of what runs included
+    /// Stop draining a node
+    ///
+    /// The node keeps its remaining replicas, accepts new ones, and gradually takes back its fair share.
     #[command(after_help = "Example:\n  dunlin node undrain n3")]
     Undrain {
-        /// Its name, its id, or the beginning of its id
+        /// The node's name, id, or id prefix (at least 4 characters)
         node: String,
         #[command(flatten)]
-        options: OrderOptions,
+        options: NodeEditOptions,
     },
-    /// Let nothing new come to a node; what runs there stays
+    /// Place no new replicas on a node
+    ///
+    /// Existing replicas stay and are updated in place.
     #[command(after_help = "Example:\n  dunlin node cordon n3")]
     Cordon {
-        /// Its name, its id, or the beginning of its id
+        /// The node's name, id, or id prefix (at least 4 characters)
         node: String,
         #[command(flatten)]
-        options: OrderOptions,
+        options: NodeEditOptions,
     },
-    /// Let new work come to a cordoned node again
+    /// Allow new replicas on a cordoned node again
     #[command(after_help = "Example:\n  dunlin node uncordon n3")]
     Uncordon {
-        /// Its name, its id, or the beginning of its id
+        /// The node's name, id, or id prefix (at least 4 characters)
         node: String,
         #[command(flatten)]
-        options: OrderOptions,
+        options: NodeEditOptions,
     },
-    /// Give a node labels, which stand over those of its agent, or take them back
-    #[command(
-        after_help = "What runs there and needs a label that it has no more stops at once, and moves where it fits. \
-                      `dunlin whatif --label` says beforehand what would.\n\n\
-                      Examples:\n  dunlin node label n3 disk=ssd rack=7\n  dunlin node label n3 disk-"
-    )]
-    Label(Labels),
-    /// Keep work off a node that does not tolerate it (`x-dunlin.tolerations`), or take that back
-    #[command(
-        after_help = "EFFECT is no-schedule (nothing new comes; the default) or no-execute (what runs there stops as well).\n\n\
-                      Examples:\n  dunlin node taint n3 gpu=old\n  dunlin node taint n3 burnt:no-execute\n  dunlin node taint n3 gpu-"
-    )]
-    Taint(Labels),
-    /// Remove a node for good: it can neither connect nor come back, and its work moves to the others
-    #[command(
-        after_help = "Ask a node that stays. The removed node stops what it runs and ends as soon as it hears of it.\n\n\
-                      Examples:\n  dunlin node rm n3\n  dunlin node rm 8c6976e5 --ack all\n  dunlin node rm n3 --compromised"
-    )]
+    /// Set or remove labels on a node
+    ///
+    /// `KEY=VALUE` sets a label and `KEY-` removes it. These labels override the agent's own in constraints, spreads
+    /// and DNS names.
+    ///
+    /// A replica that requires a label which the node no longer has stops immediately and moves to a node that fits.
+    /// Preview the effect with `dunlin whatif --label`.
+    #[command(after_help = "Examples:\n  dunlin node label n3 disk=ssd rack=7\n  dunlin node label n3 disk-")]
+    Label(NodeEntries),
+    /// Add or remove taints, which keep replicas off a node
+    ///
+    /// `KEY[=VALUE][:EFFECT]` adds a taint. It applies to all services that do not tolerate it in
+    /// `x-dunlin.tolerations`. EFFECT is `no-schedule` (the default: place no new replicas) or `no-execute` (also stop
+    /// running replicas immediately).
+    ///
+    /// A trailing `-` removes taints: `KEY-` removes all with that key, and `KEY=VALUE-` the one that `KEY=VALUE`
+    /// added.
+    #[command(after_help = "Examples:\n  dunlin node taint n3 gpu=old\n  dunlin node taint n3 burnt:no-execute\n  \
+                      dunlin node taint n3 gpu-")]
+    Taint(NodeEntries),
+    /// Remove a node from the cluster permanently
+    ///
+    /// Run this on a node that stays. The removed node stops its workloads and exits as soon as it learns of its
+    /// removal, and cannot reconnect. The other nodes take over its replicas.
+    ///
+    /// Services with data on the node wait until you run `dunlin volume home` or `dunlin volume rm --forget`; a warning
+    /// names the volumes. Another warning appears if no majority of the voters is left.
+    #[command(after_help = "Examples:\n  dunlin node rm n3\n  dunlin node rm 8c6976e5 --ack all\n  \
+                      dunlin node rm n3 --compromised")]
     Rm {
-        /// Its name, its id, or the beginning of its id
+        /// The node's name, id, or id prefix (at least 4 characters)
         node: String,
-        /// Somebody else may hold its keys: list whom it let in, make all tokens worthless, replace the authority
+        /// Assume that the node's keys were stolen
+        ///
+        /// Lists the nodes that it admitted, revokes all join tokens, and replaces the CA as `dunlin ca rotate` does.
         #[arg(long)]
         compromised: bool,
         #[command(flatten)]
         durability: Durability,
-        /// One JSON document
+        /// Print the result as JSON
         #[arg(long)]
         json: bool,
     },
-    /// Name new voters where most of the old ones are lost for good: without them `partition: majority` runs nowhere
-    #[command(
-        after_help = "First remove those that are lost (`dunlin node rm`). The node that you ask is the first new \
-                      voter; others follow by themselves, and leases are given again after 20 s.\n\n\
-                      Without --lost-are-off it says which nodes have to be off, and changes nothing.\n\n\
-                      Example:\n  dunlin node new-voters --lost-are-off"
-    )]
+    /// Choose new voters after a majority of the old ones is permanently lost
+    ///
+    /// Services with `partition: majority` cannot run without a majority of the voters. First remove the lost voters
+    /// with `dunlin node rm`. This node then becomes the first new voter, others are added automatically, and leases
+    /// are granted again after 20 s.
+    #[command(after_help = "Example:\n  dunlin node new-voters --lost-are-off")]
     NewVoters {
-        /// Removed voters, and all nodes that are down, are off: what still runs there could run here as well
+        /// Confirm that the removed voters and all nodes that are down are powered off
+        ///
+        /// If one of them is still running, a replica could run twice. Without this option, the command lists those
+        /// nodes, changes nothing, and exits with 2.
         #[arg(long)]
         lost_are_off: bool,
-        /// One JSON document
+        /// Print the result as JSON
         #[arg(long)]
         json: bool,
     },
-    /// Stop this host's processes, each with its signal and grace period; for the shutdown of the host
-    #[command(
-        after_help = "The agent must be stopped first. The command waits until all processes have ended. Containers are \
-                      left to their engine.\n\n\
-                      Example:\n  systemctl stop dunlin && dunlin node stop-processes"
-    )]
+    /// Stop the process workloads on this host before a shutdown
+    ///
+    /// Stop the agent first, or the command exits with 1. Each process is stopped with its `stop_signal` and
+    /// `stop_grace_period`, and the command waits until all have exited. The next agent treats them as killed by a
+    /// signal. Containers are left to their engine.
+    #[command(after_help = "Example:\n  systemctl stop dunlin && dunlin node stop-processes")]
     StopProcesses,
-    /// Take the service network off this host: tunnel, firewall rules and Docker networks
-    #[command(
-        after_help = "The agent must be stopped first. Running containers move to the engine's default network. The next \
-                      agent sets the network up again, unless it has --network off.\n\n\
-                      Example:\n  systemctl stop dunlin && dunlin node remove-network"
-    )]
+    /// Remove the service network from this host: tunnel, firewall rules and Docker networks
+    ///
+    /// Stop the agent first. Running containers move to the engine's default network. The next agent sets the network
+    /// up again, unless it runs with `--network off`.
+    #[command(after_help = "Example:\n  systemctl stop dunlin && dunlin node remove-network")]
     RemoveNetwork,
 }
 
 /// `dunlin node label` and `taint`
 #[derive(Debug, Args)]
-pub(crate) struct Labels {
-    /// Its name, its id, or the beginning of its id
+pub(crate) struct NodeEntries {
+    /// The node's name, id, or id prefix (at least 4 characters)
     pub(crate) node: String,
-    /// What to give, and with a trailing `-` what to take back
-    #[arg(required = true, value_name = "WHAT")]
+    /// The entries to set, or with a trailing `-` to remove
+    #[arg(required = true, value_name = "ENTRY")]
     pub(crate) what: Vec<String>,
     #[command(flatten)]
-    pub(crate) options: OrderOptions,
+    pub(crate) options: NodeEditOptions,
 }
 
-/// Options of every order.
+/// Options shared by drain, cordon, label, taint and their reverse commands.
 #[derive(Debug, Args)]
-pub(crate) struct OrderOptions {
+pub(crate) struct NodeEditOptions {
     #[command(flatten)]
     pub(crate) durability: Durability,
-    /// One JSON document
+    /// Print the result as JSON
     #[arg(long)]
     pub(crate) json: bool,
 }

@@ -1,4 +1,4 @@
-//! `dunlin scale` and `dunlin restart`.
+//! The options of `dunlin scale` and `dunlin restart`.
 
 use clap::Args;
 
@@ -7,12 +7,12 @@ use super::Durability;
 /// `dunlin scale`
 #[derive(Debug, Args)]
 pub(crate) struct Scale {
-    /// Which service, and how many
+    /// The service and its new number of replicas
     #[arg(value_name = "SERVICE=N")]
     pub(crate) what: String,
     #[command(flatten)]
     pub(crate) durability: Durability,
-    /// One JSON document
+    /// Print the result as JSON
     #[arg(long)]
     pub(crate) json: bool,
 }
@@ -20,16 +20,20 @@ pub(crate) struct Scale {
 /// `dunlin restart`
 #[derive(Debug, Args)]
 pub(crate) struct Restart {
-    /// Which: shop/web, or web where that is unambiguous; shop for all services of that stack, but not its jobs
+    /// The services to restart, such as shop/web, or web if that is unambiguous
+    ///
+    /// A stack name, such as shop, means all of its services except jobs. Write shop/ if a service has the same name.
     #[arg(required = true, value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
-    /// Wait until every replica has started anew and is ready, and every job complete; exits 1 if one has failed. Ctrl-C ends only
-    /// the waiting
+    /// Wait until all replicas have restarted and are ready, and all jobs are complete
+    ///
+    /// Works like `dunlin deploy --wait`, and exits with 1 on failure. Ctrl-C stops waiting but does not cancel the
+    /// restart.
     #[arg(long)]
     pub(crate) wait: bool,
     #[command(flatten)]
     pub(crate) durability: Durability,
-    /// One JSON document
+    /// Print the result as JSON
     #[arg(long)]
     pub(crate) json: bool,
 }

@@ -1,39 +1,47 @@
-//! `dunlin rollout` and `dunlin rollback`.
+//! The options of `dunlin rollout` and `dunlin rollback`.
 
 use clap::{Args, Subcommand};
 
 use super::{Durability, Listing};
 
-/// What can be asked and said about a service's way from one revision to the next.
+/// `dunlin rollout`
 #[derive(Debug, Subcommand)]
 pub(crate) enum Rollout {
-    /// How far each is, and what holds it up
+    /// Show the progress of rollouts and what blocks them
+    ///
+    /// The last five lines of output of a failed replica go to standard error, for up to three services, except with
+    /// --json.
     #[command(after_help = "Examples:\n  dunlin rollout status\n  dunlin rollout status shop/web --wait --timeout 120")]
     Status(RolloutStatus),
-    /// The revisions of a service that there are to go back to
+    /// List the last ten revisions of a service
     #[command(after_help = "Example:\n  dunlin rollout history shop/web")]
     History(History),
-    /// Let no further replica change, in this rollout and in those that follow
+    /// Pause a service's rollouts
+    ///
+    /// No further replica is updated until `dunlin rollout resume`, even by later deploys.
     #[command(after_help = "Example:\n  dunlin rollout pause shop/web")]
-    Pause(Word),
-    /// Let it go on; after a failure, try again
+    Pause(RolloutAction),
+    /// Resume a paused rollout, or retry a failed one
     #[command(after_help = "Example:\n  dunlin rollout resume shop/web")]
-    Resume(Word),
-    /// The canaries are good: let the other replicas follow
+    Resume(RolloutAction),
+    /// Accept the canaries and update the remaining replicas
     #[command(after_help = "Example:\n  dunlin rollout promote shop/web")]
-    Promote(Word),
+    Promote(RolloutAction),
 }
 
 /// `dunlin rollout status`
 #[derive(Debug, Args)]
 pub(crate) struct RolloutStatus {
-    /// Only this stack or service: shop, shop/web, web
+    /// Show only this stack or service, such as shop, shop/web or web
     pub(crate) what: Option<String>,
-    /// Wait until it is done; exits 1 if it fails or goes back, 3 if time runs out
+    /// Wait until the rollouts are done, failed, paused or rolled back
+    ///
+    /// Also waits for the `monitor` period of finished rollouts, which --timeout does not include. Exits with 1 if a
+    /// rollout failed or was rolled back, and with 3 on timeout. If the local agent restarts, waits up to 60 s for it.
     #[arg(long)]
     pub(crate) wait: bool,
-    /// How long to wait, in seconds
-    #[arg(long, default_value_t = 600, value_name = "S", value_parser = clap::value_parser!(u32).range(1..=86_400))]
+    /// Give up waiting after this many seconds
+    #[arg(long, default_value_t = 600, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..=86_400))]
     pub(crate) timeout: u32,
     #[command(flatten)]
     pub(crate) listing: Listing,
@@ -42,7 +50,7 @@ pub(crate) struct RolloutStatus {
 /// `dunlin rollout history`
 #[derive(Debug, Args)]
 pub(crate) struct History {
-    /// Which service: shop/web, or web where that is unambiguous
+    /// The service, such as shop/web, or web if that is unambiguous
     pub(crate) service: String,
     #[command(flatten)]
     pub(crate) listing: Listing,
@@ -50,12 +58,12 @@ pub(crate) struct History {
 
 /// `dunlin rollout pause`, `resume` and `promote`
 #[derive(Debug, Args)]
-pub(crate) struct Word {
-    /// Which service: shop/web, or web where that is unambiguous
+pub(crate) struct RolloutAction {
+    /// The service, such as shop/web, or web if that is unambiguous
     pub(crate) service: String,
     #[command(flatten)]
     pub(crate) durability: Durability,
-    /// One JSON document
+    /// Print the result as JSON
     #[arg(long)]
     pub(crate) json: bool,
 }
@@ -63,14 +71,14 @@ pub(crate) struct Word {
 /// `dunlin rollback`
 #[derive(Debug, Args)]
 pub(crate) struct Rollback {
-    /// Which service: shop/web, or web where that is unambiguous
+    /// The service, such as shop/web, or web if that is unambiguous
     pub(crate) service: String,
-    /// To which revision, or its beginning, as `dunlin rollout history` lists them [default: the one before]
+    /// Roll back to this revision from `dunlin rollout history`; a prefix is enough [default: the previous revision]
     #[arg(long, value_name = "REVISION")]
     pub(crate) to: Option<String>,
     #[command(flatten)]
     pub(crate) durability: Durability,
-    /// One JSON document
+    /// Print the result as JSON
     #[arg(long)]
     pub(crate) json: bool,
 }

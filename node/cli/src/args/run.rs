@@ -1,70 +1,78 @@
-//! `dunlin run`, with what people know from `docker run` and is not there.
+//! The options of `dunlin run`, including those of `docker run` that it rejects with a hint.
 
 use clap::Args;
 
 use super::Durability;
 
-/// Of other commands it bounds all that is waited for.
-const TIMEOUT: &str = "How long to wait until so many nodes have it, in seconds; --max-time bounds the program itself";
+/// The help for `--timeout`, which here limits only the write. In other commands it limits all waiting.
+const TIMEOUT: &str = "Wait at most this many seconds for --ack; --max-time limits the command itself";
 
 /// `dunlin run`
 #[derive(Debug, Args)]
 #[command(mut_arg("timeout", |timeout| timeout.help(TIMEOUT)))]
 pub(crate) struct Run {
-    /// The stack that it belongs to
-    #[arg(long, default_value = "default", value_name = "S")]
+    /// Add the job to this stack
+    #[arg(long, default_value = "default", value_name = "NAME")]
     pub(crate) stack: String,
-    /// Its name in the stack [default: run- and a number]
-    #[arg(long, value_name = "N")]
+    /// Set the job's name [default: `run-` and a random suffix]
+    #[arg(long, value_name = "NAME")]
     pub(crate) name: Option<String>,
-    /// An image to run a container of; without one the command is a process of the host that takes it
-    #[arg(long, value_name = "I")]
+    /// Run the command in a container from this image, instead of as a process on the host
+    #[arg(long, value_name = "IMAGE")]
     pub(crate) image: Option<String>,
-    /// A variable; without a value it is taken from here. Repeat for more
-    #[arg(short, long, value_name = "K[=V]")]
+    /// Set an environment variable; without a value, copy it from this shell (repeatable)
+    #[arg(short, long, value_name = "KEY[=VALUE]")]
     pub(crate) env: Vec<String>,
-    /// The directory in which it runs [default: one of its own]
+    /// Run in this directory
+    ///
+    /// By default, a process runs in a new, empty directory, so a relative path such as ./program is not found.
     #[arg(short, long, value_name = "DIR")]
     pub(crate) workdir: Option<String>,
-    /// CPUs that it reserves and may use, as 0.5
+    /// Reserve this many CPUs and limit the job to them, such as 0.5
     #[arg(long, value_name = "N")]
     pub(crate) cpus: Option<String>,
-    /// Memory that it reserves and may use, as 512M
-    #[arg(short, long, value_name = "N")]
+    /// Reserve this much memory and limit the job to it, such as 512M
+    #[arg(short, long, value_name = "SIZE")]
     pub(crate) memory: Option<String>,
-    /// Only on this node, by its name
+    /// Run only on the node with this name
     #[arg(long, value_name = "NODE")]
     pub(crate) node: Option<String>,
-    /// Only on nodes that meet this, as in node.labels.disk==ssd; repeat for more
-    #[arg(long, value_name = "C")]
+    /// Run only on nodes that meet this constraint, such as node.labels.disk==ssd (repeatable)
+    #[arg(long, value_name = "CONSTRAINT")]
     pub(crate) constraint: Vec<String>,
-    /// Higher goes first, and may end what is lower where nothing has room
+    /// Set the priority; a higher one is placed first and may preempt lower ones if no node has room
     #[arg(long, value_name = "N", allow_hyphen_values = true)]
     pub(crate) priority: Option<i32>,
-    /// How often it is tried again when it ends badly
+    /// Retry this many times after a failure
     #[arg(long, default_value_t = 0, value_name = "N")]
     pub(crate) retries: u32,
-    /// It has failed when it is not done after so long, as 10m
-    #[arg(long, value_name = "T")]
+    /// Fail the job if it has not finished after this time, such as 10m
+    ///
+    /// If no node can start the job within this time, the job is removed and the command exits with 1. The job is not
+    /// removed while a node could still take it.
+    #[arg(long, value_name = "DURATION")]
     pub(crate) max_time: Option<String>,
-    /// Print its name and do not wait for its end
+    /// Print the job's name and return without waiting
     #[arg(short, long)]
     pub(crate) detach: bool,
-    /// Forget it once it has ended
+    /// Remove the job after it finishes
+    ///
+    /// A failed removal only causes a warning. Without this option, `dunlin ps` and `dunlin logs` show the job until
+    /// `dunlin rm default/NAME`. A job without --name is also removed after 100 later ones have finished.
     #[arg(long, conflicts_with = "detach")]
     pub(crate) rm: bool,
     #[command(flatten)]
     pub(crate) durability: Durability,
     #[command(flatten)]
-    pub(crate) foreign: Foreign,
-    /// The program and its arguments; an image may have its own
+    pub(crate) unsupported: UnsupportedOptions,
+    /// The program and its arguments [default: the image's command]
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "CMD")]
     pub(crate) command: Vec<String>,
 }
 
-/// What `docker run` has and this has not: named, so that it can be refused with what to do instead.
+/// Options of `docker run` that dunlin does not support. They are parsed so that the error can suggest an alternative.
 #[derive(Debug, Args)]
-pub(crate) struct Foreign {
+pub(crate) struct UnsupportedOptions {
     #[arg(short, long, hide = true)]
     interactive: bool,
     #[arg(short, long, hide = true)]
@@ -93,33 +101,33 @@ pub(crate) struct Foreign {
     privileged: bool,
 }
 
-impl Foreign {
-    /// The first of these that was typed, and what to do instead.
-    pub(crate) fn first(&self) -> Option<(&'static str, &'static str)> {
+impl UnsupportedOptions {
+    /// Returns the first unsupported option that was given, with a hint.
+    pub(crate) fn first_given(&self) -> Option<(&'static str, &'static str)> {
         let file = "write a Compose file with deploy.mode: replicated-job, and deploy it";
         let all = [
             (
                 self.interactive,
                 "--interactive",
-                "give it its input by arguments or files; one can type into what `dunlin exec` runs",
+                "pass input through arguments or files, or use `dunlin exec` for an interactive command",
             ),
-            (self.tty, "--tty", "leave it out; what `dunlin exec` runs has a terminal"),
+            (self.tty, "--tty", "omit it, or use `dunlin exec` for a terminal"),
             (self.user.is_some(), "--user", file),
             (!self.volume.is_empty(), "--volume", file),
             (!self.mount.is_empty(), "--mount", file),
             (!self.publish.is_empty(), "--publish", file),
-            (self.network.is_some(), "--network", "every node reaches every other: leave it out"),
+            (self.network.is_some(), "--network", "omit it; all nodes can reach each other"),
             (
                 self.gpus.is_some(),
                 "--gpus",
                 "write a Compose file with x-dunlin.devices and deploy.mode: replicated-job, and deploy it",
             ),
             (self.entrypoint.is_some(), "--entrypoint", file),
-            (!self.env_file.is_empty(), "--env-file", "give the variables with --env"),
-            (self.restart.is_some(), "--restart", "--retries N says how often it is tried again"),
-            (!self.label.is_empty(), "--label", "name it with --name"),
+            (!self.env_file.is_empty(), "--env-file", "set the variables with --env"),
+            (self.restart.is_some(), "--restart", "set the number of retries with --retries N"),
+            (!self.label.is_empty(), "--label", "name the job with --name"),
             (self.privileged, "--privileged", file),
         ];
-        all.into_iter().find(|(typed, ..)| *typed).map(|(_, name, remedy)| (name, remedy))
+        all.into_iter().find(|(is_given, ..)| *is_given).map(|(_, name, remedy)| (name, remedy))
     }
 }

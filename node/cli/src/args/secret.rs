@@ -1,4 +1,4 @@
-//! `dunlin secret`.
+//! The options of `dunlin secret`.
 
 use std::path::PathBuf;
 
@@ -7,33 +7,37 @@ use clap::Subcommand;
 /// `dunlin secret`
 #[derive(Debug, Subcommand)]
 pub(crate) enum Secret {
-    /// Store the value of an external secret or config on this machine, or replace it
-    #[command(after_help = "The next deploy from this machine sends the value with the services that use it.\n\n\
-                      Examples:\n  dunlin secret create db_password password.txt\n  \
+    /// Store or replace the value of an external secret or config on this machine
+    ///
+    /// The next deploy from this machine sends the value with the services that use it. A changed value replaces their
+    /// replicas.
+    #[command(after_help = "Examples:\n  dunlin secret create db_password password.txt\n  \
                       openssl rand -hex 16 | dunlin secret create db_password -\n  \
                       dunlin secret create --config nginx nginx.conf")]
     Create {
         /// The name that the Compose file uses
         name: String,
-        /// The file with the value; `-` is standard input
+        /// The file that contains the value, or `-` for standard input
         file: PathBuf,
-        /// An external config instead of a secret
+        /// Store an external config instead of a secret
         #[arg(long)]
         config: bool,
     },
     /// List the secrets and configs on this machine, without their values
     #[command(after_help = "Example:\n  dunlin secret ls")]
     Ls {
-        /// One JSON document
+        /// Print the result as JSON
         #[arg(long)]
         json: bool,
     },
-    /// Remove a value from this machine; deployed services keep theirs
+    /// Remove a secret or config from this machine
+    ///
+    /// Deployed services keep their copy.
     #[command(after_help = "Example:\n  dunlin secret rm db_password")]
     Rm {
-        /// Its name, from `dunlin secret ls`
+        /// The name, from `dunlin secret ls`
         name: String,
-        /// An external config instead of a secret
+        /// Remove an external config instead of a secret
         #[arg(long)]
         config: bool,
     },

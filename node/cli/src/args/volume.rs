@@ -1,4 +1,4 @@
-//! `dunlin volume`.
+//! The options of `dunlin volume`.
 
 use clap::Subcommand;
 
@@ -7,33 +7,46 @@ use super::Listing;
 /// `dunlin volume`
 #[derive(Debug, Subcommand)]
 pub(crate) enum Volume {
-    /// Volumes and folders that have a home: which node has the data of each, and which services mount it
+    /// List volumes and mounted directories, with their home nodes and services
+    ///
+    /// The home is the node that holds the data. Only volumes and directories that have a home are listed.
     #[command(after_help = "Example:\n  dunlin volume ls")]
     Ls(Listing),
-    /// Say which node has the data of a volume or folder: before the first deploy, or after a restore
-    #[command(after_help = "Its services run on that node, once the data is there.\n\n\
-                      Examples:\n  dunlin volume home shop_data n2\n  dunlin volume home ./data n2")]
+    /// Set the node that holds the data of a volume or directory
+    ///
+    /// Use this before the first deploy or after a restore. The services that mount the data start on that node once
+    /// the data exists and nothing writes to it. The command is rejected while a replica uses the data.
+    ///
+    /// Warns if the node lacks the data or something is writing to it: a container that dunlin did not start, or any
+    /// program within 3 s.
+    #[command(after_help = "Examples:\n  dunlin volume home shop_data n2\n  dunlin volume home ./data n2")]
     Home {
-        /// A volume's name, or a folder's path
+        /// A volume name, or a directory path that starts with `/` or `.`
         name: String,
-        /// The node's name, its id, or the beginning of its id
+        /// The node's name, id, or id prefix (at least 4 characters)
         node: String,
-        /// Start its services although something else writes to the data
+        /// Start the services even if something else is writing to the data
         #[arg(long)]
         now: bool,
-        /// One JSON document
+        /// Print the result as JSON
         #[arg(long)]
         json: bool,
     },
-    /// Remove a volume that no service mounts, with its data. A folder only loses its home, and stays
+    /// Remove a volume and its data
+    ///
+    /// The command is rejected while a service mounts the volume or its home node is unreachable. A directory is never
+    /// deleted: dunlin only forgets its home and prints its path.
     #[command(after_help = "Examples:\n  dunlin volume rm shop_data\n  dunlin volume rm shop_data --forget")]
     Rm {
-        /// A volume's name, or a folder's path
+        /// A volume name, or a directory path that starts with `/` or `.`
         name: String,
-        /// Give up its data, such as on a host that does not come back: it stays there, what mounts it begins anew, anywhere
+        /// Forget the volume's home without deleting the data, for example if that host is lost
+        ///
+        /// Services that mount the volume start with an empty one on any node, immediately if they are waiting. This is
+        /// rejected only while a replica uses the volume.
         #[arg(long)]
         forget: bool,
-        /// One JSON document
+        /// Print the result as JSON
         #[arg(long)]
         json: bool,
     },

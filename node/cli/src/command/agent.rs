@@ -1,4 +1,4 @@
-//! `dunlin agent`: what was typed and what the configuration file says, made into complete settings.
+//! `dunlin agent`: merges the command line and the configuration file into settings, and runs the agent.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -16,24 +16,25 @@ use dunlin_agent::identity::setup::SetupError;
 use dunlin_agent::network::{NetworkMode, NetworkSettings, TUNNEL_PORT};
 use dunlin_agent::settings::{PORT, Settings};
 use dunlin_core::amount::{Dialect, parse_cpus, parse_duration, parse_size};
-use dunlin_gossip::model::{DeviceGroup, Further, MAX_DEVICES, Resources, Supply, device_kind};
+use dunlin_gossip::model::{DeviceGroup, ExtraCapacity, ExtraResources, MAX_DEVICES, Resources, device_kind};
 use dunlin_names::Fqdn;
 use serde::Deserialize;
 
-use super::Done;
+use super::CommandResult;
 use crate::args::Agent;
 use crate::failure::{Failure, Kind};
 
-/// Datagrams a second that one client may send to one thread of the DNS server: more than any client of 1,000 names that
-/// live for a second needs, and far below what saturates a core. A guess.
+/// The default limit of UDP queries per second from one client to one DNS thread. An estimate: more than a client needs
+/// for 1,000 names with a TTL of one second, and far less than saturates a core.
 const DNS_RATE: u32 = 5_000;
-/// Replicas a minute that a node takes for its share. A guess: what starts within ten seconds, one after the other.
+/// The default number of replicas per minute that a node takes when rebalancing. An estimate: one at a time, with ten
+/// seconds for each to start.
 const REBALANCE: u32 = 6;
-const MOST_REBALANCE: u32 = 6_000;
-/// Seconds for which certificates may be good.
+const MAX_REBALANCE: u32 = 6_000;
+/// The allowed certificate lifetimes, in seconds.
 const LIFETIMES: RangeInclusive<u64> = 10..=3_650 * 24 * 3_600;
 
-/// The configuration file: the same names as on the command line.
+/// The configuration file. Its keys have the names of the command line options.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case", default)]
 struct ConfigFile {
@@ -66,7 +67,7 @@ struct ConfigFile {
     certificate_lifetime: Option<String>,
 }
 
-pub(super) fn run(args: &Agent, data_dir: &Path) -> Done {
+pub(super) fn run(args: &Agent, data_dir: &Path) -> CommandResult {
     let settings = settings(args, data_dir)?;
     tracing_subscriber::fmt()
         .with_env_filter(
@@ -77,14 +78,14 @@ pub(super) fn run(args: &Agent, data_dir: &Path) -> Done {
         .with_ansi(std::io::IsTerminal::is_terminal(&std::io::stderr()))
         .init();
     dunlin_agent::run(settings).map_err(|error| match &error {
-        dunlin_agent::AgentError::Setup(setup) => refused(setup),
+        dunlin_agent::AgentError::Setup(setup) => setup_failure(setup),
         other => Failure::failed(other.to_string()),
     })?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// A refusal at the door: what was typed is wrong (exit code 2), or the world is (1).
-pub(super) fn refused(error: &SetupError) -> Failure {
+/// Converts a setup error: exit code 2 if the arguments are wrong, 1 for any other cause.
+pub(super) fn setup_failure(error: &SetupError) -> Failure {
     let kind = match error {
         SetupError::NoCluster { .. }
         | SetupError::NoToken { .. }
@@ -113,7 +114,7 @@ fn workload_dns(text: Option<&String>) -> Result<WorkloadDns, Failure> {
             };
             match text.parse::<IpAddr>() {
                 Ok(ip) if ip.is_loopback() || ip.is_unspecified() => {
-                    Err(wrong("containers do not reach this host there"))
+                    Err(wrong("containers cannot reach this host at that address"))
                 }
                 Ok(ip) => Ok(WorkloadDns::At(ip)),
                 Err(error) => Err(wrong(&error.to_string())),
@@ -126,7 +127,7 @@ fn publish_on(text: Option<&str>) -> Result<PublishOn, Failure> {
     text.map_or(Ok(PublishOn::Auto), str::parse).map_err(|wrong| Failure::usage(wrong, "dunlin agent --publish-on all"))
 }
 
-/// The first mode that is set: typed, in the variable, in the file.
+/// Parses the first mode that is set, in the order: command line, environment, file.
 fn network_mode(sources: [Option<String>; 3]) -> Result<NetworkMode, Failure> {
     let text = sources.into_iter().flatten().find(|text| !text.is_empty());
     text.as_deref()
@@ -134,15 +135,15 @@ fn network_mode(sources: [Option<String>; 3]) -> Result<NetworkMode, Failure> {
         .map_err(|wrong| Failure::usage(wrong, "dunlin agent --network off"))
 }
 
-/// The zone of names unless `--domain` says otherwise.
+/// The DNS zone if `--domain` is not set.
 pub(super) const DEFAULT_DOMAIN: &str = "dunlin.internal";
 
-/// The zone of names. The empty name, as of a variable that is not set, is that of all names there are.
+/// Validates the DNS zone. The empty name, which an unset variable gives, is rejected because it is the DNS root.
 fn domain(text: Option<String>) -> Result<String, Failure> {
     let Some(text) = text else { return Ok(DEFAULT_DOMAIN.to_owned()) };
     if Fqdn::parse(&text).wire().is_none_or(|wire| wire.is_empty()) {
-        let wrong = format!("domain {text:?}: expected a name, of 1 to 63 bytes between dots and 254 in all");
-        return Err(Failure::usage(wrong, "--domain flock.example.org, or leave it out for dunlin.internal"));
+        let wrong = format!("domain {text:?}: expected a DNS name of at most 254 bytes, 1 to 63 per label");
+        return Err(Failure::usage(wrong, "--domain cluster.example.org, or omit it for dunlin.internal"));
     }
     Ok(text)
 }
@@ -151,14 +152,15 @@ fn settings(args: &Agent, data_dir: &Path) -> Result<Settings, Failure> {
     let file = args.config.as_deref().map(config_file).transpose()?.unwrap_or_default();
     let name = match args.name.as_ref().or(file.name.as_ref()) {
         Some(text) => Some(
-            host::named(text).map_err(|e| Failure::usage(format!("name {text}: {e}"), "dunlin agent --name oslo"))?,
+            host::parse_name(text)
+                .map_err(|e| Failure::usage(format!("name {text}: {e}"), "dunlin agent --name oslo"))?,
         ),
         None => None,
     };
-    let bind = args.bind.or(file.bind).unwrap_or_else(|| SocketAddr::new(host::everywhere(), PORT));
+    let bind = args.bind.or(file.bind).unwrap_or_else(|| SocketAddr::new(host::default_bind(), PORT));
     let found = host::capacity();
     let declared = devices(&first_filled(&args.device, file.device))?;
-    let (devices, gpus) = gpus::given(declared, gpus::find(Path::new("/")));
+    let (devices, gpus) = gpus::merge_declared(declared, gpus::find(Path::new("/")));
     let keeper = std::env::current_exe().map_err(|e| Failure::failed(format!("cannot find this binary: {e}")))?;
     Ok(Settings {
         data_dir: data_dir.to_owned(),
@@ -169,24 +171,24 @@ fn settings(args: &Agent, data_dir: &Path) -> Result<Settings, Failure> {
         bind,
         advertise: args.advertise.or(file.advertise),
         dns: first_filled(&args.dns, file.dns),
-        dns_allow: parsed(&first_filled(&args.dns_allow, file.dns_allow), "--dns-allow 192.0.2.0/24")?,
+        dns_allow: parse_all(&first_filled(&args.dns_allow, file.dns_allow), "--dns-allow 192.0.2.0/24")?,
         dns_rate: Some(args.dns_rate.or(file.dns_rate).unwrap_or(DNS_RATE)).filter(|rate| *rate > 0),
-        dns_forward: parsed(&first_filled(&args.dns_forward, file.dns_forward), "--dns-forward 192.0.2.53")?,
+        dns_forward: parse_all(&first_filled(&args.dns_forward, file.dns_forward), "--dns-forward 192.0.2.53")?,
         workload_dns: workload_dns(args.workload_dns.as_ref().or(file.workload_dns.as_ref()))?,
         domain: domain(args.domain.clone().or(file.domain))?,
         labels: labels(&first_filled(&args.label, file.label), args.zone.as_ref().or(file.zone.as_ref()))?,
         allocatable: Resources {
-            cpu_milli: given(
+            cpu_milli: offered_amount(
                 ("cpus", parse_cpus, found.cpu_milli),
-                pair([&args.cpus, &args.reserve_cpus], [&file.cpus, &file.reserve_cpus]),
+                choose_pair([&args.cpus, &args.reserve_cpus], [&file.cpus, &file.reserve_cpus]),
             )?,
-            memory_bytes: given(
+            memory_bytes: offered_amount(
                 ("memory", parse_size, found.memory_bytes),
-                pair([&args.memory, &args.reserve_memory], [&file.memory, &file.reserve_memory]),
+                choose_pair([&args.memory, &args.reserve_memory], [&file.memory, &file.reserve_memory]),
             )?,
         },
-        supply: Supply {
-            further: Further {
+        supply: ExtraCapacity {
+            further: ExtraResources {
                 pids: args.pids.or(file.pids).unwrap_or_else(host::pids),
                 disk_bytes: disk(args.disk.as_ref().or(file.disk.as_ref()), data_dir)?,
             },
@@ -206,25 +208,26 @@ fn settings(args: &Agent, data_dir: &Path) -> Result<Settings, Failure> {
     })
 }
 
-/// Texts that say by themselves what is wrong with them.
-fn parsed<T: std::str::FromStr<Err = String>>(texts: &[String], example: &str) -> Result<Vec<T>, Failure> {
+/// Parses each value of a repeated option. A parse error is already a complete message.
+fn parse_all<T: std::str::FromStr<Err = String>>(texts: &[String], example: &str) -> Result<Vec<T>, Failure> {
     texts.iter().map(|text| text.parse().map_err(|wrong: String| Failure::usage(wrong, example))).collect()
 }
 
-fn first_filled<T: Clone>(typed: &[T], file: Vec<T>) -> Vec<T> {
-    if typed.is_empty() { file } else { typed.to_vec() }
+fn first_filled<T: Clone>(arguments: &[T], file: Vec<T>) -> Vec<T> {
+    if arguments.is_empty() { file } else { arguments.to_vec() }
 }
 
 fn config_file(path: &Path) -> Result<ConfigFile, Failure> {
     let text = std::fs::read_to_string(path)
         .map_err(|e| Failure::usage(format!("{}: {e}", path.display()), "name the file with --config F"))?;
-    // toml's message carries line, column and key.
+    // toml's message includes the line, column and key.
     toml::from_str(&text).map_err(|e| Failure::usage(format!("{}: {e}", path.display()), "correct the file"))
 }
 
-/// The join token: as typed, else of the variable, else of the configuration file, where it may be gone after the join.
+/// Reads the join token from the command line, else the environment, else the configured token file. That file may have
+/// been deleted after the join.
 fn token(args: &Agent, variable: Option<String>, file: Option<&Path>) -> Result<Option<String>, Failure> {
-    // Who is a member needs none, and may have a unit that still sets the variable, to nothing.
+    // Ignore an empty variable: a member needs no token, but its systemd unit may still set one to nothing.
     let variable = variable.filter(|text| args.token_file.is_none() && !text.trim().is_empty());
     if let Some(token) = args.token.clone().or(variable) {
         return Ok(Some(token.trim().to_owned()));
@@ -245,7 +248,7 @@ fn labels(pairs: &[String], zone: Option<&String>) -> Result<BTreeMap<String, St
             .filter(|(key, _)| !key.is_empty())
             .ok_or_else(|| Failure::usage(format!("label {pair}: expected K=V"), "dunlin agent --label disk=ssd"))?;
         if let Some(remedy) = dunlin_names::unreadable_label(key, value) {
-            return Err(Failure::usage(format!("label {pair}: {value:?} is no {key}"), remedy));
+            return Err(Failure::usage(format!("label {pair}: {value:?} is not a valid {key}"), remedy));
         }
         labels.insert(key.to_owned(), value.to_owned());
     }
@@ -258,21 +261,21 @@ fn labels(pairs: &[String], zone: Option<&String>) -> Result<BTreeMap<String, St
 fn disk(given: Option<&String>, data_dir: &Path) -> Result<u64, Failure> {
     let Some(text) = given else { return Ok(host::disk(data_dir)) };
     parse_size(text, Dialect::Dunlin)
-        .ok_or_else(|| Failure::usage(format!("disk {text}: expected an amount"), "--disk 100G"))
+        .ok_or_else(|| Failure::usage(format!("disk {text}: expected a size"), "--disk 100G"))
 }
 
-/// Devices as they are typed: `gpu=4` or `gpu=4:T4`.
-fn devices(typed: &[String]) -> Result<Vec<DeviceGroup>, Failure> {
+/// Parses `--device` values such as `gpu=4` or `gpu=4:T4`.
+fn devices(values: &[String]) -> Result<Vec<DeviceGroup>, Failure> {
     let mut groups = Vec::new();
     let mut all = 0;
-    for text in typed {
+    for text in values {
         let wrong = |what: &str| Failure::usage(format!("device {text}: {what}"), "--device gpu=4:T4");
         let (kind, rest) = text
             .split_once('=')
             .filter(|(kind, _)| !kind.is_empty())
             .ok_or_else(|| wrong("expected KIND=COUNT[:MODEL]"))?;
         let (count, model) = rest.split_once(':').unwrap_or((rest, ""));
-        let count: u32 = count.parse().map_err(|_| wrong("the count is a whole number"))?;
+        let count: u32 = count.parse().map_err(|_| wrong("COUNT must be a whole number"))?;
         all += count as usize;
         if all > MAX_DEVICES {
             return Err(wrong(&format!("a node has at most {MAX_DEVICES} devices")));
@@ -282,47 +285,48 @@ fn devices(typed: &[String]) -> Result<Vec<DeviceGroup>, Failure> {
     Ok(groups)
 }
 
-/// Reads an amount.
-type Read = fn(&str, Dialect) -> Option<u64>;
+/// A parser for a CPU count or a size.
+type ParseAmount = fn(&str, Dialect) -> Option<u64>;
 
-/// What to give and what to keep, which exclude each other: with one of them typed, the file says neither.
-fn pair<'a>(typed: [&'a Option<String>; 2], file: [&'a Option<String>; 2]) -> [Option<&'a String>; 2] {
-    let is_typed = typed.iter().any(|text| text.is_some());
-    if is_typed { typed } else { file }.map(Option::as_ref)
+/// Chooses the source of a pair of exclusive options, such as `--cpus` and `--reserve-cpus`. If the command line sets
+/// either one, both values in the file are ignored.
+fn choose_pair<'a>(arguments: [&'a Option<String>; 2], file: [&'a Option<String>; 2]) -> [Option<&'a String>; 2] {
+    let has_argument = arguments.iter().any(|text| text.is_some());
+    if has_argument { arguments } else { file }.map(Option::as_ref)
 }
 
-/// What to give of a resource: as said, else what was found less what the host keeps.
-fn given((what, read, found): (&str, Read, u64), [said, kept]: [Option<&String>; 2]) -> Result<u64, Failure> {
+/// Computes how much of a resource to offer: the configured amount, else the detected amount minus the reserve.
+fn offered_amount(
+    (what, read, found): (&str, ParseAmount, u64),
+    [configured, reserved]: [Option<&String>; 2],
+) -> Result<u64, Failure> {
     let amount = |option: &str, text: &String| {
         let example = if what == "cpus" { "1.5" } else { "2G" };
         let wrong = || Failure::usage(format!("{option} {text}: expected an amount"), format!("--{option} {example}"));
         read(text, Dialect::Dunlin).ok_or_else(wrong)
     };
     let option = format!("reserve-{what}");
-    match (said, kept) {
-        (Some(_), Some(_)) => Err(Failure::usage(
-            format!("{what} and {option}: the first says what to give already"),
-            "keep one of the two",
-        )),
+    match (configured, reserved) {
+        (Some(_), Some(_)) => {
+            Err(Failure::usage(format!("{what} and {option} cannot be used together"), "set only one of them"))
+        }
         (Some(text), None) => amount(what, text),
         (None, Some(text)) => found.checked_sub(amount(&option, text)?).filter(|left| *left > 0).ok_or_else(|| {
-            Failure::usage(
-                format!("{option} {text}: this agent may use no more than that itself"),
-                "keep less for the host",
-            )
+            Failure::usage(format!("{option} {text}: this leaves nothing for workloads"), "reserve less for the host")
         }),
         (None, None) => Ok(found),
     }
 }
 
-/// `90d`, `12h`, `30m`, `20s`.
+/// Parses a certificate lifetime such as `90d`, `12h`, `30m` or `20s`.
 fn lifetime(text: Option<&str>) -> Result<Duration, Failure> {
     let Some(text) = text else { return Ok(dunlin_net::CERTIFICATE_LIFETIME) };
     match parse_duration(text, Dialect::Dunlin).map(|lifetime| lifetime.as_secs()) {
         Some(seconds) if LIFETIMES.contains(&seconds) => Ok(Duration::from_secs(seconds)),
-        Some(_) => {
-            Err(Failure::usage(format!("certificate lifetime {text}: from 10s to 3650d"), "--certificate-lifetime 90d"))
-        }
+        Some(_) => Err(Failure::usage(
+            format!("certificate lifetime {text}: expected 10s to 3650d"),
+            "--certificate-lifetime 90d",
+        )),
         None => Err(Failure::usage(
             format!("certificate lifetime {text}: expected a number and s, m, h or d"),
             "--certificate-lifetime 90d",
@@ -330,13 +334,13 @@ fn lifetime(text: Option<&str>) -> Result<Duration, Failure> {
     }
 }
 
-fn rebalance(said: Option<u32>) -> Result<u32, Failure> {
-    let a_minute = said.unwrap_or(REBALANCE);
-    if a_minute > MOST_REBALANCE {
-        let wrong = format!("rebalance {a_minute}: at most {MOST_REBALANCE} replicas a minute");
+fn rebalance(configured: Option<u32>) -> Result<u32, Failure> {
+    let per_minute = configured.unwrap_or(REBALANCE);
+    if per_minute > MAX_REBALANCE {
+        let wrong = format!("rebalance {per_minute}: at most {MAX_REBALANCE} replicas per minute");
         return Err(Failure::usage(wrong, format!("--rebalance {REBALANCE}")));
     }
-    Ok(a_minute)
+    Ok(per_minute)
 }
 
 fn ports(text: Option<&str>) -> Result<RangeInclusive<u16>, Failure> {
@@ -353,7 +357,7 @@ mod tests {
     use clap::Parser as _;
 
     use super::*;
-    use crate::args::{Command, Typed};
+    use crate::args::{Cli, Command};
 
     #[test]
     fn port_range_that_runs_backwards_is_refused() {
@@ -367,41 +371,41 @@ mod tests {
     }
 
     #[test]
-    fn gpus_are_gpus_however_they_are_written() {
+    fn gpu_device_kind_is_case_insensitive() {
         let groups = devices(&["GPU=4:T4", "FPGA=1"].map(str::to_owned)).expect("they can be read");
         assert!(groups.iter().map(|group| group.kind.as_str()).eq(["gpu", "FPGA"]), "{groups:?}");
     }
 
     #[test]
-    fn the_host_keeps_what_it_is_told_to() {
-        let cpus = ("cpus", parse_cpus as Read, 4_000);
-        let given = |typed: [&str; 2], file: [&str; 2]| {
-            let [typed, file] =
-                [typed, file].map(|pair| pair.map(|text| Some(text.to_owned()).filter(|t| !t.is_empty())));
-            given(cpus, pair(typed.each_ref(), file.each_ref())).ok()
+    fn reserve_is_subtracted_and_command_line_overrides_file() {
+        let cpus = ("cpus", parse_cpus as ParseAmount, 4_000);
+        let offered = |arguments: [&str; 2], file: [&str; 2]| {
+            let [arguments, file] =
+                [arguments, file].map(|pair| pair.map(|text| Some(text.to_owned()).filter(|t| !t.is_empty())));
+            offered_amount(cpus, choose_pair(arguments.each_ref(), file.each_ref())).ok()
         };
-        assert_eq!(given(["", ""], ["", ""]), Some(4_000));
-        assert_eq!(given(["8", ""], ["", ""]), Some(8_000));
-        assert_eq!(given(["", "0.5"], ["", ""]), Some(3_500));
-        assert_eq!(given(["", "4"], ["", ""]), None);
-        assert_eq!(given(["", ""], ["1", "1"]), None, "one of the two");
-        assert_eq!(given(["2", ""], ["", "0.5"]), Some(2_000), "what is typed wins");
-        assert_eq!(given(["", "0.5"], ["1", ""]), Some(3_500));
+        assert_eq!(offered(["", ""], ["", ""]), Some(4_000));
+        assert_eq!(offered(["8", ""], ["", ""]), Some(8_000));
+        assert_eq!(offered(["", "0.5"], ["", ""]), Some(3_500));
+        assert_eq!(offered(["", "4"], ["", ""]), None);
+        assert_eq!(offered(["", ""], ["1", "1"]), None, "one of the two");
+        assert_eq!(offered(["2", ""], ["", "0.5"]), Some(2_000), "the command line wins");
+        assert_eq!(offered(["", "0.5"], ["1", ""]), Some(3_500));
     }
 
     #[test]
-    fn a_typed_token_wins_over_the_variable() {
+    fn token_option_overrides_variable() {
         let token = |words: &[&str], variable: Option<&str>| {
-            let typed = Typed::try_parse_from(["dunlin", "agent"].iter().chain(words)).ok()?;
-            let Command::Agent(args) = typed.command else { panic!("not agent") };
+            let cli = Cli::try_parse_from(["dunlin", "agent"].iter().chain(words)).ok()?;
+            let Command::Agent(args) = cli.command else { panic!("not agent") };
             token(&args, variable.map(str::to_owned), None).expect("it can be read")
         };
-        // Any file will do.
+        // Any readable file can stand in for a token file.
         let file = concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml");
         assert!(token(&["--token-file", file], Some("v")).expect("the file's").starts_with("[package]"));
         assert_eq!(token(&["--token", "t"], Some("v")).as_deref(), Some("t"));
         assert_eq!(token(&[], Some("v")).as_deref(), Some("v"));
-        assert_eq!(token(&[], Some(" ")), None, "a variable that is set to nothing is none");
+        assert_eq!(token(&[], Some(" ")), None, "a blank variable is ignored");
         assert_eq!(token(&["--token", "t", "--token-file", file], None), None, "one of the two");
     }
 
@@ -415,55 +419,55 @@ mod tests {
     }
 
     #[test]
-    fn the_token_file_of_the_configuration_may_be_gone() {
+    fn missing_token_file_is_ignored_only_if_named_in_config_file() {
         let gone = Path::new("/none/dunlin.token");
         let token = |words: &[&str]| {
-            let typed = Typed::try_parse_from(["dunlin", "agent"].iter().chain(words)).expect("it parses");
-            let Command::Agent(args) = typed.command else { panic!("not agent") };
+            let cli = Cli::try_parse_from(["dunlin", "agent"].iter().chain(words)).expect("it parses");
+            let Command::Agent(args) = cli.command else { panic!("not agent") };
             token(&args, None, Some(gone))
         };
         assert_eq!(token(&[]).expect("no token is needed after the join"), None);
         assert!(token(&["--token-file", "/none/typed"]).is_err());
     }
 
-    /// What is made of these words.
-    fn meant(words: &[&str]) -> Result<Settings, Failure> {
-        let typed = Typed::try_parse_from(["dunlin", "agent"].iter().chain(words)).expect("it parses");
-        let Command::Agent(args) = typed.command else { panic!("not agent") };
+    /// Parses these arguments into settings.
+    fn parse_settings(words: &[&str]) -> Result<Settings, Failure> {
+        let cli = Cli::try_parse_from(["dunlin", "agent"].iter().chain(words)).expect("it parses");
+        let Command::Agent(args) = cli.command else { panic!("not agent") };
         settings(&args, Path::new("none"))
     }
 
     #[test]
-    fn too_hasty_a_rebalance_is_refused_typed_or_in_the_file() {
+    fn rebalance_rate_above_maximum_is_rejected_from_any_source() {
         let path = std::env::temp_dir().join(format!("dunlin-rebalance-{}.toml", std::process::id()));
         std::fs::write(&path, "rebalance = 6001").expect("a file");
         let file = path.to_str().expect("a readable path");
-        let rebalance = |words: &[&str]| meant(words).map(|settings| settings.rebalance);
+        let rebalance = |words: &[&str]| parse_settings(words).map(|settings| settings.rebalance);
         for words in [["--rebalance", "6001"], ["--config", file]] {
             let refused = rebalance(&words).expect_err("it is too much");
-            assert!(refused.kind == Kind::Usage && refused.what().starts_with("rebalance 6001"), "{refused:?}");
+            assert!(refused.kind == Kind::Usage && refused.message().starts_with("rebalance 6001"), "{refused:?}");
         }
-        assert_eq!(rebalance(&["--config", file, "--rebalance", "6000"]).ok(), Some(6_000), "what is typed wins");
-        std::fs::remove_file(&path).expect("it was made");
+        assert_eq!(rebalance(&["--config", file, "--rebalance", "6000"]).ok(), Some(6_000), "the command line wins");
+        std::fs::remove_file(&path).expect("cleanup");
     }
 
     #[test]
-    fn containers_are_sent_nowhere_for_names_where_they_do_not_reach_their_host() {
+    fn workload_dns_rejects_addresses_that_containers_cannot_reach() {
         let given = |text: &str| workload_dns(Some(&text.to_owned()));
         for wrong in ["127.0.0.1", "127.41.0.2", "::1", "0.0.0.0", "::", "here"] {
             let refused = given(wrong).expect_err(wrong);
-            assert!(refused.kind == Kind::Usage && refused.what().starts_with("workload-dns "), "{refused:?}");
+            assert!(refused.kind == Kind::Usage && refused.message().starts_with("workload-dns "), "{refused:?}");
         }
         assert_eq!(given("172.17.0.1").ok(), Some(WorkloadDns::At(IpAddr::from([172, 17, 0, 1]))));
         assert_eq!(given("off").ok(), Some(WorkloadDns::Off));
     }
 
     #[test]
-    fn labels_that_names_could_not_read_are_refused() {
+    fn invalid_dns_labels_are_rejected() {
         let labels = |pair: &str| labels(&[pair.to_owned()], None);
         for wrong in ["dns-weight=lots", "dns-weight=70000", "DNS-Priority=", "dns-alpn=h2,,h3"] {
             let refused = labels(wrong).expect_err(wrong);
-            assert!(refused.kind == Kind::Usage && refused.what().starts_with("label "), "{refused:?}");
+            assert!(refused.kind == Kind::Usage && refused.message().starts_with("label "), "{refused:?}");
         }
         for fine in ["dns-weight=65535", "dns-alpn=h2, h3", "disk="] {
             assert!(labels(fine).is_ok(), "{fine}");
@@ -471,18 +475,18 @@ mod tests {
     }
 
     #[test]
-    fn a_zone_of_all_names_there_are_is_refused() {
-        let settings = |words: &[&str]| meant(words).map(|settings| settings.domain);
+    fn empty_or_overlong_domain_is_rejected() {
+        let settings = |words: &[&str]| parse_settings(words).map(|settings| settings.domain);
         for wrong in ["", ".", &*"x".repeat(64), &*"x.".repeat(128)] {
             let refused = settings(&["--domain", wrong]).expect_err(wrong);
-            assert!(refused.kind == Kind::Usage && refused.what().starts_with("domain"), "{refused:?}");
+            assert!(refused.kind == Kind::Usage && refused.message().starts_with("domain"), "{refused:?}");
         }
-        assert_eq!(settings(&["--domain", "Flock.example."]).ok().as_deref(), Some("Flock.example."));
+        assert_eq!(settings(&["--domain", "Cluster.example."]).ok().as_deref(), Some("Cluster.example."));
         assert_eq!(settings(&[]).ok().as_deref(), Some("dunlin.internal"));
     }
 
     #[test]
-    fn a_configuration_file_with_an_unknown_key_is_refused() {
+    fn unknown_key_in_config_file_is_rejected() {
         assert!(toml::from_str::<ConfigFile>("zone = \"a\"\nlabel = [\"k=v\"]").is_ok());
         assert!(toml::from_str::<ConfigFile>("zonne = \"a\"").is_err());
     }

@@ -13,7 +13,7 @@ use dunlin_gossip::model::{Image, ServiceName, Workload};
 use self::docker::{Builder, LocalImage};
 use super::image;
 use crate::args::BuildFlags;
-use crate::client::{Client, percent};
+use crate::client::{Client, percent_encode};
 use crate::failure::{Failure, Kind};
 use crate::rows::ImageRow;
 
@@ -41,21 +41,21 @@ struct Facts<'a> {
 }
 
 impl Facts<'_> {
-    /// Decides as `docker compose up` does. The registry is asked only if its answer matters.
+    /// Decides as `docker compose up` does. The registry is queried only if its answer matters.
     fn source(&self, is_in_registry: impl FnOnce() -> bool) -> Source {
         let Self { build, flags, policy, may_pull, local, is_stored } = *self;
         if flags.build || (build.is_always_built && !flags.no_build) {
             return Source::NewBuild;
         }
         let prefers_registry = matches!(policy, Some(PullPolicy::Always | PullPolicy::EverySeconds(_)));
-        let asks = match local {
+        let checks_registry = match local {
             None => true,
             Some(LocalImage::BuiltByDeploy) => prefers_registry,
             Some(LocalImage::BuiltByHand) => prefers_registry || Reference::parse(&build.image).names_registry(),
             Some(LocalImage::FromRegistry) => false,
         };
         match local {
-            _ if asks && build.has_image_key && may_pull && is_in_registry() => Source::Elsewhere,
+            _ if checks_registry && build.has_image_key && may_pull && is_in_registry() => Source::Elsewhere,
             Some(LocalImage::FromRegistry) if build.has_image_key => Source::Elsewhere,
             Some(LocalImage::BuiltByDeploy) if is_stored => Source::Store,
             Some(_) => Source::LocalImage,
@@ -75,7 +75,7 @@ pub(super) fn build_images(client: &Client, project: &mut Project, flags: BuildF
         Ok(stored) => stored,
         // An agent of the first version has no store.
         Err(failure) if !flags.build && project.builds.values().all(|build| build.has_image_key) => {
-            eprintln!("warning: nothing is built, and nodes use each service's 'image': {}", failure.what());
+            eprintln!("warning: nothing is built, and nodes use each service's 'image': {}", failure.message());
             return Ok(());
         }
         Err(failure) => return Err(failure),
@@ -124,7 +124,7 @@ fn containers_of<'a>(project: &'a mut Project, image: &'a str) -> impl Iterator<
     })
 }
 
-/// Without a builder a deploy goes on if the nodes can get every image elsewhere.
+/// Without a builder, a deploy continues only if the nodes can get every image elsewhere.
 fn check_without_builder(project: &Project, flags: BuildFlags, why: &str) -> Result<(), Failure> {
     if flags.no_build {
         return Ok(());
@@ -138,9 +138,10 @@ fn check_without_builder(project: &Project, flags: BuildFlags, why: &str) -> Res
     Ok(())
 }
 
-/// False also if the registry does not answer. The agent asks, since it has the cluster's logins.
+/// True if a registry has the image; false if none answers. The agent sends the query, since it has the cluster's
+/// logins.
 fn is_in_registry(client: &Client, image: &str) -> bool {
-    let path = format!("registries/digest?image={}", percent(image));
+    let path = format!("registries/digest?image={}", percent_encode(image));
     let is_there = client.get(&path).is_ok_and(|found: RegistryDigest| found.digest.is_some());
     if !is_there {
         eprintln!("no registry offers {image}");
@@ -148,7 +149,7 @@ fn is_in_registry(client: &Client, image: &str) -> bool {
     is_there
 }
 
-/// The services, each after those that it depends on: its Dockerfile may begin with their image.
+/// Sorts the services so that dependencies come first, because a Dockerfile may start from a dependency's image.
 fn start_order(project: &Project) -> Vec<&ServiceName> {
     let (mut order, mut left): (Vec<&ServiceName>, Vec<_>) = (Vec::new(), project.services.iter().collect());
     while !left.is_empty() {
@@ -168,7 +169,7 @@ struct Run<'a> {
 }
 
 impl<'a> Run<'a> {
-    /// Decides the source of each service's image, and builds those that are due.
+    /// Decides the source of each service's image, and builds those that need it.
     fn build_all(mut self, client: &Client, stored: &[ImageRow]) -> Result<Vec<(ServiceName, Source)>, Failure> {
         let (project, flags, mut sources) = (self.project, self.flags, Vec::new());
         for name in start_order(project) {
@@ -237,7 +238,7 @@ mod tests {
             ("image", Some(BuiltByHand), Source::LocalImage),
             ("image", Some(FromRegistry), Source::Elsewhere),
         ] {
-            let has = |word: &str| words.split(' ').any(|said| said == word);
+            let has = |word: &str| words.split(' ').any(|other| other == word);
             let (image, has_image_key, is_always_built) = ("example.com/web".to_owned(), has("image"), has("build"));
             let facts = Facts {
                 build: &Build { image, has_image_key, is_always_built, ..Build::default() },

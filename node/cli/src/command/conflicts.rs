@@ -1,9 +1,9 @@
-//! `dunlin conflicts`: concurrent writes side by side, and which of them stays.
+//! `dunlin conflicts`: lists concurrent writes and resolves them.
 
 use dunlin_agent::api::types::{ResolveBody, WrittenBody};
 
 use super::listing::{self, fetch};
-use super::{Done, write};
+use super::{CommandResult, write};
 use crate::args::{ConflictCommand, Conflicts, Resolve};
 use crate::client::Client;
 use crate::failure::Failure;
@@ -11,17 +11,17 @@ use crate::render;
 use crate::render::table::{cell, short_id};
 use crate::rows::{ConflictRow, VersionRow};
 
-/// Of a conflict in which no version alone is in force.
-const MERGED: &str = "in force is what they order together; whatever is ordered about it next settles it";
+/// The hint for a conflict whose versions are merged, so that no single one is in force.
+const MERGED: &str = "these versions are merged; the next change to this item resolves the conflict";
 
-pub(super) fn run(client: &Client, args: &Conflicts) -> Done {
+pub(super) fn run(client: &Client, args: &Conflicts) -> CommandResult {
     match &args.command {
-        Some(ConflictCommand::Resolve(resolve)) => settle(client, resolve),
+        Some(ConflictCommand::Resolve(resolve)) => resolve_conflict(client, resolve),
         None => show(client, args),
     }
 }
 
-fn show(client: &Client, args: &Conflicts) -> Done {
+fn show(client: &Client, args: &Conflicts) -> CommandResult {
     listing::show(&fetch(client, "conflicts", &args.listing)?, &args.listing, |conflicts: Vec<ConflictRow>| {
         if conflicts.is_empty() {
             eprintln!("no conflicts");
@@ -30,11 +30,11 @@ fn show(client: &Client, args: &Conflicts) -> Done {
     })
 }
 
-/// A conflict for people: its versions, what differs, and the command that settles it.
+/// Formats a conflict: its versions, their differences, and the command that resolves it.
 fn lines(conflict: &ConflictRow) -> Vec<String> {
     let what = &conflict.what;
     let mut lines = vec![what.clone()];
-    // What two sides ordered of a node, or said of a rollout, is in force together, though nobody has said all of it.
+    // Concurrent changes to a node or a rollout are merged, so the state in force matches no single version.
     let is_merged = !conflict.versions.iter().any(|version| version.in_force);
     for (n, version) in conflict.versions.iter().enumerate() {
         let mark = match (version.in_force, is_merged && !version.removed) {
@@ -48,7 +48,7 @@ fn lines(conflict: &ConflictRow) -> Vec<String> {
         };
         let (at, node) = (render::clock(version.at_ms), cell(&version.node));
         let removed = if version.removed { ", a removal" } else { "" };
-        // As much of its name as of a revision's, by which it can be chosen.
+        // Shorten the id like a revision's. `--keep` accepts this prefix.
         let name = short_id(&version.version);
         lines.push(format!("  {}  {mark:<8}  {at}  {by}on {node}{removed}  [{name}]", n + 1));
         for field in &version.difference {
@@ -59,18 +59,19 @@ fn lines(conflict: &ConflictRow) -> Vec<String> {
     lines.push(if is_merged {
         format!("  {MERGED}")
     } else {
-        format!("  settle it with: dunlin conflicts resolve {what} --keep 1")
+        format!("  resolve it with: dunlin conflicts resolve {what} --keep 1")
     });
     lines
 }
 
-fn settle(client: &Client, args: &Resolve) -> Done {
+fn resolve_conflict(client: &Client, args: &Resolve) -> CommandResult {
     let listed: Vec<ConflictRow> = client.get("conflicts")?;
     let named = |row: &&ConflictRow| row.what == args.what;
     let of_service = |row: &&ConflictRow| row.what.split_once('/').is_some_and(|(_, name)| name == args.what);
     let found = listed.iter().find(named).or_else(|| listed.iter().find(of_service));
-    let conflict = found
-        .ok_or_else(|| Failure::usage(format!("{} is in no conflict", args.what), "dunlin conflicts lists what is"))?;
+    let conflict = found.ok_or_else(|| {
+        Failure::usage(format!("{} has no conflict", args.what), "dunlin conflicts lists all conflicts")
+    })?;
     let body = ResolveBody {
         what: args.what.clone(),
         keep: choose(&conflict.versions, &args.keep)?,
@@ -78,10 +79,10 @@ fn settle(client: &Client, args: &Resolve) -> Done {
         timeout_ms: write::timeout_ms(&args.durability),
     };
     let written: WrittenBody = client.post("conflicts", &body, write::timeout(&args.durability))?;
-    write::report(&written, &format!("{} settled", conflict.what), args.json)
+    write::report(&written, &format!("conflict of {} resolved", conflict.what), args.json)
 }
 
-/// The version that is meant: by its place in the list, by the beginning of its name, or the one in force.
+/// Finds the version that `--keep` selects: by its number in the list, by a prefix of its id, or `in-force`.
 fn choose(versions: &[VersionRow], keep: &str) -> Result<String, Failure> {
     let place = keep.parse::<usize>().ok().filter(|_| keep.len() <= 2);
     let chosen = match (keep, place) {
@@ -114,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_conflict_is_shown_with_what_settles_it() {
+    fn conflict_is_shown_with_resolve_command() {
         assert_eq!(
             lines(&conflict()),
             [
@@ -122,13 +123,13 @@ mod tests {
                 "  1  in force  1970-01-01T00:00:00.000Z  by ann on n1  [00aa11bb]",
                 "  2            1970-01-01T00:00:00.001Z  on n2  [12aa11bb]",
                 "       mode: Replicated 2 -> (none)",
-                "  settle it with: dunlin conflicts resolve shop/web --keep 1",
+                "  resolve it with: dunlin conflicts resolve shop/web --keep 1",
             ]
         );
     }
 
     #[test]
-    fn what_is_ordered_of_a_node_on_two_sides_is_shown_as_merged() {
+    fn concurrent_node_changes_are_shown_as_merged() {
         let version = |version: &str, field: &str| {
             json!({"version": version, "in_force": false, "removed": false, "author": "ann", "node": "n1", "at_ms": 0,
                    "difference": [{"field": field, "in_force": "7", "here": null}]})
@@ -146,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn a_version_is_meant_by_place_name_or_force() {
+    fn version_is_selected_by_number_id_prefix_or_in_force() {
         let conflict = conflict();
         let chosen = |keep| choose(&conflict.versions, keep).ok();
         let [first, second] = ["00aa11bb22cc33dd", "12aa11bb22cc33dd"].map(|name| Some(name.to_owned()));

@@ -1,4 +1,4 @@
-//! `dunlin deploy`: a Compose file to a stack, and with `--wait` until every replica is ready and every job complete.
+//! `dunlin deploy`: reads a Compose project, builds and pushes its images, and sends it to the agent.
 
 use std::path::Path;
 use std::time::Instant;
@@ -7,20 +7,20 @@ use dunlin_agent::api::types::{DeployBody, WrittenBody, default_timeout_ms};
 use dunlin_compose::Project;
 use dunlin_core::contract::{Ack, DeployOptions};
 
-use super::awaited::Awaited;
-use super::{Done, build, image, local_paths, project, secret, write};
+use super::wait::StackWait;
+use super::{CommandResult, build, image, local_paths, project, secret, write};
 use crate::args::{Deploy, StackSource};
 use crate::client::Client;
 use crate::failure::Failure;
 
-pub(super) fn run(client: &Client, args: &Deploy) -> Done {
+pub(super) fn run(client: &Client, args: &Deploy) -> CommandResult {
     let (stack, mut project) = read_project(&args.source)?;
     secret::require_values(&project)?;
     print_warnings(&mut project);
     build::build_images(client, &mut project, args.builds)?;
     image::push_local_images(client, &mut project)?;
     let started = Instant::now();
-    let awaited = args.wait.then(|| Awaited::new(&stack, &project));
+    let stack_wait = args.wait.then(|| StackWait::new(&stack, &project));
     let mut body = build_body(stack.clone(), project, &args.source, Some(client))?;
     body.waves = body.waves.filter(|_| !args.activate);
     body.ack = write::ack(&args.durability)?;
@@ -28,8 +28,8 @@ pub(super) fn run(client: &Client, args: &Deploy) -> Done {
     let within = write::timeout(&args.durability);
     let written: WrittenBody = client.post("deploy", &body, within)?;
     let code = write::report(&written, &format!("stack {stack} accepted"), args.json)?;
-    if let Some(awaited) = awaited {
-        awaited.wait(client, &written, started, within)?;
+    if let Some(stack_wait) = stack_wait {
+        stack_wait.wait(client, &written, started, within)?;
     } else if !args.json {
         eprintln!("watch it with: dunlin ps {stack}");
     }
@@ -60,7 +60,7 @@ pub(super) fn build_body(
     Ok(DeployBody {
         stack,
         paths: local_paths::read(&project, push_to)?,
-        options: DeployOptions { folder, replace: source.replace, keep_replicas: project.uncounted },
+        options: DeployOptions { folder, replace: source.replace, keep_replicas: project.without_count },
         services: project.services,
         waves: project.waves,
         policies: project.policies,
@@ -81,22 +81,22 @@ mod tests {
     use crate::command::tests::agent;
 
     #[test]
-    fn the_same_deploy_again_waits_for_what_may_still_fail() {
+    fn unchanged_deploy_waits_for_monitor_period() {
         let dir = std::env::temp_dir().join(format!("dunlin-again-{}", std::process::id()));
-        let (mut looks, mut heard) = (0, BTreeSet::new());
-        let _asked = agent(&dir, move |asked| {
-            // The agent is started anew meanwhile: whatever is read, once nobody answers.
-            if asked.starts_with("GET") && heard.insert(asked.to_owned()) {
+        let (mut polls, mut seen) = (0, BTreeSet::new());
+        let _requests = agent(&dir, move |request| {
+            // Simulate agent restarts: each distinct GET fails once.
+            if request.starts_with("GET") && seen.insert(request.to_owned()) {
                 return None;
             }
-            let document = if asked.starts_with("POST") {
+            let document = if request.starts_with("POST") {
                 json!({"hlc": 7, "durable_on": ["n1"], "wanted": 1, "warnings": []})
-            } else if asked.contains("services") {
+            } else if request.contains("services") {
                 json!([{"service": "s/web", "kind": "service"}])
-            } else if asked.contains("rollouts") {
-                looks += 1;
+            } else if request.contains("rollouts") {
+                polls += 1;
                 // All replicas are ready, until one crashes.
-                let state = if looks < 3 { "done" } else { "rolled-back" };
+                let state = if polls < 3 { "done" } else { "rolled-back" };
                 json!([{"service": "s/web", "state": state, "asked": "2", "from": "1", "updated": 1, "replicas": 1}])
             } else {
                 json!([])
@@ -116,7 +116,7 @@ mod tests {
             json: false,
         };
         let failure = run(&Client::new(&dir), &args).expect_err("it went back");
-        assert!(failure.what().starts_with("s/web rolled-back"), "{}", failure.what());
-        std::fs::remove_dir_all(&dir).expect("it was made");
+        assert!(failure.message().starts_with("s/web rolled-back"), "{}", failure.message());
+        std::fs::remove_dir_all(&dir).expect("cleanup");
     }
 }

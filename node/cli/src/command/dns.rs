@@ -1,4 +1,4 @@
-//! `dunlin dns`: what names answer and why, all of them as a zone file, and a server of made-up names to measure.
+//! `dunlin dns`: explains a name's answer, exports the zone, and runs a benchmark server.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader};
@@ -12,20 +12,20 @@ use dunlin_gossip::model::{
     NodeName, Protocol, PublishedPort, Reach, RevisionId, ServiceKey, ServiceName, Slot, StackName,
 };
 use dunlin_gossip::rng::Seed;
-use dunlin_names::{About, Instance, NameChange};
+use dunlin_names::{Instance, NameChange, ServiceInfo};
 use serde_json::json;
 use tokio::time::MissedTickBehavior;
 
-use super::Done;
-use super::listing::{after, fetch, show};
+use super::CommandResult;
+use super::listing::{fetch, show, with_at_least};
 use crate::args::{BenchServer, Dns, DnsQuery, Listing};
-use crate::client::{Client, percent};
+use crate::client::{Client, percent_encode};
 use crate::failure::Failure;
 use crate::render;
 use crate::render::table::{Table, cell, yes_no};
 use crate::rows::ResolvedName;
 
-pub(super) fn run(client: &Client, args: &Dns) -> Done {
+pub(super) fn run(client: &Client, args: &Dns) -> CommandResult {
     match args {
         Dns::Query(args) => query(client, args),
         Dns::Export(listing) => export(client, listing),
@@ -33,8 +33,8 @@ pub(super) fn run(client: &Client, args: &Dns) -> Done {
     }
 }
 
-fn query(client: &Client, args: &DnsQuery) -> Done {
-    let answer = fetch(client, &format!("dns?name={}", percent(&args.name)), &args.listing)?;
+fn query(client: &Client, args: &DnsQuery) -> CommandResult {
+    let answer = fetch(client, &format!("dns?name={}", percent_encode(&args.name)), &args.listing)?;
     show(&answer, &args.listing, print_resolved)
 }
 
@@ -43,8 +43,8 @@ fn print_resolved(answer: ResolvedName) -> Result<(), Failure> {
         ("exists", true) => "exists, without records (NODATA)",
         ("exists", false) => "exists",
         ("nothing", _) => "does not exist (NXDOMAIN)",
-        ("forwarded", _) => "lies outside the zone: asked of those of --dns-forward, else of this host's own resolvers",
-        _ => "lies outside the zone: REFUSED; `dunlin agent --dns-forward ADDR` would forward it",
+        ("forwarded", _) => "is outside the zone: forwarded to --dns-forward, or else to this host's resolvers",
+        _ => "is outside the zone: REFUSED; `dunlin agent --dns-forward ADDR` would forward it",
     };
     render::print_line(&format!("{} {standing}", answer.name))?;
     answer.records.iter().try_for_each(|record| render::print_line(record))?;
@@ -61,14 +61,14 @@ fn print_resolved(answer: ResolvedName) -> Result<(), Failure> {
             cell(&row.why_not),
         ]);
     }
-    table.print("there are none: `dunlin ps` tells what waits, and why")
+    table.print("none; `dunlin ps` shows which replicas are waiting and why")
 }
 
-fn export(client: &Client, listing: &Listing) -> Done {
-    let lines = BufReader::new(client.stream(&after("dns/zone", listing.at_least))?).lines();
+fn export(client: &Client, listing: &Listing) -> CommandResult {
+    let lines = BufReader::new(client.stream(&with_at_least("dns/zone", listing.at_least))?).lines();
     let mut records = Vec::new();
     for line in lines {
-        let line = line.map_err(|error| Failure::failed(format!("the zone was cut off: {error}; try again")))?;
+        let line = line.map_err(|error| Failure::failed(format!("the export was interrupted: {error}; try again")))?;
         match listing.json {
             true => records.push(line),
             false => render::print_line(&line)?,
@@ -80,25 +80,25 @@ fn export(client: &Client, listing: &Listing) -> Done {
     Ok(ExitCode::SUCCESS)
 }
 
-fn bench(args: &BenchServer) -> Done {
+fn bench(args: &BenchServer) -> CommandResult {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
     let runtime = runtime.map_err(|error| Failure::failed(format!("cannot start: {error}")))?;
     runtime.block_on(serve(args))
 }
 
-/// The way of every change is an agent's: a statement of the core, then a snapshot.
-async fn serve(args: &BenchServer) -> Done {
+/// Runs the benchmark server. Each change takes the same path as in an agent: a `NameChange`, then a new snapshot.
+async fn serve(args: &BenchServer) -> CommandResult {
     let config = DnsConfig::new(vec![args.listen], "dunlin.internal", "bench", Seed(1));
     let server = DnsServer::start(config).map_err(|error| Failure::failed(error.to_string()))?;
     let node = NodeName::new("bench").map_err(|error| Failure::failed(error.to_string()))?;
     let address = Some(IpAddr::V4(Ipv4Addr::LOCALHOST));
-    let mut words =
+    let mut changes =
         vec![NameChange::Node { node: NodeId([1; 16]), name: node, address, second: None, labels: BTreeMap::new() }];
     for number in 0..args.names {
-        words.push(service(number, 0)?);
+        changes.push(service(number, 0)?);
     }
-    server.apply(&words);
-    drop(words);
+    server.apply(&changes);
+    drop(changes);
     for at in server.addresses() {
         render::print_line(&format!("{} names at {at}", args.names))?;
     }
@@ -117,7 +117,7 @@ async fn serve(args: &BenchServer) -> Done {
     }
 }
 
-/// The service of a number, with one address, another in each round.
+/// Builds the service `s{number}` with one address, which changes in each round.
 fn service(number: u32, round: u32) -> Result<NameChange, Failure> {
     let failed = |error: dunlin_gossip::model::NameError| Failure::failed(error.to_string());
     let stack = StackName::new("default").map_err(failed)?;
@@ -134,14 +134,14 @@ fn service(number: u32, round: u32) -> Result<NameChange, Failure> {
     let instance = Instance {
         slot: Slot::Number(1),
         node: NodeId([1; 16]),
-        doubtful: false,
+        is_suspect: false,
         revision: RevisionId(1),
         address: address.into(),
         second: None,
         ports: vec![port],
     };
     Ok(NameChange::Service {
-        about: About::default(),
+        about: ServiceInfo::default(),
         service: ServiceKey { stack, service },
         instances: vec![instance],
     })

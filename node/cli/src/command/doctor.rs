@@ -1,15 +1,15 @@
-//! `dunlin doctor`: what goes wrong on this node, and what to do about it.
+//! `dunlin doctor`: prints the agent's checks of this node, with suggested fixes.
 
 use std::process::ExitCode;
 
-use super::Done;
+use super::CommandResult;
 use super::listing::fetch;
 use crate::args::Listing;
 use crate::client::Client;
 use crate::render;
 use crate::rows::{CheckRow, FromJson as _};
 
-pub(super) fn run(client: &Client, args: &Listing) -> Done {
+pub(super) fn run(client: &Client, args: &Listing) -> CommandResult {
     let document = fetch(client, "doctor", args)?;
     let checks = Vec::<CheckRow>::from_json(&document);
     if args.json {
@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_remedy_stands_below_what_was_seen() {
+    fn remedy_is_printed_below_its_check() {
         let check = |verdict: &str, remedy: &str| {
             lines(&CheckRow {
                 check: "disk".into(),

@@ -1,23 +1,23 @@
-//! `dunlin events`: what happened, as this node saw it.
+//! `dunlin events`: prints the events that this node has seen.
 
 use std::io::{BufRead as _, BufReader};
 use std::process::ExitCode;
 
 use serde_json::Value;
 
-use super::Done;
-use super::listing::after;
+use super::CommandResult;
+use super::listing::with_at_least;
 use crate::args::Events;
 use crate::client::Client;
 use crate::failure::Failure;
 use crate::render;
 use crate::rows::{EventRow, FromJson as _};
 
-pub(super) fn run(client: &Client, args: &Events) -> Done {
+pub(super) fn run(client: &Client, args: &Events) -> CommandResult {
     if args.follow {
         return follow(client, args);
     }
-    let value: Value = client.get(&after("events", args.at_least))?;
+    let value: Value = client.get(&with_at_least("events", args.at_least))?;
     if args.json {
         render::json(&value)?;
     } else {
@@ -28,11 +28,11 @@ pub(super) fn run(client: &Client, args: &Events) -> Done {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Server-sent events (WHATWG HTML section 9.2): only `data:` lines matter here.
-fn follow(client: &Client, args: &Events) -> Done {
-    let stream = BufReader::new(client.stream(&after("events?follow=true", args.at_least))?);
+/// Prints a stream of server-sent events (WHATWG HTML section 9.2). Only the `data:` lines are used.
+fn follow(client: &Client, args: &Events) -> CommandResult {
+    let stream = BufReader::new(client.stream(&with_at_least("events?follow=true", args.at_least))?);
     for read in stream.lines() {
-        let read = read.map_err(|e| Failure::failed(format!("the agent went away: {e}")))?;
+        let read = read.map_err(|e| Failure::failed(format!("lost the connection to the agent: {e}")))?;
         let Some(data) = read.strip_prefix("data:") else { continue };
         let event: Value = serde_json::from_str(data.trim()).map_err(|e| Failure::failed(e.to_string()))?;
         render::print_line(&if args.json { event.to_string() } else { line(&EventRow::from_json(&event)) })?;
@@ -44,7 +44,7 @@ fn line(event: &EventRow) -> String {
     format!("{}  {:<5} {:<10} {}{}", render::clock(event.at), event.level, event.kind, subject(event), event.text)
 }
 
-/// What the event is about: `shop/web.2 on n3: `, `n3: `, or nothing where the text says it all.
+/// The prefix that names an event's subject: `shop/web.2 on n3: `, `n3: `, or nothing if it has no subject.
 fn subject(event: &EventRow) -> String {
     let what = if event.replica.is_empty() { &event.service } else { &event.replica };
     match (what.as_str(), event.node.as_str()) {
@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_says_what_it_is_about() {
+    fn event_line_names_replica_and_node() {
         let event = serde_json::json!({"at": 0, "level": "info", "kind": "allocation", "replica": "shop/web.2",
             "service": "shop/web", "node": "n3", "text": "healthy"});
         assert_eq!(

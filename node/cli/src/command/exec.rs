@@ -1,4 +1,4 @@
-//! `dunlin exec`: a command inside a running replica, wherever that is. What it says here, its exit code as one's own.
+//! `dunlin exec`: runs a command in a replica on any node, relays its input and output, and returns its exit code.
 
 use std::collections::BTreeSet;
 use std::io::{ErrorKind, IsTerminal as _, Read, Write as _, stdin, stdout};
@@ -8,53 +8,53 @@ use std::thread;
 
 use dunlin_agent::api::session::{ExecBody, Frame};
 
-use super::Done;
+use super::CommandResult;
 use super::listing::matches;
-use super::logs::{note, without_replicas};
-use super::run::typed_variable;
+use super::logs::{no_replicas_failure, note};
+use super::run::parse_env_option;
 use crate::args::Exec;
-use crate::client::{Client, Speaking};
+use crate::client::{Client, RequestBody};
 use crate::failure::{Failure, Kind};
 use crate::render;
-use crate::render::terminal::{self, Raw};
+use crate::render::terminal::{self, RawMode};
 use crate::rows::AllocationRow;
 
-/// Read of standard input at a time.
-const PIECE: usize = 16 * 1024;
+/// The number of bytes per read from standard input.
+const CHUNK_SIZE: usize = 16 * 1024;
 
-pub(super) fn run(client: &Client, args: &Exec) -> Done {
+pub(super) fn run(client: &Client, args: &Exec) -> CommandResult {
     let is_terminal = stdin().is_terminal() && stdout().is_terminal();
     if args.tty && !is_terminal {
-        let remedy = "leave out --tty; --interactive alone passes on standard input";
-        return Err(Failure::usage("there is no terminal here that the command could have", remedy));
+        let remedy = "omit --tty; --interactive is enough to pass standard input";
+        return Err(Failure::usage("--tty needs a terminal on standard input and output", remedy));
     }
-    let environment = args.env.iter().map(|pair| typed_variable(pair, &|key| std::env::var(key).ok()));
+    let environment = args.env.iter().map(|pair| parse_env_option(pair, &|key| std::env::var(key).ok()));
     let body = ExecBody {
-        allocation: chosen(client, &args.what)?,
+        allocation: choose_allocation(client, &args.what)?,
         command: args.command.clone(),
         environment: environment.collect::<Result<_, _>>()?,
         user: args.user.clone(),
         working_dir: args.workdir.clone(),
         terminal: (is_terminal && !args.no_tty).then(|| terminal::size().unwrap_or_default()),
     };
-    let (mut answer, speaking) = client.converse("exec", &body)?;
-    let speaking = Arc::new(Mutex::new(speaking));
+    let (mut answer, writer) = client.open_session("exec", &body)?;
+    let writer = Arc::new(Mutex::new(writer));
     let raw = match body.terminal {
         Some(_) => {
-            let speaking = Arc::clone(&speaking);
-            let raw = Raw::begin(move |size| say(&speaking, Frame::Size(size)).unwrap_or_default());
-            Some(raw.map_err(|error| Failure::failed(format!("the terminal cannot be used: {error}")))?)
+            let writer = Arc::clone(&writer);
+            let raw = RawMode::enter(move |size| send_frame(&writer, Frame::Size(size)).unwrap_or_default());
+            Some(raw.map_err(|error| Failure::failed(format!("cannot switch the terminal to raw mode: {error}")))?)
         }
         None => None,
     };
-    // `docker compose exec -T` passes it on, and restores of databases are typed so.
+    // `docker compose exec -T` passes on piped input, and database restores rely on that.
     if args.interactive || is_terminal || (args.no_tty && !stdin().is_terminal()) {
-        thread::spawn(move || pass_on(&speaking));
+        thread::spawn(move || forward_input(&writer));
     } else {
-        // It may end before it has heard that there is nothing to read.
-        let _over = say(&speaking, Frame::Input(Vec::new()));
+        // Signal the end of input. The send fails if the command has already exited.
+        let _ignored = send_frame(&writer, Frame::Input(Vec::new()));
     }
-    let ended = listen(&mut answer);
+    let ended = relay_output(&mut answer);
     drop(raw);
     let (code, why) = ended?;
     if !why.is_empty() {
@@ -63,67 +63,67 @@ pub(super) fn run(client: &Client, args: &Exec) -> Done {
     Ok(ExitCode::from(code))
 }
 
-/// The id of the allocation that is meant. Of a service with several replicas one is taken, and it is said which.
-fn chosen(client: &Client, what: &str) -> Result<String, Failure> {
+/// Finds the id of the allocation to run in. If the service has several replicas, picks one and prints its name.
+fn choose_allocation(client: &Client, what: &str) -> Result<String, Failure> {
     let rows: Vec<AllocationRow> = client.get("allocations")?;
-    let meant: Vec<&AllocationRow> = rows.iter().filter(|row| matches(&row.replica, what)).collect();
-    let services: BTreeSet<&str> = meant.iter().map(|row| row.service.as_str()).collect();
-    let replicas: BTreeSet<&str> = meant.iter().map(|row| row.replica.as_str()).collect();
+    let matching: Vec<&AllocationRow> = rows.iter().filter(|row| matches(&row.replica, what)).collect();
+    let services: BTreeSet<&str> = matching.iter().map(|row| row.service.as_str()).collect();
+    let replicas: BTreeSet<&str> = matching.iter().map(|row| row.replica.as_str()).collect();
     if services.len() > 1 {
         let names = Vec::from_iter(services).join(" or ");
-        return Err(Failure::usage(format!("{what} could be {names}"), "write the service with its stack"));
+        return Err(Failure::usage(format!("{what} is ambiguous: {names}"), "name it as STACK/SERVICE"));
     }
     let runs = |row: &&&AllocationRow| matches!(row.phase.as_str(), "running" | "healthy" | "unhealthy");
-    // The first that is ready, else the first.
-    match meant.iter().filter(runs).min_by_key(|row| !row.ready) {
+    // Prefer the first ready replica, else the first running one.
+    match matching.iter().filter(runs).min_by_key(|row| !row.ready) {
         Some(row) => {
             if replicas.len() > 1 {
-                note(&format!("{what} has {} replicas; this is {}", replicas.len(), row.replica));
+                note(&format!("{what} has {} replicas; using {}", replicas.len(), row.replica));
             }
             Ok(row.id.clone())
         }
-        None if meant.is_empty() => Err(without_replicas(client, what, None)?),
+        None if matching.is_empty() => Err(no_replicas_failure(client, what, None)?),
         None => {
-            let why = format!("dunlin ps {what} says why");
-            Err(Failure::new(Kind::Failed, format!("{what} does not run now"), why))
+            let why = format!("dunlin ps {what} shows why");
+            Err(Failure::new(Kind::Failed, format!("{what} is not running"), why))
         }
     }
 }
 
-fn say(speaking: &Mutex<Speaking>, frame: Frame) -> std::io::Result<()> {
-    speaking.lock().unwrap_or_else(PoisonError::into_inner).say(&frame.into_bytes())
+fn send_frame(writer: &Mutex<RequestBody>, frame: Frame) -> std::io::Result<()> {
+    writer.lock().unwrap_or_else(PoisonError::into_inner).send_chunk(&frame.into_bytes())
 }
 
-/// Passes on standard input, up to its end. On a thread that ends with the process.
-fn pass_on(speaking: &Mutex<Speaking>) {
-    let mut piece = vec![0; PIECE];
+/// Forwards standard input until it ends. It runs on a detached thread.
+fn forward_input(writer: &Mutex<RequestBody>) {
+    let mut piece = vec![0; CHUNK_SIZE];
     loop {
         let count = match stdin().read(&mut piece) {
             Ok(count) => count,
             Err(error) if error.kind() == ErrorKind::Interrupted => continue,
-            // One that cannot be read has ended.
+            // Treat a read error as the end of input.
             Err(_) => 0,
         };
         let read = piece.get(..count).unwrap_or_default().to_vec();
-        if say(speaking, Frame::Input(read)).is_err() || count == 0 {
+        if send_frame(writer, Frame::Input(read)).is_err() || count == 0 {
             return;
         }
     }
 }
 
-/// Prints what a command says up to its end: its exit code, and what that does not say.
-fn listen(answer: &mut impl Read) -> Result<(u8, String), Failure> {
+/// Prints the command's output until it exits. Returns its exit code and the agent's error message, if any.
+fn relay_output(answer: &mut impl Read) -> Result<(u8, String), Failure> {
     loop {
         match Frame::read(answer) {
             Ok(Frame::Output(bytes)) => render::print(&bytes)?,
             Ok(Frame::Errors(bytes)) => {
-                let _unheard = std::io::stderr().write_all(&bytes);
+                let _ignored = std::io::stderr().write_all(&bytes);
             }
             Ok(Frame::Ended { code, why }) => return Ok((code, why)),
             Ok(Frame::Alive | Frame::Input(_) | Frame::Size(_)) => {}
             Err(error) => {
-                let what = format!("the way to the command broke off, and it ends with that: {error}");
-                return Err(Failure::new(Kind::Failed, what, "dunlin events says what happened to agents and nodes"));
+                let what = format!("lost the connection to the command, which stops it: {error}");
+                return Err(Failure::new(Kind::Failed, what, "dunlin events shows what happened to agents and nodes"));
             }
         }
     }
@@ -136,47 +136,47 @@ mod tests {
     use clap::Parser as _;
 
     use super::*;
-    use crate::args::{Command, Typed};
+    use crate::args::{Cli, Command};
     use crate::command::tests::agent;
 
-    /// An agent that has these allocations, and runs a command in each that says and ends so.
-    fn flock(name: &str, rows: &'static str, said: Vec<Frame>) -> (PathBuf, Client) {
+    /// Starts a mock agent that lists `rows` as its allocations and replies to `exec` with `frames`.
+    fn mock_client(name: &str, rows: &'static str, frames: Vec<Frame>) -> (PathBuf, Client) {
         let dir = std::env::temp_dir().join(format!("dunlin-exec-{name}-{}", std::process::id()));
-        let said = said.into_iter().flat_map(Frame::into_bytes).collect();
-        let said = String::from_utf8(said).expect("a text");
-        let answer = move |asked: &str| if asked.contains("exec") { said.clone() } else { rows.to_owned() };
-        let _asked = agent(&dir, move |asked| Some(answer(asked)));
+        let frames = frames.into_iter().flat_map(Frame::into_bytes).collect();
+        let frames = String::from_utf8(frames).expect("a text");
+        let answer = move |request: &str| if request.contains("exec") { frames.clone() } else { rows.to_owned() };
+        let _requests = agent(&dir, move |request| Some(answer(request)));
         let client = Client::new(&dir);
         (dir, client)
     }
 
-    fn typed(words: &str) -> Exec {
-        let typed = Typed::try_parse_from(["dunlin", "exec", "-T"].into_iter().chain(words.split(' '))).expect(words);
-        match typed.command {
+    fn parse_args(words: &str) -> Exec {
+        let cli = Cli::try_parse_from(["dunlin", "exec", "-T"].into_iter().chain(words.split(' '))).expect(words);
+        match cli.command {
             Command::Exec(args) => args,
             other => panic!("{other:?}"),
         }
     }
 
     #[test]
-    fn its_exit_code_is_the_command_s() {
+    fn exit_code_of_command_is_passed_through() {
         let rows = r#"[{"id": "1", "replica": "s/a.1", "service": "s/a", "phase": "running", "ready": true}]"#;
         let ended = Frame::Ended { code: 3, why: String::new() };
-        let (dir, client) = flock("code", rows, vec![Frame::Output(b"out\n".to_vec()), Frame::Alive, ended]);
-        let code = run(&client, &typed("a -- ls -l")).expect("it is run");
+        let (dir, client) = mock_client("code", rows, vec![Frame::Output(b"out\n".to_vec()), Frame::Alive, ended]);
+        let code = run(&client, &parse_args("a -- ls -l")).expect("it is run");
         assert_eq!(format!("{code:?}"), format!("{:?}", ExitCode::from(3)));
-        std::fs::remove_dir_all(&dir).expect("it was made");
+        std::fs::remove_dir_all(&dir).expect("cleanup");
     }
 
     #[test]
-    fn an_answer_without_an_end_is_a_failure() {
-        let said = Frame::Output(b"half".to_vec()).into_bytes();
-        let failure = listen(&mut &*said).expect_err("it broke off");
-        assert!(failure.what().contains("broke off"), "{}", failure.what());
+    fn stream_without_exit_frame_is_a_failure() {
+        let output = Frame::Output(b"half".to_vec()).into_bytes();
+        let failure = relay_output(&mut &*output).expect_err("it broke off");
+        assert!(failure.message().contains("lost the connection"), "{}", failure.message());
     }
 
     #[test]
-    fn of_a_service_the_first_that_is_ready_is_meant() {
+    fn service_name_selects_first_ready_replica() {
         let rows = r#"[
             {"id": "1", "replica": "s/a.1", "service": "s/a", "phase": "running", "ready": false},
             {"id": "2", "replica": "s/a.2", "service": "s/a", "phase": "healthy", "ready": true},
@@ -185,19 +185,19 @@ mod tests {
             {"id": "5", "replica": "t/b.1", "service": "t/b", "phase": "exited", "ready": false},
             {"service": "t/none"}
         ]"#;
-        let (dir, client) = flock("chosen", rows, Vec::new());
-        assert_eq!(chosen(&client, "s/a").expect("one"), "2");
-        assert_eq!(chosen(&client, "s/a.1").expect("one"), "1", "ready or not");
-        for (what, said, kind) in [
+        let (dir, client) = mock_client("chosen", rows, Vec::new());
+        assert_eq!(choose_allocation(&client, "s/a").expect("one"), "2");
+        assert_eq!(choose_allocation(&client, "s/a.1").expect("one"), "1", "ready or not");
+        for (what, expected, kind) in [
             ("a", "s/a or t/a", Kind::Usage),
             ("t", "t/a or t/b", Kind::Usage),
-            ("c", "nothing runs", Kind::Usage),
-            ("b", "does not run now", Kind::Failed),
-            ("none", "has no replicas now", Kind::Failed),
+            ("c", "no stack, service or replica", Kind::Usage),
+            ("b", "is not running", Kind::Failed),
+            ("none", "has no replicas", Kind::Failed),
         ] {
-            let failure = chosen(&client, what).expect_err(what);
-            assert!(failure.what().contains(said) && failure.kind == kind, "{what}: {}", failure.what());
+            let failure = choose_allocation(&client, what).expect_err(what);
+            assert!(failure.message().contains(expected) && failure.kind == kind, "{what}: {}", failure.message());
         }
-        std::fs::remove_dir_all(&dir).expect("it was made");
+        std::fs::remove_dir_all(&dir).expect("cleanup");
     }
 }

@@ -1,4 +1,4 @@
-//! `dunlin hello`: a small HTTP server to try things with. Blocking, a thread a connection, no dependency.
+//! `dunlin hello`: a small HTTP server for trying out dunlin. It uses blocking I/O and one thread per connection.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream};
@@ -7,27 +7,29 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use super::Done;
+use super::CommandResult;
 use crate::failure::Failure;
 
-/// Longest wait for a request's head.
-const PATIENCE: Duration = Duration::from_secs(5);
-/// Longest request head.
+/// The timeout for each read and write.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// The maximum size of a request head.
 const MAX_HEAD: u64 = 8 * 1024;
-/// Connections at a time; more are closed at once.
+/// The maximum number of open connections. Further ones are closed immediately.
 const MAX_CLIENTS: usize = 256;
 
-pub(super) fn run() -> Done {
+pub(super) fn run() -> CommandResult {
     let address = std::env::var("DUNLIN_ADDRESS").ok().and_then(|a| a.parse::<IpAddr>().ok());
     let address = address.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
     let port = match std::env::var("PORT") {
-        Ok(text) => text.parse::<u16>().map_err(|_| Failure::usage(format!("PORT={text} is no port"), "PORT=8080"))?,
+        Ok(text) => {
+            text.parse::<u16>().map_err(|_| Failure::usage(format!("PORT={text} is not a port number"), "PORT=8080"))?
+        }
         Err(_) => 8080,
     };
     let at = SocketAddr::new(address, port);
     let listener = TcpListener::bind(at).map_err(|e| Failure::failed(format!("cannot listen on {at}: {e}")))?;
     println!("listening on http://{at}");
-    let body: Arc<str> = Arc::from(who_am_i());
+    let body: Arc<str> = Arc::from(describe_replica());
     let clients = Arc::new(AtomicUsize::new(0));
     for stream in listener.incoming() {
         let Ok(stream) = stream else { continue };
@@ -46,7 +48,7 @@ pub(super) fn run() -> Done {
     Ok(ExitCode::SUCCESS)
 }
 
-fn who_am_i() -> String {
+fn describe_replica() -> String {
     let var = |name: &str| std::env::var(name).unwrap_or_else(|_| "-".to_owned());
     let greeting = std::env::var("GREETING").unwrap_or_else(|_| "hello".to_owned());
     format!(
@@ -61,8 +63,8 @@ fn who_am_i() -> String {
 }
 
 fn answer(stream: TcpStream, body: &str) -> std::io::Result<()> {
-    stream.set_read_timeout(Some(PATIENCE))?;
-    stream.set_write_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
+    stream.set_write_timeout(Some(TIMEOUT))?;
     let mut reader = BufReader::new(stream.try_clone()?).take(MAX_HEAD);
     let mut request = String::new();
     reader.read_line(&mut request)?;
@@ -89,7 +91,7 @@ fn respond<'a>(request: &str, body: &'a str) -> (&'static str, &'a str) {
     match (method, path.split('?').next().unwrap_or_default()) {
         ("GET" | "HEAD", "/health") => ("200 OK", "ok\n"),
         ("GET" | "HEAD", "/") => ("200 OK", body),
-        ("GET" | "HEAD", _) => ("404 Not Found", "there is / and /health\n"),
+        ("GET" | "HEAD", _) => ("404 Not Found", "not found; try / or /health\n"),
         ("", _) => ("400 Bad Request", "no request\n"),
         _ => ("405 Method Not Allowed", "only GET and HEAD\n"),
     }
@@ -100,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_answers_like_a_server() {
+    fn status_code_depends_on_method_and_path() {
         assert_eq!(respond("GET /health HTTP/1.1\r\n", "b").0, "200 OK");
         assert_eq!(respond("GET /?x=1 HTTP/1.1\r\n", "b"), ("200 OK", "b"));
         assert_eq!(respond("GET /none HTTP/1.1\r\n", "b").0, "404 Not Found");

@@ -20,28 +20,32 @@ use dunlin_store::{Digest, StoreError, archive};
 
 pub(super) use files::store_path;
 
-use super::Done;
+use super::CommandResult;
 use super::listing::{fetch, show};
 use crate::args::Image;
 use crate::client::Client;
 use crate::failure::{Failure, Kind};
+use crate::render::progress::with_progress;
 use crate::render::table::{Table, cell};
-use crate::render::waiting::while_told;
 use crate::render::{self, age, bytes};
 use crate::rows::{ImageRow, TransferRow};
 
-/// For a question to all nodes, or a removal on them.
-const ASK: Duration = Duration::from_secs(40);
-/// For a second node to fetch an image.
-const COPY: Duration = Duration::from_secs(3_600);
+/// The timeout for a query or a removal that involves all nodes.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(40);
+/// The timeout for a second node to copy an image.
+const COPY_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 impl From<StoreError> for Failure {
     fn from(error: StoreError) -> Self {
-        Self::new(Kind::Failed, format!("cannot read the image: {error}"), "check the room in $TMPDIR or /var/tmp")
+        Self::new(
+            Kind::Failed,
+            format!("cannot read the image: {error}"),
+            "check the free space in $TMPDIR or /var/tmp",
+        )
     }
 }
 
-pub(super) fn run(client: &Client, args: &Image) -> Done {
+pub(super) fn run(client: &Client, args: &Image) -> CommandResult {
     match args {
         Image::Ls(listing) => return show(&fetch(client, "images", listing)?, listing, print_images),
         Image::Push { name, json } => {
@@ -59,7 +63,7 @@ pub(super) fn run(client: &Client, args: &Image) -> Done {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Where a layer lies while it is compressed. `/tmp` is often in memory.
+/// The directory for layers while they are compressed. The default is not `/tmp`, which is often in memory.
 fn scratch_folder() -> PathBuf {
     std::env::var_os("TMPDIR").map_or_else(|| PathBuf::from("/var/tmp"), PathBuf::from)
 }
@@ -86,7 +90,8 @@ fn print_images(rows: Vec<ImageRow>) -> Result<(), Failure> {
 }
 
 fn remove(client: &Client, name: &str, json: bool) -> Result<(), Failure> {
-    let done: RemovedImages = client.post("images/remove", &RemoveImageBody { name: name.to_owned() }, ASK)?;
+    let done: RemovedImages =
+        client.post("images/remove", &RemoveImageBody { name: name.to_owned() }, QUERY_TIMEOUT)?;
     if json {
         render::json(&done)?;
     } else {
@@ -100,7 +105,11 @@ fn remove(client: &Client, name: &str, json: bool) -> Result<(), Failure> {
     if done.failed_on.is_empty() {
         return Ok(());
     }
-    Err(Failure::new(Kind::Failed, format!("{name} stays on {}", done.failed_on.join(", ")), "the same command again"))
+    Err(Failure::new(
+        Kind::Failed,
+        format!("could not remove {name} from {}", done.failed_on.join(", ")),
+        "run the command again",
+    ))
 }
 
 fn inspect(name: &str) -> Result<LocalImageBody, Failure> {
@@ -116,17 +125,18 @@ pub(super) fn push(client: &Client, local_name: &str) -> Result<String, Failure>
 
 /// Uploads the layers that the agent's store lacks, and waits until a second node has the image.
 fn upload(client: &Client, image: LocalImageBody) -> Result<PushedImage, Failure> {
-    let missing: MissingParts = client.post("images/prepare", &image, ASK)?;
+    let missing: MissingParts = client.post("images/prepare", &image, QUERY_TIMEOUT)?;
     let (name, layers, mut sent) = (image.name.clone(), image.diff_ids.len(), Vec::new());
     let mut config = None;
     if missing.config {
         let wanted = missing.layers.iter().filter_map(|id| Digest::parse(id)).collect();
-        let saved = while_told(|| format!("{name}: the engine writes it out"), || engine::save(&image.id));
-        let saved = saved.map_err(|error| Failure::failed(format!("the engine does not save {name}: {error}")))?;
+        let saved = with_progress(|| format!("{name}: exporting from the engine"), || engine::save(&image.id));
+        let saved = saved.map_err(|error| Failure::failed(format!("cannot export {name} from the engine: {error}")))?;
         let read = archive::read(saved, wanted, &scratch_folder(), |layer| {
             let text = format!("{name}: layer {} of {}, {}", sent.len() + 1, missing.layers.len(), bytes(layer.size));
             let path = format!("images/layers/{}", layer.diff_id);
-            let stored: StoredLayer = while_told(|| text.clone(), || client.put(&path, layer.compress(), ASK))?;
+            let stored: StoredLayer =
+                with_progress(|| text.clone(), || client.put(&path, layer.compress(), QUERY_TIMEOUT))?;
             sent.push(stored.bytes);
             Ok::<(), Failure>(())
         });
@@ -135,7 +145,7 @@ fn upload(client: &Client, image: LocalImageBody) -> Result<PushedImage, Failure
     }
     let body = PushBody { image, config };
     let pushed: PushedImage =
-        while_told(|| format!("{name}: a second node copies it"), || client.post("images", &body, COPY))?;
+        with_progress(|| format!("{name}: copying to a second node"), || client.post("images", &body, COPY_TIMEOUT))?;
     let copy = pushed.copy_on.as_ref().map(|node| format!("; {node} keeps a copy")).unwrap_or_default();
     eprintln!("pushed {name}: {} of {layers} layers were new, {}{copy}", sent.len(), bytes(sent.iter().sum()));
     if let Some(why) = &pushed.warning {
@@ -151,7 +161,7 @@ pub(super) fn push_local_images(client: &Client, project: &mut Project) -> Resul
         let policy = project.pulls.get(key);
         let may_be_stored = name_to_look_up(service, policy).is_some();
         let Workload::Docker(container) = &mut service.spec.workload else { continue };
-        // A name with a registry's host means that registry's image, unless the file prefers a local one.
+        // A name with a registry host means that registry's image, unless the file prefers a local one.
         if !may_be_stored
             || (Reference::parse(&container.image).names_registry() && policy != Some(&PullPolicy::Missing))
         {
@@ -169,23 +179,23 @@ pub(super) fn push_local_images(client: &Client, project: &mut Project) -> Resul
     Ok(())
 }
 
-/// False also without a local engine, and with an agent that has no store.
+/// True if the image was built locally and the cluster needs it. False without a local engine or an image store.
 fn is_push_needed(client: &Client, name: &str) -> bool {
-    let advice = |body| client.post::<_, PushAdvice>("images/check", &body, ASK);
+    let advice = |body| client.post::<_, PushAdvice>("images/check", &body, QUERY_TIMEOUT);
     engine::inspect(name).is_ok_and(|image| image.is_built && advice(image.body).is_ok_and(|advice| advice.push))
 }
 
-/// The replicas that wait for a stored image. None if the agent does not say, as one of an older version.
+/// Fetches the replicas that wait for a stored image. Empty if the request fails, as it does with an older agent.
 pub(super) fn fetch_transfers(client: &Client) -> Vec<TransferRow> {
     client.get("images/transfers").unwrap_or_default()
 }
 
-/// Says how far an image has come.
+/// Describes the progress of an image transfer.
 pub(super) fn describe(transfer: &TransferRow) -> String {
     let TransferRow { node, image, done_bytes, total_bytes, .. } = transfer;
     cell(&match (transfer.unpacking, *total_bytes) {
-        (true, _) => format!("{node} unpacks image {image}"),
-        (false, 0) => format!("{node} looks for image {image}"),
+        (true, _) => format!("{node} is unpacking image {image}"),
+        (false, 0) => format!("{node} is looking for image {image}"),
         (false, total) => format!("{node} has {} of {} of image {image}", bytes(*done_bytes), bytes(total)),
     })
 }

@@ -1,4 +1,4 @@
-//! `dunlin init`: a new cluster, and the words that bring the next node in.
+//! `dunlin init`: creates a cluster and prints the join command.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -9,13 +9,13 @@ use dunlin_agent::identity::setup;
 use dunlin_agent::{host, network, settings};
 use serde::{Deserialize, Serialize};
 
-use super::Done;
-use super::agent::refused;
+use super::CommandResult;
+use super::agent::setup_failure;
 use crate::args::Init;
 use crate::failure::Failure;
 use crate::render;
 
-/// The document of `--json`. Its token is a secret; it is shown this once because the operator asked for it.
+/// The `--json` output. It contains the secret join token, which is shown only this once.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct InitDocument {
     cluster: String,
@@ -24,11 +24,10 @@ pub(crate) struct InitDocument {
     join: String,
 }
 
-pub(super) fn run(args: &Init, data_dir: &Path) -> Done {
+pub(super) fn run(args: &Init, data_dir: &Path) -> CommandResult {
     let name = match &args.name {
-        Some(text) => {
-            host::named(text).map_err(|e| Failure::usage(format!("--name {text}: {e}"), "dunlin init --name oslo"))?
-        }
+        Some(text) => host::parse_name(text)
+            .map_err(|e| Failure::usage(format!("--name {text}: {e}"), "dunlin init --name oslo"))?,
         None => host::name(),
     };
     let pool = args.network_pool.as_deref().map(|text| {
@@ -38,7 +37,7 @@ pub(super) fn run(args: &Init, data_dir: &Path) -> Done {
     });
     let pool = pool.transpose()?;
     let hours = Duration::from_secs(u64::from(args.token_hours) * 3_600);
-    let created = setup::create(data_dir, name, args.advertise, hours).map_err(|e| refused(&e))?;
+    let created = setup::create(data_dir, name, args.advertise, hours).map_err(|e| setup_failure(&e))?;
     if let Some(pool) = pool {
         network::save_pool(data_dir, pool).map_err(|e| Failure::failed(format!("cannot save --network-pool: {e}")))?;
     }
@@ -53,14 +52,14 @@ pub(super) fn run(args: &Init, data_dir: &Path) -> Done {
             join,
         })?;
     } else {
-        render::print_line(&format!("made cluster {}; this is its first node, {}", created.cluster, created.node))?;
+        render::print_line(&format!("created cluster {}; this is its first node, {}", created.cluster, created.node))?;
         render::print_line(&format!("start it:\n  {}", agent_command(data_dir)))?;
-        render::print_line(&format!("on each new host (good for {} h, keep it secret):\n  {join}", args.token_hours))?;
+        render::print_line(&format!("on each new host (valid for {} h, keep it secret):\n  {join}", args.token_hours))?;
     }
     Ok(ExitCode::SUCCESS)
 }
 
-/// How the node just made is started: with its directory if that is not where an agent looks anyway.
+/// The command that starts the new node. It includes `--data-dir` unless the directory is the default.
 fn agent_command(data_dir: &Path) -> String {
     if data_dir == super::default_data_dir() {
         return "dunlin agent".to_owned();

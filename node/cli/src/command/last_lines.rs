@@ -1,6 +1,6 @@
 //! Shows the last output of replicas that failed, below the tables of `ps`, `explain` and `rollout status`.
 //!
-//! The lines go to standard error and are best effort: they never fail a command, and delay it by [`PATIENCE`] at most.
+//! The lines go to standard error and are best effort: they never fail a command, and delay it by [`TIMEOUT`] at most.
 
 use std::collections::BTreeSet;
 use std::io::Read as _;
@@ -8,19 +8,19 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use super::logs::note;
-use crate::client::{Client, percent};
+use crate::client::{Client, percent_encode};
 use crate::rows::{AllocationRow, FailureRow, PastAllocationRow, RolloutRow};
 
-/// Lines that are shown of a replica.
+/// The number of lines shown per replica.
 const LINES: usize = 5;
-/// Services of which one replica each is shown.
+/// The maximum number of services shown, with one replica each.
 const SERVICES: usize = 3;
-/// Characters that are shown of a line.
+/// The maximum number of characters shown per line.
 const WIDTH: usize = 200;
-/// Bytes that are read of a replica.
+/// The maximum number of bytes read per replica.
 const MAX_BYTES: u64 = 64 * 1024;
-/// How long a command waits for all of them: the node or its engine may hang.
-const PATIENCE: Duration = Duration::from_secs(2);
+/// The total time to wait for the output, since a node or its engine may hang.
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// An allocation whose output is shown.
 struct Source {
@@ -30,11 +30,11 @@ struct Source {
 }
 
 impl Source {
-    fn of_current(row: &AllocationRow) -> Self {
+    fn from_current(row: &AllocationRow) -> Self {
         Self { id: row.id.clone(), replica: row.replica.clone(), node: row.node.clone() }
     }
 
-    fn of_past(row: &PastAllocationRow) -> Self {
+    fn from_past(row: &PastAllocationRow) -> Self {
         Self { id: row.id.clone(), replica: row.replica.clone(), node: row.node.clone() }
     }
 }
@@ -69,10 +69,10 @@ pub(super) fn show_rollouts(client: &Client, mut rollouts: Vec<RolloutRow>) {
             let wanted = (&failure.replica, &failure.revision, &failure.node);
             let running = current.iter().find(|row| (&row.replica, &row.revision, &row.node) == wanted);
             let ended = past.iter().find(|row| (&row.replica, &row.revision, &row.node) == wanted);
-            running.map(Source::of_current).or_else(|| ended.map(Source::of_past))
+            running.map(Source::from_current).or_else(|| ended.map(Source::from_past))
         };
         let failed = rollouts.iter().flat_map(|rollout| &rollout.failures).filter_map(find);
-        failed.chain(current.iter().filter(|row| is_failing(row)).map(Source::of_current)).collect()
+        failed.chain(current.iter().filter(|row| is_failing(row)).map(Source::from_current)).collect()
     });
 }
 
@@ -101,15 +101,15 @@ fn find_failed(client: &Client, rows: &[AllocationRow]) -> Vec<Source> {
     let past = if rows.iter().any(is_waiting) { fetch_past(client) } else { Vec::new() };
     let failed = |row: &AllocationRow| {
         if !is_waiting(row) {
-            return is_failing(row).then(|| Source::of_current(row));
+            return is_failing(row).then(|| Source::from_current(row));
         }
         let last = past.iter().find(|old| old.replica == row.replica && old.revision == row.revision)?;
-        (last.restarts > 0).then(|| Source::of_past(last))
+        (last.restarts > 0).then(|| Source::from_past(last))
     };
     rows.iter().filter_map(failed).collect()
 }
 
-/// Prints the last lines of the allocations that `find` returns. A thread does the asking, and ends with the process.
+/// Prints the last lines of the allocations that `find` returns. The requests run on a detached thread.
 fn show(client: &Client, find: impl FnOnce(&Client) -> Vec<Source> + Send + 'static) {
     let (client, (to, excerpts)) = (client.clone(), mpsc::channel());
     std::thread::spawn(move || {
@@ -118,20 +118,21 @@ fn show(client: &Client, find: impl FnOnce(&Client) -> Vec<Source> + Send + 'sta
         let rows = find(&client).into_iter().filter(is_first).take(SERVICES);
         rows.filter_map(|row| read_excerpt(&client, &row)).try_for_each(|excerpt| to.send(excerpt))
     });
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + TIMEOUT;
     while let Ok(excerpt) = excerpts.recv_timeout(until.saturating_duration_since(Instant::now())) {
         note(&excerpt);
     }
 }
 
 fn read_excerpt(client: &Client, Source { id, replica, node }: &Source) -> Option<String> {
-    let stream = client.stream(&format!("logs?replica={}&allocation={id}&tail={LINES}", percent(replica))).ok()?;
+    let stream =
+        client.stream(&format!("logs?replica={}&allocation={id}&tail={LINES}", percent_encode(replica))).ok()?;
     let mut output = Vec::new();
     stream.take(MAX_BYTES).read_to_end(&mut output).ok()?;
     (!output.is_empty()).then(|| format!("last output of {replica} on {node}:{}", indent(&output)))
 }
 
-/// Output as indented lines of bounded width, without the control characters that would steer a terminal.
+/// Formats output as indented lines of limited width, without control characters.
 fn indent(output: &[u8]) -> String {
     let line = |line: &str| {
         let shown = line.chars().map(|c| if c.is_control() { ' ' } else { c }).take(WIDTH);

@@ -1,4 +1,4 @@
-//! Listings: documents of the API as they are (`--json`), or as tables.
+//! `dunlin ps`, `nodes`, `services`, `stacks` and `status`, and helpers that all listings share.
 
 use std::collections::BTreeSet;
 use std::process::ExitCode;
@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use dunlin_core::text::cpus;
 use serde_json::Value;
 
-use super::Done;
+use super::CommandResult;
 use crate::args::{Listing, Ps};
 use crate::client::Client;
 use crate::failure::Failure;
@@ -14,9 +14,9 @@ use crate::render::table::{Table, cell, short_id, yes_no};
 use crate::render::{self, age, bytes};
 use crate::rows::{self, AllocationRow, FromJson, NodeRow, PeerRow, ServiceRow, StackRow};
 
-/// Fetches a document, once the agent holds the write that `--at-least` names.
+/// Fetches a JSON document, once the agent has the write that `--at-least` names.
 pub(super) fn fetch(client: &Client, path: &str, listing: &Listing) -> Result<Value, Failure> {
-    client.get(&after(path, listing.at_least))
+    client.get(&with_at_least(path, listing.at_least))
 }
 
 /// Prints a document as it is for `--json`. Otherwise reads its rows and passes them to `print`.
@@ -24,24 +24,24 @@ pub(super) fn show<T: FromJson>(
     document: &Value,
     listing: &Listing,
     print: impl FnOnce(T) -> Result<(), Failure>,
-) -> Done {
+) -> CommandResult {
     if listing.json { render::json(document) } else { print(T::from_json(document)) }?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// A path whose answer waits for the write that is named.
-pub(super) fn after(path: &str, at_least: Option<u64>) -> String {
+/// Adds the `at_least` parameter to a path, which makes the agent wait for that write.
+pub(super) fn with_at_least(path: &str, at_least: Option<u64>) -> String {
     let sign = if path.contains('?') { '&' } else { '?' };
     at_least.map_or_else(|| path.to_owned(), |hlc| format!("{path}{sign}at_least={hlc}"))
 }
 
-pub(super) fn nodes(client: &Client, args: &Listing) -> Done {
+pub(super) fn nodes(client: &Client, args: &Listing) -> CommandResult {
     show(&fetch(client, "nodes", args)?, args, print_nodes)
 }
 
 fn print_nodes(rows: Vec<NodeRow>) -> Result<(), Failure> {
     let head = ["NAME", "STATE", "ADDRESS", "ZONE", "CPU", "MEMORY", "ALLOCS", "ID"];
-    let mut table = Table::new(&head).spare(&["ZONE", "ALLOCS", "ADDRESS", "ID"]);
+    let mut table = Table::new(&head).optional_columns(&["ZONE", "ALLOCS", "ADDRESS", "ID"]);
     let tenths = |milli: u64| format!("{}.{}", milli / 1_000, milli % 1_000 / 100);
     for row in &rows {
         table.row(vec![
@@ -58,7 +58,7 @@ fn print_nodes(rows: Vec<NodeRow>) -> Result<(), Failure> {
     table.print("no nodes")
 }
 
-/// A node's state, and what is ordered of it.
+/// Formats a node's state with its flags, such as `alive,cordoned`.
 fn state(row: &NodeRow) -> String {
     let marks = [
         (row.drained, ",drained"),
@@ -69,13 +69,13 @@ fn state(row: &NodeRow) -> String {
     marks.into_iter().filter(|(is_set, _)| *is_set).fold(cell(&row.state), |text, (_, mark)| text + mark)
 }
 
-pub(super) fn services(client: &Client, args: &Listing) -> Done {
+pub(super) fn services(client: &Client, args: &Listing) -> CommandResult {
     show(&fetch(client, "services", args)?, args, print_services)
 }
 
 fn print_services(rows: Vec<ServiceRow>) -> Result<(), Failure> {
     let head = ["SERVICE", "KIND", "READY", "UPDATED", "REVISION", "PORTS", "RUNS", "DETAIL"];
-    let mut table = Table::new(&head).spare(&["PORTS", "RUNS", "UPDATED", "REVISION"]);
+    let mut table = Table::new(&head).optional_columns(&["PORTS", "RUNS", "UPDATED", "REVISION"]);
     for row in &rows {
         let (kind, done, updated) = match row.kind.as_str() {
             "cron" => (format!("cron, {}", row.state), row.ready, cell("")),
@@ -90,15 +90,15 @@ fn print_services(rows: Vec<ServiceRow>) -> Result<(), Failure> {
             short_id(&row.revision),
             cell(&row.ports.join(",")),
             cell(&row.workload),
-            explained(row),
+            service_detail(row),
         ]);
     }
     table.print("no services; deploy some with: dunlin deploy -f compose.yaml")
 }
 
-/// Why replicas of a service wait. Of a cron service also when the next run is due, and how the last ones ended, the
+/// Formats why a service's replicas wait. For a cron service, also the next run and the results of the last runs,
 /// newest first.
-fn explained(row: &ServiceRow) -> String {
+fn service_detail(row: &ServiceRow) -> String {
     let next = row.next_run_ms.map(|at| format!("next {}", render::clock(at)));
     let over: Vec<&str> = row.runs.iter().map(|run| run.state.as_str()).collect();
     let last = (!over.is_empty()).then(|| format!("last {}", over.join(" ")));
@@ -106,7 +106,7 @@ fn explained(row: &ServiceRow) -> String {
     cell(&all.join("; "))
 }
 
-pub(super) fn stacks(client: &Client, args: &Listing) -> Done {
+pub(super) fn stacks(client: &Client, args: &Listing) -> CommandResult {
     show(&fetch(client, "stacks", args)?, args, print_stacks)
 }
 
@@ -120,7 +120,7 @@ fn print_stacks(rows: Vec<StackRow>) -> Result<(), Failure> {
     rows.iter().filter_map(|row| row.wave.as_ref()).try_for_each(|wave| render::print_line(&wave.text))
 }
 
-pub(super) fn ps(client: &Client, args: &Ps) -> Done {
+pub(super) fn ps(client: &Client, args: &Ps) -> CommandResult {
     let mut document = fetch(client, "allocations", &args.listing)?;
     if !args.all {
         hide_replaced(&mut document);
@@ -148,7 +148,7 @@ fn with_transfers(client: &Client, mut rows: Vec<AllocationRow>) -> Vec<Allocati
 
 fn print_allocations(rows: &[AllocationRow], what: Option<&str>) -> Result<(), Failure> {
     let head = ["REPLICA", "NODE", "PHASE", "READY", "AGE", "RESTARTS", "RESERVES", "ENDPOINT", "DETAIL"];
-    let mut table = Table::new(&head).spare(&["RESTARTS", "RESERVES"]);
+    let mut table = Table::new(&head).optional_columns(&["RESTARTS", "RESERVES"]);
     for row in rows {
         table.row(vec![
             cell(&row.replica),
@@ -163,12 +163,12 @@ fn print_allocations(rows: &[AllocationRow], what: Option<&str>) -> Result<(), F
         ]);
     }
     table.print(&match what {
-        Some(what) => format!("nothing runs that is called {what}; dunlin ps lists what runs"),
-        None => "nothing runs; deploy something with: dunlin deploy -f compose.yaml".to_owned(),
+        Some(what) => format!("no replica matches {what}; dunlin ps lists all replicas"),
+        None => "no replicas; deploy some with: dunlin deploy -f compose.yaml".to_owned(),
     })
 }
 
-/// The detail of an allocation. Where it has none, the public addresses on which its ports stay closed.
+/// Formats an allocation's detail, or if it has none, a public address on which its ports are not published.
 fn detail(row: &AllocationRow) -> String {
     match row.closed_addresses.first() {
         Some(address) if row.detail.is_empty() => format!("closed on public address {address}"),
@@ -176,7 +176,7 @@ fn detail(row: &AllocationRow) -> String {
     }
 }
 
-/// What counts against the node; with a mark where it was learnt.
+/// Formats the CPU and memory reserved on the node, marked `learnt` if the amounts come from measured use.
 fn reserves(row: &AllocationRow) -> String {
     match (row.cpu_reserved_milli, row.memory_reserved_bytes) {
         // The allocation has ended.
@@ -185,7 +185,7 @@ fn reserves(row: &AllocationRow) -> String {
     }
 }
 
-/// Leaves out what was lost with its node once its replica runs elsewhere.
+/// Hides allocations that were lost with their node if the replica is ready or has finished elsewhere.
 fn hide_replaced(document: &mut Value) {
     let all = Vec::<AllocationRow>::from_json(document).into_iter();
     let replaced: BTreeSet<String> =
@@ -193,15 +193,15 @@ fn hide_replaced(document: &mut Value) {
     rows::retain(document, |row: &AllocationRow| row.phase != "lost" || !replaced.contains(&row.replica));
 }
 
-/// True if a replica (`shop/web.3`) is meant by a stack, a service with or without its stack, or a replica.
+/// True if `what` names this replica (`shop/web.3`), its service or its stack. The stack prefix is optional.
 pub(super) fn matches(replica: &str, what: &str) -> bool {
     let (stack, rest) = replica.split_once('/').unwrap_or(("", replica));
     let service = rest.rsplit_once('.').map_or(rest, |(service, _)| service);
     what == stack || what == service || what == rest || what == replica || what == format!("{stack}/{service}")
 }
 
-/// What counts or is compared by programs: only the document has it.
-const FIGURES: [&str; 16] = [
+/// The status fields that only `--json` prints: counters and values meant for programs.
+const JSON_ONLY_FIELDS: [&str; 16] = [
     "clock",
     "counts",
     "disk",
@@ -221,22 +221,22 @@ const FIGURES: [&str; 16] = [
 ];
 
 /// Prints every field that the agent sends, also one that this build does not know.
-pub(super) fn status(client: &Client, args: &Listing) -> Done {
+pub(super) fn status(client: &Client, args: &Listing) -> CommandResult {
     let value = fetch(client, "status", args)?;
     if args.json {
         render::json(&value)?;
         return Ok(ExitCode::SUCCESS);
     }
     let Value::Object(fields) = &value else { return render::json(&value).map(|()| ExitCode::SUCCESS) };
-    for (key, field) in fields.iter().filter(|(key, _)| *key != "peers" && !FIGURES.contains(&key.as_str())) {
+    for (key, field) in fields.iter().filter(|(key, _)| *key != "peers" && !JSON_ONLY_FIELDS.contains(&key.as_str())) {
         let shown = match key.as_str() {
             "service_network" => service_network(field),
-            _ if field.is_object() => parts(field),
+            _ if field.is_object() => format_object(field),
             _ => any_text(field),
         };
         render::print_line(&format!("{:<16} {shown}", key.replace('_', " ")))?;
     }
-    peers(&Vec::from_json(&value["peers"]))
+    print_peers(&Vec::from_json(&value["peers"]))
 }
 
 /// The kind of the node's tunnel and the reason for it, then those of its details that are set.
@@ -246,7 +246,7 @@ fn service_network(network: &Value) -> String {
     format!("{} ({}){details}", any_text(&network["kind"]), any_text(&network["reason"]))
 }
 
-/// A field of any type as text: `-` if it is null or empty.
+/// Formats any JSON value as text, with `-` for null or empty.
 fn any_text(value: &Value) -> String {
     match value {
         Value::String(text) => cell(text),
@@ -260,17 +260,17 @@ fn any_text(value: &Value) -> String {
     }
 }
 
-/// The fields of an object on one line.
-fn parts(object: &Value) -> String {
+/// Formats the fields of an object on one line.
+fn format_object(object: &Value) -> String {
     let part = |(key, value): (&String, &Value)| {
-        let shown = if value.is_object() { format!("({})", parts(value)) } else { any_text(value) };
+        let shown = if value.is_object() { format!("({})", format_object(value)) } else { any_text(value) };
         format!("{key} {shown}")
     };
     object.as_object().into_iter().flatten().map(part).collect::<Vec<_>>().join(", ")
 }
 
-/// How the node sees its peers.
-fn peers(rows: &[PeerRow]) -> Done {
+/// Prints the table of this node's peers.
+fn print_peers(rows: &[PeerRow]) -> CommandResult {
     if rows.is_empty() {
         return Ok(ExitCode::SUCCESS);
     }
@@ -300,7 +300,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn people_may_say_stack_service_or_replica() {
+    fn replica_matches_its_stack_service_and_own_name() {
         for what in ["shop", "web", "web.3", "shop/web", "shop/web.3"] {
             assert!(matches("shop/web.3", what), "{what}");
         }
@@ -310,16 +310,16 @@ mod tests {
     }
 
     #[test]
-    fn a_service_is_explained_by_its_schedule_and_by_why_it_waits() {
+    fn service_detail_shows_schedule_and_wait_reason() {
         let runs = json!([{"state": "succeeded"}, {"state": "failed"}]);
         let row = json!({"next_run_ms": 0, "runs": runs, "waiting": ["2 nodes: no container engine"]});
         let all = "next 1970-01-01T00:00:00.000Z; last succeeded failed; 2 nodes: no container engine";
-        assert_eq!(explained(&ServiceRow::from_json(&row)), all);
-        assert_eq!(explained(&ServiceRow::default()), "-");
+        assert_eq!(service_detail(&ServiceRow::from_json(&row)), all);
+        assert_eq!(service_detail(&ServiceRow::default()), "-");
     }
 
     #[test]
-    fn what_was_lost_is_shown_until_it_is_replaced() {
+    fn lost_allocation_is_shown_until_replaced() {
         let row = |replica: &str, phase: &str, ready: bool| json!({"replica": replica, "phase": phase, "ready": ready});
         let mut rows = vec![row("shop/web.1", "lost", false), row("shop/web.2", "lost", false)];
         rows.extend([row("shop/web.1", "healthy", true), row("shop/web.2", "starting", false)]);

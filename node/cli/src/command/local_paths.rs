@@ -1,4 +1,4 @@
-//! What this host has at the paths that a Compose file mounts. It goes to the agent with a deploy or a plan.
+//! Inspects the local paths that a Compose file mounts. The result goes to the agent with a deploy or a plan.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -14,16 +14,16 @@ use super::image;
 use crate::client::Client;
 use crate::failure::Failure;
 
-/// Bytes of content in one deploy. In hexadecimal they take half of the 8 MiB that an agent reads of a request.
+/// The limit of inline content per deploy. Hex-encoded, it takes half of the 8 MiB that an agent accepts in a request.
 const MAX_CONTENT: usize = 2 << 20;
-/// Larger read-only content travels through the image store, and leaves the specification room for the rest.
+/// Larger read-only content goes through the image store, which leaves room in the specification for the rest.
 const MAX_INLINE: usize = MAX_SPEC / 2;
 
-/// Looks at each mounted path that lies beside the file, with the rights of whoever deploys.
-/// Large read-only content is pushed to `push_to`.
+/// Inspects each mounted path next to the Compose file, with this user's permissions. Large read-only content is pushed
+/// to `push_to`.
 ///
 /// # Errors
-/// Such a path cannot be looked at.
+/// A path cannot be inspected.
 pub(super) fn read(project: &Project, push_to: Option<&Client>) -> Result<BTreeMap<String, LocalPath>, Failure> {
     let (mut mounted, mut written) = (BTreeSet::new(), BTreeSet::new());
     for mount in project.services.values().flat_map(|service| service.spec.workload.mounts()) {
@@ -35,9 +35,9 @@ pub(super) fn read(project: &Project, push_to: Option<&Client>) -> Result<BTreeM
     let (mut paths, mut room) = (BTreeMap::new(), MAX_CONTENT);
     for (path, usage) in project.paths.iter().filter(|(path, _)| mounted.contains(*path)) {
         let may_travel = usage.is_beside && !usage.is_shared;
-        let seen = match if may_travel { disk::look(Path::new(path)) } else { Ok(None) } {
+        let seen = match if may_travel { disk::inspect(Path::new(path)) } else { Ok(None) } {
             Ok(seen) => seen,
-            // It lies in a folder that is closed to this user, such as a database's. The agents look at it.
+            // This user cannot enter the parent folder, for example a database's. The agents inspect the path instead.
             Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => None,
             Err(error) => return Err(Failure::usage(format!("{path}: {error}"), "repair the path, or mount another")),
         };

@@ -1,8 +1,6 @@
-//! One file a command. Each ends in data, which [`render`](crate::render) prints.
+//! The commands, one module each. They print their results through [`render`](crate::render).
 
 mod agent;
-mod ask;
-mod awaited;
 mod build;
 mod completions;
 mod conflicts;
@@ -20,8 +18,9 @@ mod local_paths;
 mod logs;
 mod network;
 mod node;
-mod order;
+mod node_edit;
 mod output;
+mod placement;
 pub(crate) mod project;
 mod registry;
 mod restart;
@@ -31,36 +30,37 @@ mod secret;
 mod sim;
 mod token;
 mod volume;
+mod wait;
 mod write;
 
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use crate::args::{Ca, Command, Typed};
+use crate::args::{Ca, Cli, Command};
 use crate::client::Client;
 use crate::failure::Failure;
 
-/// What a command ends with.
-pub(crate) type Done = Result<ExitCode, Failure>;
+/// A command's exit code, or its failure.
+pub(crate) type CommandResult = Result<ExitCode, Failure>;
 
-/// Does what was typed.
+/// Runs the subcommand.
 ///
 /// # Errors
 /// The command's [`Failure`], not yet printed.
-pub(crate) fn run(typed: Typed) -> Done {
-    let data_dir = data_dir(typed.data_dir, std::env::var_os("DUNLIN_DATA_DIR"));
+pub(crate) fn run(cli: Cli) -> CommandResult {
+    let data_dir = data_dir(cli.data_dir, std::env::var_os("DUNLIN_DATA_DIR"));
     let client = Client::new(&data_dir);
-    match typed.command {
+    match cli.command {
         Command::Demo(args) => crate::demo::run(&args),
         Command::DemoGuard { dir } => crate::demo::guard::run(&dir),
         Command::Init(args) => init::run(&args, &data_dir),
         Command::Agent(args) => agent::run(&args, &data_dir),
         Command::Deploy(args) => deploy::run(&client, &args),
         Command::Run(args) => run::run(&client, &args),
-        Command::Plan(args) => ask::plan(&client, &args),
-        Command::Whatif(args) => ask::whatif(&client, &args),
-        Command::Explain(args) => ask::explain(&client, &args),
+        Command::Plan(args) => placement::plan(&client, &args),
+        Command::Whatif(args) => placement::whatif(&client, &args),
+        Command::Explain(args) => placement::explain(&client, &args),
         Command::Ps(args) => listing::ps(&client, &args),
         Command::Stacks(args) => listing::stacks(&client, &args),
         Command::Services(args) => listing::services(&client, &args),
@@ -100,19 +100,21 @@ fn exit(code: i32) -> ExitCode {
     ExitCode::from(u8::try_from(code).unwrap_or(1))
 }
 
-/// The data directory that was typed, else the variable's. clap would refuse an empty variable, and count a
-/// filled one as typed: `dunlin` alone would not print its help.
-fn data_dir(typed: Option<PathBuf>, variable: Option<OsString>) -> PathBuf {
-    let named = typed.or_else(|| variable.filter(|dir| !dir.is_empty()).map(PathBuf::from));
+/// Chooses the data directory: `--data-dir`, else `DUNLIN_DATA_DIR`, else the default.
+///
+/// clap's own `env` support is not used: it rejects an empty variable and counts a set one as an argument, so `dunlin`
+/// alone would not print its help.
+fn data_dir(argument: Option<PathBuf>, variable: Option<OsString>) -> PathBuf {
+    let named = argument.or_else(|| variable.filter(|dir| !dir.is_empty()).map(PathBuf::from));
     named.unwrap_or_else(default_data_dir)
 }
 
 /// The data directory of an agent that runs as root.
-pub(crate) const OF_ROOT: &str = "/var/lib/dunlin";
+pub(crate) const ROOT_DATA_DIR: &str = "/var/lib/dunlin";
 
 pub(crate) fn default_data_dir() -> PathBuf {
     if nix::unistd::geteuid().is_root() {
-        return PathBuf::from(OF_ROOT);
+        return PathBuf::from(ROOT_DATA_DIR);
     }
     let home = std::env::var_os("HOME").map_or_else(|| PathBuf::from("."), PathBuf::from);
     home.join(".local/share/dunlin")
@@ -129,14 +131,15 @@ mod tests {
 
     use super::*;
 
-    /// An agent that answers a request, by its first line, with a document, or hangs up. That line comes out here.
+    /// Starts a mock agent. `answer` maps a request line to a response body, or to `None` to close the connection. The
+    /// returned channel receives every request line.
     pub(super) fn agent(
         dir: &Path,
         mut answer: impl FnMut(&str) -> Option<String> + Send + 'static,
     ) -> mpsc::Receiver<String> {
         std::fs::create_dir_all(dir).expect("a folder");
         let socket = UnixListener::bind(dir.join("dunlin.sock")).expect("a socket");
-        let (ask, asked) = mpsc::channel();
+        let (sender, requests) = mpsc::channel();
         std::thread::spawn(move || {
             for stream in socket.incoming().flatten() {
                 let mut request = BufReader::new(&stream);
@@ -146,22 +149,22 @@ mod tests {
                 let _body = request.take(length.unwrap_or(0)).read_to_end(&mut Vec::new());
                 let first = head.into_iter().next().unwrap_or_default();
                 let document = answer(&first);
-                let _unheard = ask.send(first);
+                let _ignored = sender.send(first);
                 let Some(document) = document else { continue };
                 let length = document.len();
-                let _gone = write!(&stream, "HTTP/1.1 200 OK\r\ncontent-length: {length}\r\n\r\n{document}");
+                let _ignored = write!(&stream, "HTTP/1.1 200 OK\r\ncontent-length: {length}\r\n\r\n{document}");
             }
         });
-        asked
+        requests
     }
 
-    fn typed(dir: &Path, words: &str) -> Typed {
+    fn parse_args(dir: &Path, words: &str) -> Cli {
         let dir = dir.to_str().expect("a readable path");
-        Typed::try_parse_from(["dunlin", "--data-dir", dir].into_iter().chain(words.split(' '))).expect(words)
+        Cli::try_parse_from(["dunlin", "--data-dir", dir].into_iter().chain(words.split(' '))).expect(words)
     }
 
     #[test]
-    fn an_empty_variable_names_no_data_directory() {
+    fn empty_data_dir_variable_is_ignored() {
         let of = |variable: &str| data_dir(None, Some(variable.into()));
         assert_eq!(of(""), default_data_dir());
         assert_eq!(of("/srv/a"), Path::new("/srv/a"));
@@ -169,9 +172,9 @@ mod tests {
     }
 
     #[test]
-    fn every_read_waits_for_the_write_that_is_named() {
+    fn every_read_command_passes_at_least_to_agent() {
         let dir = std::env::temp_dir().join(format!("dunlin-reads-{}", std::process::id()));
-        let asked = agent(&dir, |_| Some("[]".to_owned()));
+        let requests = agent(&dir, |_| Some("[]".to_owned()));
         let file = dir.join("compose.yaml");
         std::fs::write(&file, "services: {web: {image: web}}").expect("a file");
         let plan = format!("plan --stack shop --file {}", file.display());
@@ -179,26 +182,26 @@ mod tests {
         let questions = ["dns export", "dns query web", "explain web.1", "logs web", "whatif --lose zone=a", &plan];
         let others = ["rollout history web", "rollout status", "volume ls", "network ls", "network hosts"];
         for read in listings.into_iter().chain(questions).chain(others) {
-            // Some refuse to make anything of an empty document.
-            let _done = run(typed(&dir, &format!("{read} --at-least 7")));
-            let lines: Vec<String> = asked.try_iter().collect();
+            // Some commands fail on the empty response. Only the request matters here.
+            let _done = run(parse_args(&dir, &format!("{read} --at-least 7")));
+            let lines: Vec<String> = requests.try_iter().collect();
             let first = lines.first();
             assert!(first.is_some_and(|line| line.contains("at_least=7")), "{read}: {first:?}");
         }
-        std::fs::remove_dir_all(&dir).expect("it was made");
+        std::fs::remove_dir_all(&dir).expect("cleanup");
     }
 
     #[test]
-    fn a_write_on_fewer_disks_than_asked_for_is_told_by_the_exit_code() {
+    fn write_on_too_few_nodes_exits_with_3() {
         const WRITTEN: &str = r#"{"id": "1", "token": "t", "expires_ms": 0, "join": "j", "from": "a", "to": "b",
             "tokens_revoked": ["1"], "hlc": 7, "durable_on": ["n1"], "wanted": 2, "warnings": []}"#;
         let dir = std::env::temp_dir().join(format!("dunlin-writes-{}", std::process::id()));
-        let _asked = agent(&dir, |_| Some(WRITTEN.to_owned()));
+        let _requests = agent(&dir, |_| Some(WRITTEN.to_owned()));
         let of_nodes = ["ca rotate", "ca rotate --json", "node new-voters"];
         for write in ["token create", "token create --json", "token rm 1"].into_iter().chain(of_nodes) {
-            let code = run(typed(&dir, write)).expect(write);
+            let code = run(parse_args(&dir, write)).expect(write);
             assert_eq!(format!("{code:?}"), format!("{:?}", ExitCode::from(3)), "{write}");
         }
-        std::fs::remove_dir_all(&dir).expect("it was made");
+        std::fs::remove_dir_all(&dir).expect("cleanup");
     }
 }

@@ -3,19 +3,19 @@
 use std::time::Duration;
 
 use super::listing::{fetch, show};
-use super::{Done, write};
+use super::{CommandResult, write};
 use crate::args::{Listing, Network};
-use crate::client::{Client, percent};
+use crate::client::{Client, percent_encode};
 use crate::failure::{Failure, Kind};
 use crate::render;
 use crate::render::table::{Table, cell, yes_no};
 use crate::rows::{FromJson, NetworkReport, NetworkRow};
 
 /// An agent answers a write within 10 s.
-const WRITE: Duration = Duration::from_secs(20);
-const NO_NETWORK: &str = "no node has the service network; `dunlin status` says why this one has not";
+const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
+const NO_NETWORK: &str = "no node has the service network; `dunlin status` shows why it is off on this node";
 
-pub(super) fn run(client: &Client, args: &Network) -> Done {
+pub(super) fn run(client: &Client, args: &Network) -> CommandResult {
     match args {
         Network::Ls(listing) => {
             let report = fetch(client, "network", listing)?;
@@ -25,8 +25,8 @@ pub(super) fn run(client: &Client, args: &Network) -> Done {
         Network::Inspect { name, listing } => inspect(client, name, listing),
         Network::Hosts(listing) => show(&fetch(client, "network", listing)?, listing, print_hosts),
         Network::Pool { range, json } => {
-            let path = format!("network/pool?range={}", percent(range));
-            let written = client.post(&path, &serde_json::json!({}), WRITE)?;
+            let path = format!("network/pool?range={}", percent_encode(range));
+            let written = client.post(&path, &serde_json::json!({}), WRITE_TIMEOUT)?;
             write::report(&written, &format!("the service network moves to {range}"), *json)
         }
     }
@@ -39,10 +39,14 @@ fn print_networks(rows: &[NetworkRow], has_pools: bool) -> Result<(), Failure> {
         let services: Vec<&str> = row.members.iter().map(|member| member.service.as_str()).collect();
         table.row(vec![cell(&row.name), yes_no(row.internal), replicas.to_string(), cell(&services.join(", "))]);
     }
-    table.print(if has_pools { "no networks; `dunlin deploy` makes those of a Compose file" } else { NO_NETWORK })
+    table.print(if has_pools {
+        "no networks; `dunlin deploy` creates the networks of a Compose file"
+    } else {
+        NO_NETWORK
+    })
 }
 
-fn inspect(client: &Client, name: &str, listing: &Listing) -> Done {
+fn inspect(client: &Client, name: &str, listing: &Listing) -> CommandResult {
     let report = fetch(client, "network", listing)?;
     let mut networks = report["networks"].as_array().into_iter().flatten();
     let Some(network) = networks.find(|network| NetworkRow::from_json(network).name == name) else {
@@ -80,12 +84,12 @@ fn print_members(network: NetworkRow) -> Result<(), Failure> {
     }
     table.print("no members")?;
     if network.internal {
-        render::print_line("\nThe network is internal: it gives its members no way out.")?;
+        render::print_line("\nThe network is internal: it gives its members no outside access.")?;
     }
     if !network.admitted_hosts.is_empty() {
         let hosts = cell(&network.admitted_hosts.join(", "));
         render::print_line(&format!(
-            "\nEvery program of these hosts is a member, since a member uses their network: {hosts}"
+            "\nAll processes on these hosts are members, because a member uses the host's network: {hosts}"
         ))?;
     }
     Ok(())

@@ -8,14 +8,14 @@ use std::fs::File;
 use std::io::{ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
-use dunlin_compose::{Beside, Problem, Project, Proxies, Source, decode_compose, is_reference, normalize_name};
+use dunlin_compose::{ParseOptions, Problem, Project, Proxies, Source, decode_compose, is_reference, normalize_name};
 use dunlin_gossip::model::{Service, Workload};
 
 use crate::args::ProjectOptions;
 use crate::failure::Failure;
 
-/// So much is read of what a Compose file names, more than is taken: `/dev/zero` has no end.
-const LARGEST: u64 = 16 << 20;
+/// The maximum number of bytes read from a file, since `/dev/zero` never ends. It is more than the parser accepts.
+const MAX_FILE_SIZE: u64 = 16 << 20;
 /// The name of standard input as a Compose file.
 const STDIN: &str = "-";
 
@@ -38,11 +38,11 @@ pub(super) struct Input {
     dotenv: BTreeMap<String, String>,
 }
 
-/// Finds, reads and parses a project, for this stack and these profiles, or those of the environment. Also gives the
-/// stack's name.
+/// Finds, reads and parses a project, and returns it with the stack name. `stack` and `profiles` override the
+/// environment.
 ///
 /// # Errors
-/// A usage failure with every problem of the files, one a line, or as [`Input::stack_name`].
+/// A usage failure that lists every problem in the files, one per line, or an error of [`Input::stack_name`].
 pub(super) fn read(
     files: &[PathBuf],
     options: &ProjectOptions,
@@ -59,21 +59,21 @@ pub(super) fn read(
     Ok((input.stack_name(stack, &project)?, project))
 }
 
-/// Parses the text of a Compose file that dunlin has made itself.
+/// Parses a Compose file that dunlin generated itself.
 ///
 /// # Errors
-/// A usage failure with every problem of the file, one a line.
+/// A usage failure that lists every problem in the file, one per line.
 pub(crate) fn parse(name: &str, text: &str, variables: Variables<'_>) -> Result<Project, Failure> {
     Input::from_text(name, text).parse_to_run(variables)
 }
 
 impl Input {
-    /// Reads the files that were typed, or else those that Docker Compose would find.
+    /// Reads the given files, or else those that Docker Compose would find.
     ///
     /// # Errors
     /// There is no Compose file, or a file cannot be read.
-    pub(super) fn load(typed: &[PathBuf], options: &ProjectOptions) -> Result<Self, Failure> {
-        let found = locate::locate(typed, options, Path::new(""), &environment)?;
+    pub(super) fn load(paths: &[PathBuf], options: &ProjectOptions) -> Result<Self, Failure> {
+        let found = locate::locate(paths, options, Path::new(""), &environment)?;
         if let Some(notice) = found.notice {
             eprintln!("{notice}");
         }
@@ -87,58 +87,58 @@ impl Input {
         Self { files, folder: None, dotenv: BTreeMap::new() }
     }
 
-    /// A variable of the environment, or else of `.env`.
+    /// Looks up a variable in the environment, then in `.env`.
     pub(super) fn variable(&self, key: &str) -> Option<String> {
         environment(key).or_else(|| self.dotenv.get(key).cloned())
     }
 
-    /// Parses the project. It reads the files that the project names with the rights of the user.
+    /// Parses the project. Files that it refers to are read with this user's permissions.
     ///
     /// # Errors
-    /// A usage failure with every problem of the files, one a line.
+    /// A usage failure that lists every problem in the files, one per line.
     pub(super) fn parse(&self, variables: Variables<'_>, proxies: Option<&Proxies>) -> Result<Project, Failure> {
         let (first, rest) = self.files.split_first().ok_or_else(|| Failure::failed("there is no Compose file"))?;
         let over: Vec<String> = rest.iter().map(|file| file.name.clone()).collect();
         let (stack, folder) = (self.folder_name(), self.folder.as_ref().map(|folder| folder.display().to_string()));
-        let beside = Beside { stack: stack.as_deref(), over: &over, folder: folder.as_deref(), proxies };
+        let beside = ParseOptions { stack: stack.as_deref(), overrides: &over, folder: folder.as_deref(), proxies };
         // Standard input cannot be read a second time.
         let reader = |path: &str| match rest.iter().find(|file| file.name == path) {
             Some(file) => Ok(Some(file.text.clone().into_bytes())),
             None => read_if_present(path),
         };
         let source = Source { file: &first.name, text: &first.text };
-        dunlin_compose::parse_with(source, beside, variables, &reader).map_err(refused)
+        dunlin_compose::parse_with(source, beside, variables, &reader).map_err(problems_failure)
     }
 
-    /// Parses the project for a real cluster: with the user's proxy settings, and with all variables that images need.
+    /// Parses the project for a real cluster: adds the user's proxy settings and rejects missing required variables.
     fn parse_to_run(&self, variables: Variables<'_>) -> Result<Project, Failure> {
         let project = self.parse(variables, proxies::load(&environment).as_ref())?;
-        let cut = unset(&project);
-        if cut.is_empty() { Ok(project) } else { Err(refused(cut)) }
+        let missing = find_missing_variables(&project);
+        if missing.is_empty() { Ok(project) } else { Err(problems_failure(missing)) }
     }
 
-    /// The stack that is meant, as in Compose: what was typed, else `COMPOSE_PROJECT_NAME`, else what the file says,
-    /// else its folder.
+    /// Chooses the stack name as Compose does: `--stack`, else `COMPOSE_PROJECT_NAME`, else `name:` in the file, else
+    /// the directory name.
     ///
     /// # Errors
-    /// A usage failure where nothing names it, or the name is none for DNS.
-    pub(super) fn stack_name(&self, typed: Option<&String>, project: &Project) -> Result<String, Failure> {
+    /// There is no name, or the name is not valid in DNS.
+    pub(super) fn stack_name(&self, argument: Option<&String>, project: &Project) -> Result<String, Failure> {
         let of_variable = || self.variable("COMPOSE_PROJECT_NAME").filter(|name| !name.is_empty());
-        let said = typed.cloned().or_else(of_variable);
-        if let (None, Some(name)) = (&said, &project.name) {
+        let explicit = argument.cloned().or_else(of_variable);
+        if let (None, Some(name)) = (&explicit, &project.name) {
             return Ok(name.to_string());
         }
         let remedy = "give --stack NAME, or set COMPOSE_PROJECT_NAME, or `name:` in the file";
-        let name = said.or_else(|| self.folder_name()).filter(|name| !name.is_empty());
+        let name = explicit.or_else(|| self.folder_name()).filter(|name| !name.is_empty());
         let name = name.ok_or_else(|| Failure::usage("the stack has no name", remedy))?;
         let wrong = |(what, _)| Failure::usage(format!("the stack's name: {what}"), remedy);
         dunlin_compose::stack_name(&name).map(|name| name.to_string()).map_err(wrong)
     }
 
-    /// The name of the project directory, as Compose writes it in a project's name.
+    /// The name of the project directory, normalized as Compose does for a project name.
     fn folder_name(&self) -> Option<String> {
         let folder = std::path::absolute(self.folder.as_ref()?.join(".")).ok()?;
-        // One that ends in `..` has its name elsewhere.
+        // A path that ends in `..` has no file name until it is canonicalized.
         let folder = if folder.file_name().is_some() { folder } else { folder.canonicalize().ok()? };
         Some(normalize_name(&folder.file_name()?.to_string_lossy()))
     }
@@ -159,19 +159,19 @@ fn environment(key: &str) -> Option<String> {
     if key == "PWD" { working_folder(value) } else { value }
 }
 
-/// The folder in which we run, as `PWD` calls it: other hosts may have what a symbolic link stands for elsewhere.
+/// The current directory as `PWD` spells it. Symbolic links are kept, because they may point elsewhere on other hosts.
 pub(super) fn working_folder(pwd: Option<String>) -> Option<String> {
     let folder = std::env::current_dir().ok()?;
-    // Who started us in another folder may not have said so there.
+    // `PWD` is stale if the parent process changed the directory without updating it.
     let is_here = |pwd: &String| pwd.starts_with('/') && Path::new(pwd).canonicalize().is_ok_and(|path| path == folder);
     Some(pwd.filter(is_here).unwrap_or_else(|| folder.display().to_string()))
 }
 
-/// The bytes of a file; none if there is no such file.
+/// Reads a file, or returns `None` if it does not exist.
 fn read_if_present(path: &str) -> Result<Option<Vec<u8>>, String> {
     match File::open(path).and_then(read_bounded) {
         Ok(bytes) => Ok(Some(bytes)),
-        // Python keeps its environments in folders named `.env`.
+        // A directory counts as absent, since Python virtual environments are often named `.env`.
         Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::IsADirectory) => Ok(None),
         Err(e) => Err(e.to_string()),
     }
@@ -179,27 +179,28 @@ fn read_if_present(path: &str) -> Result<Option<Vec<u8>>, String> {
 
 fn read_bounded(source: impl Read) -> std::io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    source.take(LARGEST).read_to_end(&mut bytes)?;
+    source.take(MAX_FILE_SIZE).read_to_end(&mut bytes)?;
     Ok(bytes)
 }
 
-/// The variables that are not set and of which nothing is left that an engine could run, or that a config or secret is to say. The
-/// parser only warns of them: to simulators these mean nothing.
-fn unset(project: &Project) -> Vec<Problem> {
+/// Finds unset variables that make an image name invalid or should supply a config or secret. The parser only warns
+/// about them, because a simulation does not need them.
+fn find_missing_variables(project: &Project) -> Vec<Problem> {
     let is_cut =
         |service: &Service| matches!(&service.spec.workload, Workload::Docker(image) if !is_reference(&image.image));
     let cut = project.services.iter().filter(|(_, service)| is_cut(service));
     let keys: BTreeSet<String> = cut.map(|(name, _)| format!("services.{name}.image")).collect();
-    // The variable can stand in a service from which this one has its image.
+    // The variable may be in another service from which this one inherits its image.
     let place = |warning: &Problem| (warning.file.clone(), warning.line, warning.column);
-    let places: BTreeSet<_> = project.warnings.iter().filter(|told| keys.contains(&told.key)).map(place).collect();
+    let places: BTreeSet<_> =
+        project.warnings.iter().filter(|warning| keys.contains(&warning.key)).map(place).collect();
     let is_text =
         |key: &str| (key.starts_with("configs.") || key.starts_with("secrets.")) && key.ends_with(".environment");
     let is_missed = |warning: &&Problem| places.contains(&place(warning)) || is_text(&warning.key);
     project.warnings.iter().filter(is_missed).cloned().collect()
 }
 
-fn refused(problems: Vec<Problem>) -> Failure {
+fn problems_failure(problems: Vec<Problem>) -> Failure {
     let lines: Vec<String> = problems.iter().map(ToString::to_string).collect();
     Failure::usage(lines.join("\n"), "correct the file; nothing was changed")
 }
@@ -213,17 +214,17 @@ mod tests {
     }
 
     #[test]
-    fn an_image_of_which_a_variable_is_missing_is_refused() {
+    fn image_with_unset_variable_is_rejected() {
         let file = "services:\n  web: {image: 'shop/web:${TAG}'}\n  own: {image: 'shop/${NAME:-own}'}\n";
         let read = |tag: Option<&str>| {
             let tag = tag.map(ToOwned::to_owned);
             parse("c.yaml", file, &move |key| tag.clone().filter(|_| key == "TAG"))
         };
         assert!(read(Some("1.2")).is_ok());
-        let refused = read(None).expect_err("shop/web: is no reference").what().to_owned();
+        let refused = read(None).expect_err("shop/web: is no reference").message().to_owned();
         assert!(refused.contains("c.yaml:2") && refused.contains("TAG is not set"), "{refused}");
         let file = "services:\n  a: &a {image: 'shop/web:${TAG}', profiles: [x]}\n  web: {<<: *a, profiles: []}\n";
-        let refused = parse("c.yaml", file, &|_| None).expect_err("it has the image of the other").what().to_owned();
+        let refused = parse("c.yaml", file, &|_| None).expect_err("it has the image of the other").message().to_owned();
         assert!(refused.contains("services.web.image") && refused.contains("TAG is not set"), "{refused}");
     }
 
@@ -243,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn variables_come_from_the_environment_then_from_the_file_beside() {
+    fn environment_overrides_dotenv() {
         let dir = std::env::temp_dir().join(format!("dunlin-deploy-{}", std::process::id()));
         std::fs::create_dir_all(&dir).expect("a folder");
         let file = dir.join("compose.yaml");
@@ -258,22 +259,22 @@ mod tests {
         assert_eq!((found["HERE"].as_str(), Some(&found["PATH"])), ("there", std::env::var("PATH").ok().as_ref()));
         std::fs::write(dir.join(".env"), "HERE=there\nno name=1\n").expect("a file");
         assert!(here(&file).expect_err("refused").contains(".env:2:1: "));
-        std::fs::remove_dir_all(&dir).expect("it was made");
+        std::fs::remove_dir_all(&dir).expect("cleanup");
     }
 
     #[test]
-    fn the_working_folder_keeps_its_symbolic_links() {
+    fn working_folder_keeps_symbolic_links() {
         let real = std::env::current_dir().expect("a folder");
         let link = std::env::temp_dir().join(format!("dunlin-link-{}", std::process::id()));
         std::os::unix::fs::symlink(&real, &link).expect("a link");
         let (real, link) = (real.to_str().expect("text"), link.to_str().expect("text"));
         let found = [Some(link), Some("/"), Some("."), None].map(|pwd| working_folder(pwd.map(str::to_owned)));
-        std::fs::remove_file(link).expect("it was made");
+        std::fs::remove_file(link).expect("cleanup");
         assert_eq!(found.each_ref().map(Option::as_deref), [link, real, real, real].map(Some));
     }
 
     #[test]
-    fn other_files_are_found_beside_the_file_and_profiles_choose() {
+    fn included_files_are_relative_and_profiles_select_services() {
         let dir = std::env::temp_dir().join(format!("dunlin-files-{}", std::process::id()));
         std::fs::create_dir_all(dir.join("sub")).expect("a folder");
         let write = |name: &str, text: &str| std::fs::write(dir.join(name), text).expect("a file");
@@ -293,26 +294,26 @@ mod tests {
         assert_eq!(names(&["x"]).expect("it can be read"), ["db", "x"]);
         assert_eq!(names(&["x", "web"]).expect("it can be read"), ["db", "web", "x"]);
         write("sub/db.yaml", "services: {db: {image: i, env_file: /dev/zero}}");
-        assert!(names(&[]).expect_err("it has no end").contains("more than the 1048576 that are read"));
-        std::fs::remove_dir_all(&dir).expect("it was made");
+        assert!(names(&[]).expect_err("it has no end").contains("and the limit is 1048576"));
+        std::fs::remove_dir_all(&dir).expect("cleanup");
     }
 
     #[test]
-    fn a_secret_is_not_empty_because_its_variable_is_not_set() {
+    fn secret_from_unset_variable_is_rejected() {
         let text = "services: {web: {image: i, secrets: [a]}}\nsecrets: {a: {environment: GONE}}";
-        let refused = parse("x", text, &|_| None).expect_err("nobody says it");
+        let refused = parse("x", text, &|_| None).expect_err("the variable is unset");
         assert!(format!("{refused:?}").contains("the variable GONE is not set"), "{refused:?}");
-        assert!(parse("x", text, &|key| (key == "GONE").then(String::new)).is_ok(), "it is set to nothing");
+        assert!(parse("x", text, &|key| (key == "GONE").then(String::new)).is_ok(), "an empty value is allowed");
     }
 
     #[test]
-    fn a_stack_has_a_name_that_dns_can_answer_for() {
+    fn stack_name_must_be_valid_in_dns() {
         let project = parse("x", "services: {web: {image: i}}", &|_| None).expect("it parses");
-        let name = |typed: Option<&str>, file: &str| {
-            let typed = typed.map(str::to_owned);
+        let name = |argument: Option<&str>, file: &str| {
+            let argument = argument.map(str::to_owned);
             let folder = Path::new(file).parent().filter(|_| file != STDIN).map(Path::to_path_buf);
             Input { folder, ..Input::from_text(file, "") }
-                .stack_name(typed.as_ref(), &project)
+                .stack_name(argument.as_ref(), &project)
                 .map_err(|e| format!("{e:?}"))
         };
         for (file, expect) in [
@@ -326,13 +327,13 @@ mod tests {
         let package = Path::new(env!("CARGO_MANIFEST_DIR")).file_name().and_then(|name| name.to_str());
         assert_eq!(name(None, concat!(env!("CARGO_MANIFEST_DIR"), "/src/../compose.yaml")).ok().as_deref(), package);
         assert_eq!(name(Some("shop"), "-").as_deref(), Ok("shop"));
-        for (typed, file) in [
+        for (argument, file) in [
             (None, "/srv/node/compose.yaml"),
             (None, "/srv/2024/c.yaml"),
             (Some("a.b"), "/srv/a/c.yaml"),
             (Some("Shop"), "-"),
         ] {
-            assert!(name(typed, file).expect_err("refused").contains("DNS"), "{typed:?} {file}");
+            assert!(name(argument, file).expect_err("refused").contains("DNS"), "{argument:?} {file}");
         }
         for file in ["-", "/compose.yaml", "/srv/.../compose.yaml"] {
             assert!(name(None, file).expect_err("refused").contains("has no name"), "{file}");
@@ -340,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn a_variable_names_the_stack_before_its_file_does() {
+    fn project_name_variable_overrides_name_in_file() {
         let dir = std::env::temp_dir().join(format!("dunlin-name-{}", std::process::id()));
         std::fs::create_dir_all(&dir).expect("a folder");
         let file = dir.join("compose.yaml");
@@ -354,11 +355,11 @@ mod tests {
         assert_eq!(name("", None).as_deref(), Ok("written"));
         assert_eq!(name("a.b", Some("typed")).as_deref(), Ok("typed"));
         assert!(name("a.b", None).expect_err("refused").contains("COMPOSE_PROJECT_NAME"));
-        std::fs::remove_dir_all(&dir).expect("it was made");
+        std::fs::remove_dir_all(&dir).expect("cleanup");
     }
 
     #[test]
-    fn the_example_is_what_it_says() {
+    fn example_file_parses_without_warnings() {
         let text = include_str!("../../../../examples/web.compose.yaml");
         let project = parse("web", text, &|_| None).expect("the example parses");
         assert_eq!(project.services.len(), 1);

@@ -12,24 +12,24 @@ use dunlin_core::registries::{MAX_PASSWORD, parse_host};
 use nix::sys::termios::{LocalFlags, SetArg, tcgetattr, tcsetattr};
 
 use super::listing::{fetch, show};
-use super::{Done, write};
+use super::{CommandResult, write};
 use crate::args::{Registry, RegistryLogin};
-use crate::client::{Client, percent};
+use crate::client::{Client, percent_encode};
 use crate::failure::Failure;
 use crate::render;
 use crate::render::table::{Table, cell};
 use crate::rows::RegistryRow;
 
-/// For the registry's answer and the write.
-const WITHIN: Duration = Duration::from_secs(45);
+/// The timeout for checking the login with the registry and writing it.
+const TIMEOUT: Duration = Duration::from_secs(45);
 
-pub(super) fn run(client: &Client, args: &Registry) -> Done {
+pub(super) fn run(client: &Client, args: &Registry) -> CommandResult {
     match args {
         Registry::Login(args) => login(client, args),
         Registry::Ls(listing) => show(&fetch(client, "registries", listing)?, listing, print_logins),
         Registry::Logout { registry, json } => {
             let registry = host(registry)?;
-            let written: WrittenBody = client.delete(&format!("registries/{}", percent(&registry)), WITHIN)?;
+            let written: WrittenBody = client.delete(&format!("registries/{}", percent_encode(&registry)), TIMEOUT)?;
             write::report(&written, &format!("logged out of {registry}"), *json)
         }
     }
@@ -40,21 +40,21 @@ fn host(typed: &str) -> Result<String, Failure> {
     parse_host(typed).map_err(message).map_err(|message| Failure::usage(message.error, message.remedy))
 }
 
-fn login(client: &Client, args: &RegistryLogin) -> Done {
+fn login(client: &Client, args: &RegistryLogin) -> CommandResult {
     let registry = host(&args.registry)?;
     let (username, password) = match &args.username {
         Some(username) => (username.clone(), read_password(args.password_stdin)?),
         None => docker_login::find(&registry)?,
     };
     let what = format!("logged in to {registry} as {}", cell(&username));
-    let written: WrittenBody = client.post("registries", &LoginBody { registry, username, password }, WITHIN)?;
+    let written: WrittenBody = client.post("registries", &LoginBody { registry, username, password }, TIMEOUT)?;
     write::report(&written, &what, args.json)
 }
 
 fn read_password(is_from_stdin: bool) -> Result<Password, Failure> {
     let mut text = String::new();
     let read = if is_from_stdin {
-        // The agent refuses a password that was cut here.
+        // A password that is truncated here is still too long, so the agent rejects it.
         io::stdin().take(2 * MAX_PASSWORD as u64).read_to_string(&mut text).map(drop)
     } else if io::stdin().is_terminal() {
         prompt().map(|typed| text = typed)
@@ -81,7 +81,7 @@ fn prompt() -> io::Result<String> {
     typed
 }
 
-/// The line that these keys type.
+/// Applies the editing keys and returns the resulting line.
 fn edit_line(keys: impl Iterator<Item = io::Result<u8>>) -> io::Result<String> {
     const CTRL_C: u8 = 3;
     const CTRL_D: u8 = 4;
@@ -105,7 +105,7 @@ fn edit_line(keys: impl Iterator<Item = io::Result<u8>>) -> io::Result<String> {
 fn print_logins(rows: Vec<RegistryRow>) -> Result<(), Failure> {
     let mut table = Table::new(&["REGISTRY", "USER", "AGE", "STATE"]);
     for row in &rows {
-        let state = if row.usable { "usable" } else { "sealed by another authority; log in again if this stays" };
+        let state = if row.usable { "usable" } else { "encrypted under another CA; log in again if this persists" };
         table.row(vec![cell(&row.registry), cell(&row.username), render::age(row.since_ms), state.to_owned()]);
     }
     table.print("no logins; add one with: dunlin registry login HOST --username NAME")

@@ -1,16 +1,16 @@
-//! `dunlin restart`: replicas start anew, by the rules of their services' rollouts.
+//! `dunlin restart`: restarts the replicas of services as a rollout.
 
 use std::time::Instant;
 
 use dunlin_agent::api::types::{RestartBody, Restarted};
 
-use super::awaited::Awaited;
-use super::{Done, write};
+use super::wait::StackWait;
+use super::{CommandResult, write};
 use crate::args::Restart;
 use crate::client::Client;
 use crate::render;
 
-pub(super) fn run(client: &Client, args: &Restart) -> Done {
+pub(super) fn run(client: &Client, args: &Restart) -> CommandResult {
     let (started, within) = (Instant::now(), write::timeout(&args.durability));
     let body = RestartBody {
         services: args.services.clone(),
@@ -26,8 +26,8 @@ pub(super) fn run(client: &Client, args: &Restart) -> Done {
         write::report(written, &format!("restart of {} accepted", services.join(", ")), false)?
     };
     if args.wait {
-        for awaited in Awaited::restarted(client, written.hlc, services)? {
-            awaited.wait(client, written, started, within)?;
+        for stack_wait in StackWait::for_restart(client, written.hlc, services)? {
+            stack_wait.wait(client, written, started, within)?;
         }
     } else if !args.json {
         eprintln!("watch it with: dunlin rollout status");
@@ -44,18 +44,18 @@ mod tests {
     use crate::command::tests::agent;
 
     #[test]
-    fn a_restart_is_waited_for_in_every_stack_and_may_still_fail() {
+    fn wait_covers_every_stack_and_fails_on_late_rollback() {
         let dir = std::env::temp_dir().join(format!("dunlin-restart-{}", std::process::id()));
-        let mut looks = 0;
-        let _asked = agent(&dir, move |asked| {
-            let document = if asked.starts_with("POST") {
+        let mut polls = 0;
+        let _requests = agent(&dir, move |request| {
+            let document = if request.starts_with("POST") {
                 json!({"services": ["a/web", "b/db"], "hlc": 7, "durable_on": ["n1"], "wanted": 1, "warnings": []})
-            } else if asked.contains("services") {
+            } else if request.contains("services") {
                 json!([{"service": "a/web", "kind": "service"}, {"service": "b/db", "kind": "service"}])
-            } else if asked.contains("rollouts") {
-                looks += 1;
-                // The second stack's is ready, until it crashes.
-                let state = if looks < 5 { "done" } else { "rolled-back" };
+            } else if request.contains("rollouts") {
+                polls += 1;
+                // The service of the second stack is ready at first, then crashes.
+                let state = if polls < 5 { "done" } else { "rolled-back" };
                 let row = |service, state, monitor_ms| json!({"service": service, "state": state, "updated": 1, "replicas": 1, "monitor_ms": monitor_ms});
                 json!([row("a/web", "done", 0), row("b/db", state, 60_000)])
             } else {
@@ -70,7 +70,7 @@ mod tests {
             json: false,
         };
         let failure = run(&Client::new(&dir), &args).expect_err("it went back");
-        assert!(failure.what().starts_with("b/db rolled-back"), "{}", failure.what());
-        std::fs::remove_dir_all(&dir).expect("it was made");
+        assert!(failure.message().starts_with("b/db rolled-back"), "{}", failure.message());
+        std::fs::remove_dir_all(&dir).expect("cleanup");
     }
 }

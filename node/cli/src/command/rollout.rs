@@ -1,4 +1,4 @@
-//! `dunlin rollout` and `dunlin rollback`: how far a service is on the way to its revision, and what people say about it.
+//! `dunlin rollout` and `dunlin rollback`: show and control the rollouts of services.
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 use dunlin_agent::api::types::{RolloutBody, RolloutWord, WrittenBody};
 use serde_json::Value;
 
-use super::listing::{after, fetch, matches, show};
-use super::output::patiently;
-use super::{Done, write};
+use super::listing::{fetch, matches, show, with_at_least};
+use super::output::get_with_retry;
+use super::{CommandResult, write};
 use crate::args::{Durability, History, Rollback, Rollout, RolloutStatus};
 use crate::client::Client;
 use crate::failure::{Failure, Kind};
@@ -16,28 +16,35 @@ use crate::render::table::{Table, cell, short_id};
 use crate::render::{self, age};
 use crate::rows::{self, FromJson as _, RevisionRow, RolloutRow};
 
-/// Pause between two looks while waiting.
-const LOOK: Duration = Duration::from_millis(200);
-/// By how much the clocks of two nodes may differ, in milliseconds.
-const CLOCKS_MS: u64 = 300_000;
+/// The polling interval of `--wait`.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The largest clock difference between two nodes, in milliseconds.
+const MAX_CLOCK_SKEW_MS: u64 = 300_000;
 
-pub(super) fn run(client: &Client, args: &Rollout) -> Done {
+pub(super) fn run(client: &Client, args: &Rollout) -> CommandResult {
     let (args, word, done) = match args {
         Rollout::Status(args) => return status(client, args),
         Rollout::History(args) => return history(client, args),
         Rollout::Pause(args) => (args, RolloutWord::Pause, "paused"),
-        Rollout::Resume(args) => (args, RolloutWord::Resume, "goes on"),
+        Rollout::Resume(args) => (args, RolloutWord::Resume, "resumed"),
         Rollout::Promote(args) => (args, RolloutWord::Promote, "canaries promoted"),
     };
-    say(client, &args.service, word, done, &args.durability, args.json)
+    send_action(client, &args.service, word, done, &args.durability, args.json)
 }
 
-pub(super) fn rollback(client: &Client, args: &Rollback) -> Done {
+pub(super) fn rollback(client: &Client, args: &Rollback) -> CommandResult {
     let word = RolloutWord::Undo { to: args.to.clone() };
-    say(client, &args.service, word, "goes back", &args.durability, args.json)
+    send_action(client, &args.service, word, "rolling back", &args.durability, args.json)
 }
 
-fn say(client: &Client, service: &str, order: RolloutWord, done: &str, durability: &Durability, json: bool) -> Done {
+fn send_action(
+    client: &Client,
+    service: &str,
+    order: RolloutWord,
+    done: &str,
+    durability: &Durability,
+    json: bool,
+) -> CommandResult {
     let body = RolloutBody {
         service: service.to_owned(),
         order,
@@ -52,14 +59,14 @@ fn say(client: &Client, service: &str, order: RolloutWord, done: &str, durabilit
     Ok(code)
 }
 
-fn status(client: &Client, args: &RolloutStatus) -> Done {
+fn status(client: &Client, args: &RolloutStatus) -> CommandResult {
     let until = Instant::now() + Duration::from_secs(args.timeout.into());
     let (mut shown, mut over_at, mut has_answered) = (String::new(), None, false);
     let (value, rows) = loop {
-        let value = meant(client, args, has_answered)?;
+        let value = fetch_selected(client, args, has_answered)?;
         let rows = Vec::<RolloutRow>::from_json(&value);
         has_answered = true;
-        let (is_over, monitor) = (rows.iter().all(|row| is_over(&row.state)), monitor(&rows));
+        let (is_over, monitor) = (rows.iter().all(|row| is_over(&row.state)), longest_monitor(&rows));
         over_at = over_at.filter(|_| is_over).or_else(|| is_over.then(Instant::now));
         if !args.wait || over_at.is_some_and(|at| at.elapsed() >= monitor) {
             break (value, rows);
@@ -72,12 +79,12 @@ fn status(client: &Client, args: &RolloutStatus) -> Done {
             eprintln!("{now}");
             shown = now;
         }
-        // How long failures count is known before, and comes on top.
+        // The `monitor` period has a known length and does not count against the timeout.
         if over_at.is_none() && Instant::now() >= until {
-            let remedy = "dunlin rollout status says what holds it up; wait longer with --timeout";
+            let remedy = "dunlin rollout status shows what blocks it; wait longer with --timeout";
             return Err(Failure::new(Kind::TimedOut, format!("not done after {} s: {shown}", args.timeout), remedy));
         }
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     };
     let is_bad = args.wait && rows.iter().any(has_failed);
     if args.listing.json {
@@ -89,10 +96,10 @@ fn status(client: &Client, args: &RolloutStatus) -> Done {
     Ok(if is_bad { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
-/// The rollouts that are meant. An agent that has answered before is waited for: it may be started anew.
-fn meant(client: &Client, args: &RolloutStatus, has_answered: bool) -> Result<Value, Failure> {
+/// Fetches the selected rollouts. If the agent has answered before, retries while it restarts.
+fn fetch_selected(client: &Client, args: &RolloutStatus, has_answered: bool) -> Result<Value, Failure> {
     let mut value: Value = if has_answered {
-        patiently(client, &after("rollouts", args.listing.at_least))?
+        get_with_retry(client, &with_at_least("rollouts", args.listing.at_least))?
     } else {
         fetch(client, "rollouts", &args.listing)?
     };
@@ -105,34 +112,35 @@ fn meant(client: &Client, args: &RolloutStatus, has_answered: bool) -> Result<Va
     Ok(value)
 }
 
-/// True if nothing more happens of itself.
+/// True if the rollout makes no more progress by itself.
 fn is_over(state: &str) -> bool {
     matches!(state, "done" | "failed" | "paused" | "rolled-back")
 }
 
-/// For how long what is done can still fail. Older agents do not say so, or not since when it has been ready.
-fn monitor(rows: &[RolloutRow]) -> Duration {
+/// The longest `monitor` period of the finished rollouts that can still fail. Older agents omit the period, or the time
+/// since which a rollout is ready.
+fn longest_monitor(rows: &[RolloutRow]) -> Duration {
     let can_fail = |row: &&RolloutRow| {
         let since = row.ready_since_ms.unwrap_or(u64::MAX);
-        let passes = since.saturating_add(row.monitor_ms).saturating_add(CLOCKS_MS);
+        let passes = since.saturating_add(row.monitor_ms).saturating_add(MAX_CLOCK_SKEW_MS);
         row.state == "done" && passes > render::now_ms()
     };
     Duration::from_millis(rows.iter().filter(can_fail).map(|row| row.monitor_ms).max().unwrap_or(0))
 }
 
-/// True if it is over, and did not lead to what was asked for.
+/// True if the rollout ended without reaching the requested revision.
 pub(super) fn has_failed(row: &RolloutRow) -> bool {
     matches!(row.state.as_str(), "failed" | "rolled-back")
 }
 
-/// How far it is.
+/// Formats a rollout's progress: `shop/web updating 1/3`.
 pub(super) fn line(row: &RolloutRow) -> String {
     format!("{} {} {}/{}", row.service, row.state, row.updated, row.replicas)
 }
 
 fn print(rows: &[RolloutRow]) -> Result<(), Failure> {
     let head = ["SERVICE", "STATE", "UPDATED", "REVISION", "FROM", "ORDER", "ON FAILURE", "DETAIL"];
-    let mut table = Table::new(&head).spare(&["REVISION", "FROM", "ORDER", "ON FAILURE"]);
+    let mut table = Table::new(&head).optional_columns(&["REVISION", "FROM", "ORDER", "ON FAILURE"]);
     for row in rows {
         table.row(vec![
             cell(&row.service),
@@ -154,18 +162,21 @@ fn print(rows: &[RolloutRow]) -> Result<(), Failure> {
     Ok(())
 }
 
-fn history(client: &Client, args: &History) -> Done {
+fn history(client: &Client, args: &History) -> CommandResult {
     let mut document = fetch(client, "rollouts", &args.listing)?;
     retain_matching(&mut document, &args.service);
     let names: Vec<String> = Vec::<RolloutRow>::from_json(&document).into_iter().map(|row| row.service).collect();
     match names.len() {
         0 => Err(Failure::usage(format!("there is no service {}", args.service), "dunlin services lists them")),
         1 => show(&document[0]["revisions"], &args.listing, print_revisions),
-        _ => Err(Failure::usage(format!("{} could be {}", args.service, names.join(" or ")), "write one of these")),
+        _ => Err(Failure::usage(
+            format!("{} is ambiguous: {}", args.service, names.join(" or ")),
+            "use one of these names",
+        )),
     }
 }
 
-/// Keeps the rollouts of the services that a stack's or a service's name means.
+/// Keeps the rollouts that match a stack or service name.
 fn retain_matching(document: &mut Value, what: &str) {
     rows::retain(document, |row: &RolloutRow| matches(&format!("{}.0", row.service), what));
 }
@@ -178,7 +189,7 @@ fn print_revisions(revisions: Vec<RevisionRow>) -> Result<(), Failure> {
     table.print("no revisions")
 }
 
-/// What a revision runs, with the first digits of the digest where a tag was pinned to one.
+/// Formats a revision's workload, with the start of the digest if its tag was pinned to one.
 fn runs(revision: &RevisionRow) -> String {
     let workload = cell(&revision.workload);
     match revision.digest.as_deref().filter(|digest| !workload.ends_with(digest)) {
@@ -196,33 +207,33 @@ mod tests {
     use crate::command::tests::agent;
 
     #[test]
-    fn what_is_done_is_waited_for_until_no_failure_counts_any_more() {
+    fn wait_continues_through_monitor_period() {
         let dir = std::env::temp_dir().join(format!("dunlin-monitor-{}", std::process::id()));
-        let mut looks = 0;
-        let _asked = agent(&dir, move |_| {
-            looks += 1;
-            // The agent is started anew meanwhile.
-            if looks == 2 {
+        let mut polls = 0;
+        let _requests = agent(&dir, move |_| {
+            polls += 1;
+            // The agent restarts.
+            if polls == 2 {
                 return None;
             }
             // All replicas are ready, until one crashes.
-            let state = if looks < 3 { "done" } else { "rolled-back" };
+            let state = if polls < 3 { "done" } else { "rolled-back" };
             Some(json!([{"service": "s/web", "state": state, "monitor_ms": 60_000}]).to_string())
         });
         let listing = Listing { json: true, at_least: None };
         let args = RolloutStatus { what: None, wait: true, timeout: 60, listing };
         let code = status(&Client::new(&dir), &args).expect("an answer");
         assert_eq!(format!("{code:?}"), format!("{:?}", ExitCode::FAILURE));
-        std::fs::remove_dir_all(&dir).expect("it was made");
+        std::fs::remove_dir_all(&dir).expect("cleanup");
     }
 
     #[test]
-    fn what_was_done_long_ago_is_not_waited_for() {
+    fn wait_skips_monitor_period_that_ended_long_ago() {
         let dir = std::env::temp_dir().join(format!("dunlin-long-done-{}", std::process::id()));
-        let mut looks = 0;
-        let _asked = agent(&dir, move |_| {
-            looks += 1;
-            let state = if looks == 1 { "done" } else { "rolled-back" };
+        let mut polls = 0;
+        let _requests = agent(&dir, move |_| {
+            polls += 1;
+            let state = if polls == 1 { "done" } else { "rolled-back" };
             let row = json!({"service": "s/web", "state": state, "monitor_ms": 60_000, "ready_since_ms": 1});
             Some(json!([row]).to_string())
         });
@@ -230,26 +241,26 @@ mod tests {
         let args = RolloutStatus { what: None, wait: true, timeout: 60, listing };
         let code = status(&Client::new(&dir), &args).expect("an answer");
         assert_eq!(format!("{code:?}"), format!("{:?}", ExitCode::SUCCESS));
-        std::fs::remove_dir_all(&dir).expect("it was made");
+        std::fs::remove_dir_all(&dir).expect("cleanup");
     }
 
     #[test]
-    fn an_agent_that_has_never_answered_is_not_waited_for() {
+    fn wait_fails_immediately_if_agent_never_answered() {
         let dir = std::env::temp_dir().join(format!("dunlin-unheard-{}", std::process::id()));
-        let mut looks = 0;
-        let _asked = agent(&dir, move |_| {
-            looks += 1;
-            (looks > 1).then(|| "[]".to_owned())
+        let mut polls = 0;
+        let _requests = agent(&dir, move |_| {
+            polls += 1;
+            (polls > 1).then(|| "[]".to_owned())
         });
         let listing = Listing { json: true, at_least: None };
         let args = RolloutStatus { what: None, wait: true, timeout: 60, listing };
         let failure = status(&Client::new(&dir), &args).expect_err("nothing was answered");
         assert_eq!(failure.kind, Kind::Failed);
-        std::fs::remove_dir_all(&dir).expect("it was made");
+        std::fs::remove_dir_all(&dir).expect("cleanup");
     }
 
     #[test]
-    fn a_wait_ends_where_nothing_more_happens() {
+    fn only_final_and_paused_states_end_the_wait() {
         for over in ["done", "failed", "paused", "rolled-back"] {
             assert!(is_over(over), "{over}");
         }

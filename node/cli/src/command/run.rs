@@ -1,7 +1,7 @@
-//! `dunlin run`: a job of one slot beside what its stack has; its output here, its exit code as one's own.
+//! `dunlin run`: adds a job with one slot to a stack, prints its output, and returns its exit code.
 //!
-//! What is typed becomes the text of a Compose file and is read as one, so that a thing means here what it means there and is
-//! refused in the same words.
+//! The options are turned into a Compose file and parsed as one. They therefore have the same meaning and the same
+//! errors as the Compose keys.
 
 use std::io::Read as _;
 use std::process::ExitCode;
@@ -13,27 +13,27 @@ use dunlin_core::contract::{UNNAMED_RUN, WaitReason};
 use dunlin_gossip::model::Service;
 use serde_json::{Map, Value, json};
 
-use super::output::{follow_from, has_ended, newest, path, patiently};
-use super::{Done, project, write};
+use super::output::{follow_from, get_with_retry, has_ended, newest, path};
+use super::{CommandResult, project, write};
 use crate::args::Run;
-use crate::client::{Client, percent};
+use crate::client::{Client, percent_encode};
 use crate::failure::Failure;
 use crate::render;
 use crate::render::table::cell;
 use crate::rows::AllocationRow;
 
-/// Pause between two looks. It doubles while nothing changes, up to the longest; the end of the output cuts it short.
-const LOOK: Duration = Duration::from_millis(100);
-const LONGEST_LOOK: Duration = Duration::from_secs(1);
-/// Once it has ended, output that is still on its way comes with pauses shorter than this.
-const REST: Duration = Duration::from_millis(300);
-/// Pieces of output that wait for a slow terminal before the reader waits too.
+/// The polling interval. It doubles up to the maximum while nothing changes, and the end of the output cuts it short.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// After the job has finished, a pause this long means that no more output is in transit.
+const QUIET_PERIOD: Duration = Duration::from_millis(300);
+/// The number of output chunks buffered for a slow terminal before the reader blocks.
 const BACKLOG: usize = 64;
-const PIECE: usize = 16 * 1024;
+const CHUNK_SIZE: usize = 16 * 1024;
 
-pub(super) fn run(client: &Client, args: &Run) -> Done {
-    if let Some((option, remedy)) = args.foreign.first() {
-        return Err(Failure::usage(format!("{option} is not there"), remedy));
+pub(super) fn run(client: &Client, args: &Run) -> CommandResult {
+    if let Some((option, remedy)) = args.unsupported.first_given() {
+        return Err(Failure::usage(format!("dunlin run does not support {option}"), remedy));
     }
     let name = args.name.clone().unwrap_or_else(unused_name);
     let specification = specification(args, &name, &|key| std::env::var(key).ok())?;
@@ -52,39 +52,42 @@ pub(super) fn run(client: &Client, args: &Run) -> Done {
         return Ok(write::code(&written));
     }
     let limit = body.specification.mode.job().and_then(|job| job.timeout);
-    let late = limit.and_then(|limit| Instant::now().checked_add(limit));
-    let mut following = Following::new(client, &service);
-    let ended = following.until_its_end(written.hlc, late)?;
+    let deadline = limit.and_then(|limit| Instant::now().checked_add(limit));
+    let mut follower = JobFollower::new(client, &service);
+    let ended = follower.follow_to_exit(written.hlc, deadline)?;
     if args.rm || ended.is_none() {
         let ack = write::ack(&args.durability)?;
         let body = DropBody { service: service.clone(), ack, timeout_ms: write::timeout_ms(&args.durability) };
         let within = write::timeout(&args.durability);
         if let Err(failure) = client.post::<_, WrittenBody>("services/remove", &body, within) {
-            // How the program has ended is what the caller asked for.
+            // If the program ran, its exit code matters more than the failed removal.
             if ended.is_none() {
                 return Err(failure);
             }
-            eprintln!("warning: {service} is not forgotten: {}", failure.what());
+            eprintln!("warning: cannot remove {service}: {}", failure.message());
         }
     }
     ended.ok_or_else(|| {
         let limit = args.max_time.as_deref().unwrap_or_default();
-        Failure::failed(format!("no node could start it within {limit}, and it was removed; {}", following.said))
+        Failure::failed(format!(
+            "no node could start the job within {limit}, so it was removed; {}",
+            follower.last_reason
+        ))
     })
 }
 
-/// A name that nobody else is likely to have; where somebody has, the flock refuses it.
+/// Generates a name that is very likely unused. The cluster rejects a duplicate.
 fn unused_name() -> String {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let mixed = now.as_nanos() ^ (u128::from(std::process::id()) << 20);
     format!("{UNNAMED_RUN}{:08x}", mixed & 0xffff_ffff)
 }
 
-/// What was typed, as a service.
+/// Builds the job's service from the options.
 fn specification(args: &Run, name: &str, variable: &dyn Fn(&str) -> Option<String>) -> Result<Service, Failure> {
     if args.image.is_none() && args.command.is_empty() {
         return Err(Failure::usage(
-            "there is nothing to run",
+            "nothing to run: give a command or an image",
             "dunlin run -- echo hello, or dunlin run --image alpine -- echo hello",
         ));
     }
@@ -96,7 +99,7 @@ fn specification(args: &Run, name: &str, variable: &dyn Fn(&str) -> Option<Strin
     set("working_dir", args.workdir.as_deref().map(verbatim));
     let mut environment = Map::new();
     for pair in &args.env {
-        let (key, value) = typed_variable(pair, variable)?;
+        let (key, value) = parse_env_option(pair, variable)?;
         environment.insert(key, verbatim(&value));
     }
     set("environment", (!environment.is_empty()).then_some(Value::Object(environment)));
@@ -120,13 +123,14 @@ fn specification(args: &Run, name: &str, variable: &dyn Fn(&str) -> Option<Strin
     }
     set("x-dunlin", Some(json!({"job": job, "priority": args.priority.unwrap_or(0)})));
     let file = json!({"services": {name: service}}).to_string();
-    let project = project::parse("(typed)", &file, &|_| None)?;
-    let read = project.services.into_values().next().ok_or_else(|| Failure::failed("nothing was read"))?;
+    let project = project::parse("(command line)", &file, &|_| None)?;
+    let read =
+        project.services.into_values().next().ok_or_else(|| Failure::failed("the options produced no service"))?;
     Ok(read)
 }
 
-/// `K=V`, or `K` with the value that it has here.
-pub(super) fn typed_variable(
+/// Parses `KEY=VALUE`, or `KEY` with its value taken from this process's environment.
+pub(super) fn parse_env_option(
     pair: &str,
     variable: &dyn Fn(&str) -> Option<String>,
 ) -> Result<(String, String), Failure> {
@@ -134,121 +138,123 @@ pub(super) fn typed_variable(
         return Ok((key.to_owned(), value.to_owned()));
     }
     let value = variable(pair).ok_or_else(|| {
-        Failure::usage(format!("--env {pair}: there is no such variable here"), format!("--env {pair}=VALUE"))
+        Failure::usage(format!("--env {pair}: the variable is not set"), format!("--env {pair}=VALUE"))
     })?;
     Ok((pair.to_owned(), value))
 }
 
-/// A text in which nothing is replaced.
+/// Escapes `$` so that the Compose parser does not interpolate the text.
 fn verbatim(text: &str) -> Value {
     Value::String(text.replace('$', "$$"))
 }
 
-/// A piece of an allocation's output; an empty one where it came to an end, none where it broke off.
-type Piece = (String, Option<Vec<u8>>);
+/// An allocation id with a chunk of its output. An empty chunk marks the end, and `None` a read error.
+type Chunk = (String, Option<Vec<u8>>);
 
-/// An allocation's output.
+/// The progress of reading one allocation's output.
 #[derive(PartialEq, Eq, Debug)]
-struct Reading {
+struct ReadProgress {
     id: String,
     /// Bytes that have been printed.
     printed: usize,
-    /// True if nothing more comes, unless it is asked for again.
+    /// True if the stream has ended and must be reopened to get more.
     is_over: bool,
-    /// True if it broke off on the way: for a while nobody read it.
-    broke_off: bool,
+    /// True if the stream was interrupted, so that some output may have been missed.
+    was_interrupted: bool,
 }
 
-/// A job whose output is printed as it comes.
-struct Following<'a> {
+/// Follows a job and prints its output as it arrives.
+struct JobFollower<'a> {
     client: &'a Client,
     /// The path that lists the allocations of this job alone.
     listing: String,
     replica: String,
-    reading: Option<Reading>,
-    pieces: (mpsc::SyncSender<Piece>, mpsc::Receiver<Piece>),
-    said: String,
+    reading: Option<ReadProgress>,
+    pieces: (mpsc::SyncSender<Chunk>, mpsc::Receiver<Chunk>),
+    last_reason: String,
 }
 
-impl<'a> Following<'a> {
+impl<'a> JobFollower<'a> {
     fn new(client: &'a Client, service: &str) -> Self {
         let pieces = mpsc::sync_channel(BACKLOG);
-        let listing = format!("allocations?service={}", percent(service));
-        Self { client, listing, replica: format!("{service}.1"), reading: None, pieces, said: String::new() }
+        let listing = format!("allocations?service={}", percent_encode(service));
+        Self { client, listing, replica: format!("{service}.1"), reading: None, pieces, last_reason: String::new() }
     }
 
-    /// Prints until it has ended; its exit code, or none if it is late, nothing of it has ever run, and no node takes it: the
-    /// flock counts its time from its start.
-    fn until_its_end(&mut self, hlc: u64, late: Option<Instant>) -> Result<Option<ExitCode>, Failure> {
+    /// Prints the job's output until it finishes, and returns its exit code.
+    ///
+    /// Returns `None` if the deadline has passed, the job has never run, and no node accepts it. The cluster enforces
+    /// the time limit only from the job's start.
+    fn follow_to_exit(&mut self, hlc: u64, deadline: Option<Instant>) -> Result<Option<ExitCode>, Failure> {
         let mut path = format!("{}&at_least={hlc}", self.listing);
-        let (mut pause, mut last) = (LOOK, AllocationRow::default());
+        let (mut pause, mut last) = (POLL_INTERVAL, AllocationRow::default());
         loop {
-            let rows: Vec<AllocationRow> = patiently(self.client, &path)?;
+            let rows: Vec<AllocationRow> = get_with_retry(self.client, &path)?;
             path.clone_from(&self.listing);
             let Some(row) = newest(&rows, &self.replica) else {
-                return Err(Failure::failed(format!("{} was removed before it had ended", self.replica)));
+                return Err(Failure::failed(format!("{} was removed before it finished", self.replica)));
             };
-            self.look(row);
+            self.update(row);
             if row.ended_ms.is_some() {
                 return self.finish(row).map(Some);
             }
-            pause = if *row == last { (pause * 2).min(LONGEST_LOOK) } else { LOOK };
+            pause = if *row == last { (pause * 2).min(MAX_POLL_INTERVAL) } else { POLL_INTERVAL };
             last.clone_from(row);
             self.print_for(pause)?;
-            let is_late = late.is_some_and(|late| late <= Instant::now());
+            let is_late = deadline.is_some_and(|deadline| deadline <= Instant::now());
             if is_late && self.reading.is_none() && is_refused(row) {
                 return Ok(None);
             }
         }
     }
 
-    /// Begins to read where it runs now, and says why it does not.
-    fn look(&mut self, row: &AllocationRow) {
+    /// Starts reading the allocation's output if it is running, or prints why the job is waiting.
+    fn update(&mut self, row: &AllocationRow) {
         let (id, phase) = (row.id.clone(), row.phase.as_str());
-        // What stops without having been read has lost its replica to another claim, whose output is asked for by the same name.
+        // Do not read a stopping allocation: it has lost the replica to another claim, whose output has the same path.
         if matches!(phase, "waiting" | "pending" | "starting" | "stopping" | "lost") || id.is_empty() {
             let why = format!("{} is {phase}: {}", self.replica, row.detail);
-            if phase == "waiting" && !row.detail.is_empty() && self.said != why {
+            if phase == "waiting" && !row.detail.is_empty() && self.last_reason != why {
                 eprintln!("{why}");
-                self.said = why;
+                self.last_reason = why;
             }
             return;
         }
-        let (printed, broke_off) = match self.reading.as_ref().filter(|reading| reading.id == id) {
-            // What is left of it once it has ended is printed at the end.
+        let (printed, was_interrupted) = match self.reading.as_ref().filter(|reading| reading.id == id) {
+            // `finish` prints the remaining output of an allocation that has ended.
             Some(reading) if !reading.is_over || has_ended(row) => return,
             Some(reading) => (reading.printed, reading.printed > 0),
             None => (0, false),
         };
-        self.reading = Some(Reading { id: id.clone(), printed, is_over: false, broke_off });
+        self.reading = Some(ReadProgress { id: id.clone(), printed, is_over: false, was_interrupted });
         let (client, replica, to) = (self.client.clone(), self.replica.clone(), self.pieces.0.clone());
-        // It ends with this program: a followed log has no end of its own.
+        // The thread is detached, because a followed log never ends by itself.
         let _reader = std::thread::spawn(move || {
             let mut stream = follow_from(&client, &replica, printed as u64).ok();
             loop {
-                let mut piece = vec![0; PIECE];
+                let mut piece = vec![0; CHUNK_SIZE];
                 let read = stream.as_mut().and_then(|stream| stream.read(&mut piece).ok());
                 piece.truncate(read.unwrap_or(0));
-                let is_unread = to.send((id.clone(), read.map(|_| piece))).is_err();
-                // Or nobody prints any more: the command is over.
-                if is_unread || !matches!(read, Some(1..)) {
+                let is_closed = to.send((id.clone(), read.map(|_| piece))).is_err();
+                // Stop at the end of the stream, or when the command has dropped the receiver.
+                if is_closed || !matches!(read, Some(1..)) {
                     return;
                 }
             }
         });
     }
 
-    /// Prints what comes, until nothing has come for so long. Waits at most [`LOOK`] once the output has ended.
+    /// Prints output until none has arrived for `pause`. Waits at most [`POLL_INTERVAL`] once the output has ended.
     fn print_for(&mut self, mut pause: Duration) -> Result<(), Failure> {
         loop {
             match self.pieces.1.recv_timeout(pause) {
                 Ok((id, piece)) => {
                     if let Some(reading) = self.reading.as_mut().filter(|reading| reading.id == id) {
-                        reading.broke_off |= piece.is_none();
+                        reading.was_interrupted |= piece.is_none();
                         let piece = piece.unwrap_or_default();
                         reading.is_over = piece.is_empty();
                         if reading.is_over {
-                            pause = pause.min(LOOK);
+                            pause = pause.min(POLL_INTERVAL);
                         }
                         reading.printed += piece.len();
                         render::print(&piece)?;
@@ -259,13 +265,13 @@ impl<'a> Following<'a> {
         }
     }
 
-    /// It has ended: what of its output has not come yet, and its exit code.
-    fn finish(&mut self, row: &AllocationRow) -> Done {
-        self.print_for(REST)?;
-        let (rest, trouble) = self.rest(&row.id);
+    /// Prints the remaining output of the finished job and returns its exit code.
+    fn finish(&mut self, row: &AllocationRow) -> CommandResult {
+        self.print_for(QUIET_PERIOD)?;
+        let (rest, warning) = self.rest(&row.id);
         render::print(&rest)?;
-        if let Some(trouble) = trouble {
-            eprintln!("warning: {trouble}");
+        if let Some(warning) = warning {
+            eprintln!("warning: {warning}");
         }
         let code = row.exit_code.and_then(|code| u8::try_from(code & 0xff).ok());
         // An older agent may list the end with the phase that the allocation had before.
@@ -278,21 +284,22 @@ impl<'a> Following<'a> {
         }
     }
 
-    /// What there is of its output behind what was printed, and why that may not be all.
+    /// Fetches the output that has not been printed yet, with a warning if it may be incomplete.
     fn rest(&self, id: &str) -> (Vec<u8>, Option<String>) {
         let reading = self.reading.as_ref().filter(|reading| reading.id == id);
-        let (printed, broke_off) = reading.map_or((0, false), |reading| (reading.printed, reading.broke_off));
+        let (printed, was_interrupted) =
+            reading.map_or((0, false), |reading| (reading.printed, reading.was_interrupted));
         let mut whole = Vec::new();
         let stream = self.client.stream(&path(&self.replica, false, None));
-        let trouble = match stream.map(|mut stream| stream.read_to_end(&mut whole)) {
-            // Of a long one the beginning is not kept: nobody knows how much came while it was not read.
-            Ok(Ok(_)) if broke_off && printed > whole.len() => {
-                Some(format!("the output of {} broke off, and a part of it may be missing", self.replica))
+        let warning = match stream.map(|mut stream| stream.read_to_end(&mut whole)) {
+            // The start of a long output is discarded, so the amount missed during the interruption is unknown.
+            Ok(Ok(_)) if was_interrupted && printed > whole.len() => {
+                Some(format!("the output of {} was interrupted, and part of it may be missing", self.replica))
             }
             Ok(Ok(_)) => None,
-            Ok(Err(_)) | Err(_) => Some(format!("the end of the output of {} cannot be read", self.replica)),
+            Ok(Err(_)) | Err(_) => Some(format!("cannot read the end of the output of {}", self.replica)),
         };
-        (whole.split_off(printed.min(whole.len())), trouble)
+        (whole.split_off(printed.min(whole.len())), warning)
     }
 }
 
@@ -307,23 +314,23 @@ mod tests {
     use dunlin_gossip::model::{Job, Mode, Workload};
 
     use super::*;
-    use crate::args::{Command, Typed};
+    use crate::args::{Cli, Command};
     use crate::command::tests::agent;
     use crate::rows::FromJson as _;
 
-    fn typed(words: &str) -> Run {
+    fn parse_args(words: &str) -> Run {
         let words = ["dunlin", "run"].into_iter().chain(words.split_whitespace());
-        let Command::Run(run) = Typed::try_parse_from(words).expect("it parses").command else { panic!("not run") };
+        let Command::Run(run) = Cli::try_parse_from(words).expect("it parses").command else { panic!("not run") };
         *run
     }
 
     fn service(words: &str) -> Result<Service, String> {
-        specification(&typed(words), "x", &|key| (key == "HERE").then(|| "there".to_owned()))
+        specification(&parse_args(words), "x", &|key| (key == "HERE").then(|| "there".to_owned()))
             .map_err(|e| format!("{e:?}"))
     }
 
     #[test]
-    fn what_is_typed_is_a_job_of_one_slot() {
+    fn options_become_job_with_one_slot() {
         let found =
             service("-e A=$B=c -e HERE --cpus 0.5 -m 64M --node n1 --retries 2 --max-time 10m -- echo $HOME -x")
                 .expect("fine");
@@ -336,63 +343,66 @@ mod tests {
         assert_eq!(found.mode, Mode::Job(Job { backoff_limit: 2, timeout, ..Job::default() }));
         let image = service("--image alpine:3").expect("an image has its own command");
         assert!(matches!(image.spec.workload, Workload::Docker(image) if image.command.is_none()));
-        // What follows the program is its own.
+        // Options after the program belong to the program.
         assert!(
             matches!(service("cat --rm -it").expect("fine").spec.workload, Workload::Exec(exec) if exec.argv.len() == 3)
         );
     }
 
     #[test]
-    fn the_output_of_a_claim_that_lost_is_not_followed() {
+    fn output_of_losing_claim_is_not_followed() {
         let client = Client::new(std::path::Path::new("nowhere"));
-        let mut following = Following::new(&client, "default/x");
-        following.look(&AllocationRow::from_json(
+        let mut follower = JobFollower::new(&client, "default/x");
+        follower.update(&AllocationRow::from_json(
             &json!({"id": "1", "phase": "stopping", "detail": "n2 holds the claim that wins"}),
         ));
-        assert_eq!(following.reading, None);
-        following.look(&AllocationRow::from_json(&json!({"id": "2", "phase": "running", "detail": ""})));
-        let (id, printed, is_over, broke_off) = ("2".to_owned(), 0, false, false);
-        assert_eq!(following.reading, Some(Reading { id, printed, is_over, broke_off }));
+        assert_eq!(follower.reading, None);
+        follower.update(&AllocationRow::from_json(&json!({"id": "2", "phase": "running", "detail": ""})));
+        let (id, printed, is_over, was_interrupted) = ("2".to_owned(), 0, false, false);
+        assert_eq!(follower.reading, Some(ReadProgress { id, printed, is_over, was_interrupted }));
     }
 
     #[test]
-    fn an_output_that_breaks_off_is_taken_up_where_it_was_left() {
+    fn interrupted_output_resumes_at_same_offset() {
         let dir = std::env::temp_dir().join(format!("dunlin-cut-{}", std::process::id()));
-        let mut said = String::new();
-        let _asked = agent(&dir, move |asked| {
-            // One more line each time that it is followed.
-            said.push_str(if asked.contains("follow=true") { "a line\n" } else { "" });
-            Some(said.clone())
+        let mut output = String::new();
+        let _requests = agent(&dir, move |request| {
+            // Each follow request adds one line.
+            output.push_str(if request.contains("follow=true") { "a line\n" } else { "" });
+            Some(output.clone())
         });
         let client = Client::new(&dir);
-        let mut following = Following::new(&client, "shop/x");
-        for (printed, broke_off) in [(7, false), (14, true)] {
-            following.look(&AllocationRow::from_json(&json!({"id": "1", "phase": "running"})));
+        let mut follower = JobFollower::new(&client, "shop/x");
+        for (printed, was_interrupted) in [(7, false), (14, true)] {
+            follower.update(&AllocationRow::from_json(&json!({"id": "1", "phase": "running"})));
             for _ in 0..100 {
-                following.print_for(LOOK).expect("an output");
-                if following.reading.as_ref().is_some_and(|reading| reading.is_over) {
+                follower.print_for(POLL_INTERVAL).expect("an output");
+                if follower.reading.as_ref().is_some_and(|reading| reading.is_over) {
                     break;
                 }
             }
-            assert_eq!(following.reading, Some(Reading { id: "1".to_owned(), printed, is_over: true, broke_off }));
+            assert_eq!(
+                follower.reading,
+                Some(ReadProgress { id: "1".to_owned(), printed, is_over: true, was_interrupted })
+            );
         }
-        std::fs::remove_dir_all(&dir).expect("it was made");
+        std::fs::remove_dir_all(&dir).expect("cleanup");
     }
 
     #[test]
-    fn it_is_said_if_a_part_of_an_output_may_be_lost() {
+    fn possible_loss_of_output_gives_warning() {
         let dir = std::env::temp_dir().join(format!("dunlin-rest-{}", std::process::id()));
-        let _asked = agent(&dir, |_| Some("what is kept".to_owned()));
+        let _requests = agent(&dir, |_| Some("what is kept".to_owned()));
         let client = Client::new(&dir);
-        let mut following = Following::new(&client, "shop/x");
-        for (printed, broke_off, rest, is_cut) in
+        let mut follower = JobFollower::new(&client, "shop/x");
+        for (printed, was_interrupted, rest, is_cut) in
             [(5, true, "is kept", false), (12, true, "", false), (13, false, "", false), (13, true, "", true)]
         {
-            following.reading = Some(Reading { id: "1".to_owned(), printed, is_over: true, broke_off });
-            let (found, trouble) = following.rest("1");
+            follower.reading = Some(ReadProgress { id: "1".to_owned(), printed, is_over: true, was_interrupted });
+            let (found, trouble) = follower.rest("1");
             assert_eq!((found.as_slice(), trouble.is_some()), (rest.as_bytes(), is_cut), "{trouble:?}");
         }
-        std::fs::remove_dir_all(&dir).expect("it was made");
+        std::fs::remove_dir_all(&dir).expect("cleanup");
     }
 
     #[test]
@@ -400,42 +410,42 @@ mod tests {
         const ENDED: &str =
             r#"[{"id": "1", "replica": "shop/x.1", "phase": "running", "ended_ms": 5, "exit_code": 0, "epoch": 1}]"#;
         let dir = std::env::temp_dir().join(format!("dunlin-lags-{}", std::process::id()));
-        let asked = agent(&dir, |asked| Some(if asked.contains("allocations") { ENDED } else { "" }.to_owned()));
-        let code = Following::new(&Client::new(&dir), "shop/x").until_its_end(7, None).expect("it ended well");
+        let requests = agent(&dir, |request| Some(if request.contains("allocations") { ENDED } else { "" }.to_owned()));
+        let code = JobFollower::new(&Client::new(&dir), "shop/x").follow_to_exit(7, None).expect("it ended well");
         assert_eq!(code, Some(ExitCode::SUCCESS));
-        let first = asked.recv().expect("a request");
+        let first = requests.recv().expect("a request");
         assert!(first.contains("allocations?service=shop/x&"), "only its own rows are read: {first}");
-        std::fs::remove_dir_all(&dir).expect("it was made");
+        std::fs::remove_dir_all(&dir).expect("cleanup");
     }
 
     #[test]
-    fn an_agent_that_starts_anew_ends_no_wait() {
+    fn wait_survives_agent_restart() {
         const ENDED: &str = r#"[{"id": "1", "replica": "shop/x.1", "phase": "exited", "ended_ms": 5, "epoch": 1}]"#;
         let dir = std::env::temp_dir().join(format!("dunlin-anew-{}", std::process::id()));
         let mut is_up = false;
-        let _asked = agent(&dir, move |asked| {
+        let _requests = agent(&dir, move |request| {
             let was_up = std::mem::replace(&mut is_up, true);
-            was_up.then(|| if asked.contains("allocations") { ENDED.to_owned() } else { String::new() })
+            was_up.then(|| if request.contains("allocations") { ENDED.to_owned() } else { String::new() })
         });
-        let ended = Following::new(&Client::new(&dir), "shop/x").until_its_end(7, None);
+        let ended = JobFollower::new(&Client::new(&dir), "shop/x").follow_to_exit(7, None);
         assert!(matches!(ended, Ok(Some(_))), "{ended:?}");
-        std::fs::remove_dir_all(&dir).expect("it was made");
+        std::fs::remove_dir_all(&dir).expect("cleanup");
     }
 
     #[test]
-    fn a_program_that_ended_well_has_done_so_also_if_it_is_not_forgotten() {
+    fn failed_removal_does_not_change_exit_code() {
         const WRITTEN: &str = r#"{"hlc": 7, "durable_on": ["n1"], "wanted": 1, "warnings": []}"#;
         const ENDED: &str = r#"[{"id": "1", "replica": "default/x.1", "phase": "exited", "ended_ms": 5, "epoch": 1}]"#;
         let dir = std::env::temp_dir().join(format!("dunlin-forget-{}", std::process::id()));
-        let asked = agent(&dir, |asked| {
-            let read = if asked.contains("allocations") { ENDED } else { "" };
-            let answer = if asked.starts_with("POST") { WRITTEN } else { read };
-            (!asked.contains("services/remove")).then(|| answer.to_owned())
+        let requests = agent(&dir, |request| {
+            let read = if request.contains("allocations") { ENDED } else { "" };
+            let answer = if request.starts_with("POST") { WRITTEN } else { read };
+            (!request.contains("services/remove")).then(|| answer.to_owned())
         });
-        let code = run(&Client::new(&dir), &typed("--rm --stack default --name x -- true")).expect("it has ended");
+        let code = run(&Client::new(&dir), &parse_args("--rm --stack default --name x -- true")).expect("it has ended");
         assert_eq!(format!("{code:?}"), format!("{:?}", ExitCode::SUCCESS));
-        assert!(asked.try_iter().any(|line| line.contains("services/remove")));
-        std::fs::remove_dir_all(&dir).expect("it was made");
+        assert!(requests.try_iter().any(|line| line.contains("services/remove")));
+        std::fs::remove_dir_all(&dir).expect("cleanup");
     }
 
     #[test]
@@ -454,23 +464,23 @@ mod tests {
     }
 
     #[test]
-    fn help_tells_the_time_to_write_from_the_time_to_run() {
-        let command = Typed::command();
+    fn help_for_timeout_points_to_max_time() {
+        let command = Cli::command();
         let run = command.find_subcommand("run").expect("it is there");
         let timeout = run.get_arguments().find(|argument| argument.get_id() == "timeout").expect("an option");
         assert!(timeout.get_help().expect("a text").to_string().contains("--max-time"));
     }
 
     #[test]
-    fn what_is_wrong_or_not_there_is_said() {
+    fn invalid_and_unsupported_options_are_reported() {
         assert!(service("").expect_err("nothing").contains("nothing to run"));
         assert!(service("-e NOWHERE -- true").expect_err("unset").contains("--env NOWHERE"));
         assert!(service("--cpus many -- true").expect_err("no number").contains("limits.cpus"));
         for (words, option) in
             [("-it -- sh", "--interactive"), ("-v /a:/b -- sh", "--volume"), ("-p 80:80 -- sh", "--publish")]
         {
-            assert_eq!(typed(words).foreign.first().map(|(option, _)| option), Some(option));
+            assert_eq!(parse_args(words).unsupported.first_given().map(|(option, _)| option), Some(option));
         }
-        assert!(typed("--rm -- true").foreign.first().is_none());
+        assert!(parse_args("--rm -- true").unsupported.first_given().is_none());
     }
 }

@@ -10,7 +10,7 @@ use dunlin_compose::{ExternalKind, Problem, Project, is_external_name};
 use dunlin_gossip::limits::MAX_RECORD;
 use serde::Serialize;
 
-use super::Done;
+use super::CommandResult;
 use crate::args::Secret;
 use crate::failure::Failure;
 use crate::render;
@@ -24,7 +24,7 @@ struct Row {
     path: PathBuf,
 }
 
-pub(super) fn run(args: &Secret) -> Done {
+pub(super) fn run(args: &Secret) -> CommandResult {
     match args {
         Secret::Create { name, file, config } => {
             let (path, value) = (path_of(kind(*config), name)?, read_value(file)?);
@@ -83,7 +83,7 @@ fn folder(kind: ExternalKind) -> PathBuf {
 
 fn path_of(kind: ExternalKind, name: &str) -> Result<PathBuf, Failure> {
     if !is_external_name(name) {
-        let what = format!("{name:?} cannot name a {}", kind.as_str());
+        let what = format!("{name:?} is not a valid {} name", kind.as_str());
         return Err(Failure::usage(what, "use letters, digits, '_', '.' and '-'"));
     }
     Ok(folder(kind).join(name))
@@ -101,7 +101,8 @@ fn read_value(file: &Path) -> Result<String, Failure> {
     if bytes.len() > MAX_RECORD {
         return Err(Failure::usage("the value is too large for a service's record", "put it into a volume"));
     }
-    String::from_utf8(bytes).map_err(|_| Failure::usage("the value is not text in UTF-8", "encode it, as with base64"))
+    String::from_utf8(bytes)
+        .map_err(|_| Failure::usage("the value is not UTF-8 text", "encode it, for example with base64"))
 }
 
 /// Replaces the file in one step, so that a deploy never reads half a value. Only its owner can read it.

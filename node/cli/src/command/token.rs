@@ -1,11 +1,11 @@
-//! `dunlin token`: tokens that let new nodes join.
+//! `dunlin token`: creates, lists and revokes join tokens.
 
 use std::time::Duration;
 
 use dunlin_agent::api::types::{NewToken, TokenBody, WrittenBody};
 
 use super::listing::{fetch, show};
-use super::{Done, write};
+use super::{CommandResult, write};
 use crate::args::Token;
 use crate::client::Client;
 use crate::failure::Failure;
@@ -13,7 +13,7 @@ use crate::render;
 use crate::render::table::{Table, cell};
 use crate::rows::TokenRow;
 
-pub(super) fn run(client: &Client, args: &Token) -> Done {
+pub(super) fn run(client: &Client, args: &Token) -> CommandResult {
     match args {
         Token::Create { label, hours, uses, json } => {
             let body = TokenBody { label: label.clone(), ttl_s: u64::from(*hours) * 3_600, uses: *uses };
@@ -27,15 +27,15 @@ pub(super) fn run(client: &Client, args: &Token) -> Done {
                     Some(1) => " and one node".to_owned(),
                     Some(n) => format!(" and {n} nodes"),
                 };
-                let durable = write::durable(&token.written);
-                eprintln!("good for {hours} h{nodes}, {durable}; keep it secret. On the new host:\n  {}", token.join);
+                let durable = write::describe_durability(&token.written);
+                eprintln!("valid for {hours} h{nodes}, {durable}; keep it secret. On the new host:\n  {}", token.join);
             }
             Ok(write::code(&token.written))
         }
         Token::Ls(listing) => show(&fetch(client, "tokens", listing)?, listing, print_tokens),
         Token::Rm { id, json } => {
             let written: WrittenBody = client.delete(&format!("tokens/{id}"), Duration::from_secs(10))?;
-            write::report(&written, &format!("token {id} removed"), *json)
+            write::report(&written, &format!("token {id} revoked"), *json)
         }
     }
 }
@@ -52,5 +52,5 @@ fn print_tokens(rows: Vec<TokenRow>) -> Result<(), Failure> {
             row.uses.map_or_else(|| row.used.to_string(), |uses| format!("{} of {uses}", row.used)),
         ]);
     }
-    table.print("no tokens; make one with: dunlin token create")
+    table.print("no tokens; create one with: dunlin token create")
 }

@@ -1,4 +1,4 @@
-//! `dunlin volume`: where the data of volumes is, and its end.
+//! `dunlin volume`: lists volumes, sets their home nodes, and removes them.
 
 use std::path::Path;
 use std::thread::sleep;
@@ -9,32 +9,32 @@ use dunlin_core::storage::normalize;
 use dunlin_gossip::model::VolumeName;
 
 use super::listing::{fetch, show};
-use super::{Done, project, write};
+use super::{CommandResult, project, write};
 use crate::args::Volume;
-use crate::client::{Client, percent};
+use crate::client::{Client, percent_encode};
 use crate::failure::{Failure, Kind};
 use crate::render;
 use crate::render::table::{Table, cell};
 use crate::rows::VolumeRow;
 
-/// An engine gets half a minute to remove data, wherever it is.
-const REMOVAL: Duration = Duration::from_secs(45);
-/// An agent asks the new home within 10 s, and answers a write within 10 s more.
-const WRITE: Duration = Duration::from_secs(20);
-/// Between two tries while containers end.
-const AGAIN: Duration = Duration::from_millis(500);
+/// The timeout for a removal. The engine on the home node gets 30 s of it.
+const REMOVE_TIMEOUT: Duration = Duration::from_secs(45);
+/// The timeout for setting a home: the agent queries the new home for up to 10 s, then takes up to 10 s for the write.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
+/// The pause between removal attempts while containers stop.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-pub(super) fn run(client: &Client, args: &Volume) -> Done {
+pub(super) fn run(client: &Client, args: &Volume) -> CommandResult {
     match args {
         Volume::Ls(listing) => show(&fetch(client, "volumes", listing)?, listing, print_volumes),
         Volume::Home { name, node, now, json } => {
-            let name = meant(name);
-            let path = format!("{}?node={}&now={now}", route(&name), percent(node));
-            let written = client.post(&path, &serde_json::json!({}), WRITE)?;
-            write::report(&written, &format!("the data of {} is on {node} by now", name.described()), *json)
+            let name = parse_name(name);
+            let path = format!("{}?node={}&now={now}", route(&name), percent_encode(node));
+            let written = client.post(&path, &serde_json::json!({}), WRITE_TIMEOUT)?;
+            write::report(&written, &format!("the data of {} is now on {node}", name.describe()), *json)
         }
         Volume::Rm { name, forget, json } => {
-            let name = meant(name);
+            let name = parse_name(name);
             let done = outcome(&name, &home(client, &name)?, *forget);
             let written = remove(client, &name, *forget)?;
             write::report(&written, &done, *json)
@@ -51,8 +51,8 @@ fn print_volumes(rows: Vec<VolumeRow>) -> Result<(), Failure> {
     table.print("no volumes or folders have a home; a Compose file mounts them under 'volumes'")
 }
 
-/// The volume that a word means. One that begins with `.` or `/` is a folder, relative to the current one.
-fn meant(word: &str) -> VolumeName {
+/// Parses a volume name. A name that starts with `.` or `/` is a folder, relative to the current one.
+fn parse_name(word: &str) -> VolumeName {
     if !word.starts_with(['.', '/']) {
         return VolumeName(word.to_owned());
     }
@@ -61,43 +61,45 @@ fn meant(word: &str) -> VolumeName {
 }
 
 fn route(name: &VolumeName) -> String {
-    format!("volumes/{}", percent(&name.0).replace('/', "%2F"))
+    format!("volumes/{}", percent_encode(&name.0).replace('/', "%2F"))
 }
 
 pub(super) fn remove(client: &Client, name: &VolumeName, forget: bool) -> Result<WrittenBody, Failure> {
     let query = if forget { "?forget=true" } else { "" };
-    client.delete(&format!("{}{query}", route(name)), REMOVAL)
+    client.delete(&format!("{}{query}", route(name)), REMOVE_TIMEOUT)
 }
 
-/// The name of a volume's home; empty if it has none, and then it cannot be removed either.
+/// Fetches the name of a volume's home node. Empty if it has none, in which case the removal fails too.
 fn home(client: &Client, name: &VolumeName) -> Result<String, Failure> {
     let rows: Vec<VolumeRow> = client.get("volumes")?;
     Ok(rows.into_iter().find(|row| row.volume == name.0).map(|row| row.node).unwrap_or_default())
 }
 
-/// What to say once a volume is removed, or forgotten.
+/// The message to print after a volume is removed or forgotten.
 fn outcome(name: &VolumeName, home: &str, forget: bool) -> String {
     match (name.is_folder(), forget) {
         (true, _) => format!("the home of {name} is forgotten; the folder stays on {home}, where you may delete it"),
         (false, true) => {
-            format!("the home of volume {name} is forgotten, its data stays on {home}; what mounts it begins anew")
+            format!(
+                "the home of volume {name} is forgotten, its data stays on {home}; services start with an empty one"
+            )
         }
         (false, false) => format!("volume {name} removed"),
     }
 }
 
-/// The volumes and folders that a stack makes, each with the name of its home.
-pub(super) fn of_stack(client: &Client, stack: &str) -> Result<Vec<(VolumeName, String)>, Failure> {
+/// Fetches the volumes and folders that a stack created, each with the name of its home node.
+pub(super) fn fetch_stack_volumes(client: &Client, stack: &str) -> Result<Vec<(VolumeName, String)>, Failure> {
     let rows: Vec<VolumeRow> = client.get("volumes")?;
     let own = rows.into_iter().filter(|row| row.stack.as_deref() == Some(stack));
     Ok(own.map(|row| (VolumeName(row.volume), row.node)).collect())
 }
 
-/// Removes volumes whose services have just been stopped: it can be done once their containers have ended.
+/// Removes the volumes of services that were just stopped, retrying until their containers have exited.
 ///
 /// # Errors
-/// The first that stays; others are told here.
-pub(super) fn end(
+/// Returns the first failure. Later ones are printed here.
+pub(super) fn remove_all(
     volumes: &[(VolumeName, String)],
     within: Duration,
     remove: impl Fn(&VolumeName) -> Result<WrittenBody, Failure>,
@@ -107,7 +109,7 @@ pub(super) fn end(
     for (volume, home) in volumes {
         let removed = loop {
             match remove(volume) {
-                Err(failure) if failure.kind == Kind::Failed && Instant::now() < until => sleep(AGAIN),
+                Err(failure) if failure.kind == Kind::Failed && Instant::now() < until => sleep(RETRY_INTERVAL),
                 removed => break removed,
             }
         };
@@ -127,14 +129,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_volume_that_stays_does_not_keep_the_others() {
+    fn failed_removal_does_not_stop_the_others() {
         let volumes = ["a", "b", "c"].map(|name| (VolumeName(name.to_owned()), "n1".to_owned()));
         let tried = RefCell::new(Vec::new());
-        let ended = end(&volumes, Duration::ZERO, |volume| {
+        let ended = remove_all(&volumes, Duration::ZERO, |volume| {
             tried.borrow_mut().push(volume.to_owned());
             Err(Failure::failed(volume.to_string()))
         });
-        assert_eq!(ended.expect_err("all stay").what(), "a");
+        assert_eq!(ended.expect_err("all stay").message(), "a");
         assert_eq!(tried.into_inner(), volumes.map(|(volume, _)| volume));
     }
 }

@@ -1,4 +1,4 @@
-//! Writes that need little: `scale`, `rm`, and what all writes share.
+//! `dunlin scale` and `dunlin rm`, and helpers that all writing commands share.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -6,13 +6,13 @@ use std::time::Duration;
 use dunlin_agent::api::types::{DropBody, RemoveBody, ScaleBody, WrittenBody};
 use dunlin_core::contract::Ack;
 
-use super::{Done, volume};
+use super::{CommandResult, volume};
 use crate::args::{Durability, Rm, Scale};
 use crate::client::Client;
 use crate::failure::Failure;
 use crate::render;
 
-/// `--ack`, parsed.
+/// Parses `--ack`.
 pub(super) fn ack(durability: &Durability) -> Result<Ack, Failure> {
     match durability.ack.as_deref() {
         None => Ok(Ack::Default),
@@ -26,41 +26,41 @@ pub(super) fn ack(durability: &Durability) -> Result<Ack, Failure> {
     }
 }
 
-/// `--timeout`, as a duration.
+/// Returns `--timeout` as a duration.
 pub(super) fn timeout(durability: &Durability) -> Duration {
     Duration::from_secs(durability.timeout.into())
 }
 
-/// Milliseconds for a body.
+/// Returns `--timeout` in milliseconds, for a request body.
 pub(super) fn timeout_ms(durability: &Durability) -> u64 {
     u64::from(durability.timeout) * 1_000
 }
 
-/// Prints what is known of a write; exit code 3 if it is on fewer disks than asked for.
-pub(super) fn report(written: &WrittenBody, what: &str, json: bool) -> Done {
+/// Prints the result of a write. Returns exit code 3 if fewer nodes have stored it than requested.
+pub(super) fn report(written: &WrittenBody, what: &str, json: bool) -> CommandResult {
     if json {
         render::json(written)?;
     } else {
         for warning in &written.warnings {
             eprintln!("warning: {warning}");
         }
-        render::print_line(&format!("{what}; {}", durable(written)))?;
+        render::print_line(&format!("{what}; {}", describe_durability(written)))?;
     }
     Ok(code(written))
 }
 
-/// On whose disks it is.
-pub(super) fn durable(written: &WrittenBody) -> String {
+/// Lists the nodes that have stored a write.
+pub(super) fn describe_durability(written: &WrittenBody) -> String {
     let (have, names) = (written.durable_on.len(), written.durable_on.join(", "));
     format!("durable on {have} of {}: {names}", have + written.missing())
 }
 
-/// What a command ends with that made it: 3 if fewer nodes keep it than were asked for.
+/// The exit code for a write: 3 if fewer nodes have stored it than requested, else 0.
 pub(super) fn code(written: &WrittenBody) -> ExitCode {
     if written.missing() == 0 { ExitCode::SUCCESS } else { ExitCode::from(3) }
 }
 
-pub(super) fn scale(client: &Client, args: &Scale) -> Done {
+pub(super) fn scale(client: &Client, args: &Scale) -> CommandResult {
     let parsed = args.what.split_once('=').and_then(|(service, n)| Some((service, n.parse().ok()?)));
     let (service, replicas) = parsed
         .ok_or_else(|| Failure::usage(format!("{}: expected SERVICE=N", args.what), "dunlin scale shop/web=5"))?;
@@ -74,10 +74,10 @@ pub(super) fn scale(client: &Client, args: &Scale) -> Done {
     report(&written, &format!("{service} scaled to {replicas}"), args.json)
 }
 
-pub(super) fn rm(client: &Client, args: &Rm) -> Done {
+pub(super) fn rm(client: &Client, args: &Rm) -> CommandResult {
     if args.stack.contains('/') {
         if args.volumes {
-            let what = "--volumes is for a whole stack: other services of it may mount them";
+            let what = "--volumes works only for a whole stack, because its other services may mount them";
             return Err(Failure::usage(what, "dunlin volume rm NAME, once nothing mounts it"));
         }
         let (service, ack) = (args.stack.clone(), ack(&args.durability)?);
@@ -87,9 +87,9 @@ pub(super) fn rm(client: &Client, args: &Rm) -> Done {
     }
     let body =
         RemoveBody { stack: args.stack.clone(), ack: ack(&args.durability)?, timeout_ms: timeout_ms(&args.durability) };
-    let volumes = if args.volumes { volume::of_stack(client, &args.stack)? } else { Vec::new() };
+    let volumes = if args.volumes { volume::fetch_stack_volumes(client, &args.stack)? } else { Vec::new() };
     let written: WrittenBody = client.post("remove", &body, timeout(&args.durability))?;
     let code = report(&written, &format!("stack {} removed", args.stack), args.json)?;
-    volume::end(&volumes, timeout(&args.durability), |volume| volume::remove(client, volume, false))?;
+    volume::remove_all(&volumes, timeout(&args.durability), |volume| volume::remove(client, volume, false))?;
     Ok(code)
 }

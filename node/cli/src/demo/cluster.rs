@@ -1,4 +1,4 @@
-//! The demo's flock: real agents in processes of their own, each on its own loopback address.
+//! The demo's cluster: real agent processes, each on its own loopback address.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -13,8 +13,8 @@ use crate::command::init::InitDocument;
 use crate::failure::{Failure, Kind};
 use crate::rows::NodeRow;
 
-/// Pause between two looks at anything.
-pub(super) const LOOK: Duration = Duration::from_millis(15);
+/// The polling interval.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(15);
 
 /// One node of the demo.
 pub(super) struct Node {
@@ -26,12 +26,12 @@ pub(super) struct Node {
 }
 
 impl Node {
-    /// Where it answers DNS.
+    /// The address of the node's DNS server.
     pub(super) const fn dns(&self) -> SocketAddr {
         SocketAddr::new(self.address, 7453)
     }
 
-    /// Its data directory.
+    /// The node's data directory.
     pub(super) fn dir(&self) -> &Path {
         &self.dir
     }
@@ -41,7 +41,7 @@ impl Node {
     }
 }
 
-/// All of them.
+/// The nodes of the demo.
 pub(super) struct Cluster {
     exe: PathBuf,
     pub(super) nodes: Vec<Node>,
@@ -49,7 +49,7 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    /// Makes the cluster and starts every agent; does not wait for them.
+    /// Creates the cluster and starts every agent. It waits only for the first one.
     pub(super) fn start(exe: &Path, dir: &Path, count: u8) -> Result<Self, Failure> {
         let nodes = (1..=count).map(|n| node(dir, n)).collect::<Result<Vec<_>, _>>()?;
         let mut cluster = Self { exe: exe.to_owned(), nodes, token: String::new() };
@@ -59,7 +59,7 @@ impl Cluster {
             if n == 0 {
                 let first = &cluster.nodes[0];
                 wait("the first agent to answer", Duration::from_secs(20), || {
-                    first.client.get::<serde::de::IgnoredAny>("status").map(drop).map_err(|_| cluster.last_words(0))
+                    first.client.get::<serde::de::IgnoredAny>("status").map(drop).map_err(|_| cluster.log_tail(0))
                 })?;
             }
         }
@@ -73,13 +73,13 @@ impl Cluster {
             .arg(&first.dir)
             .output()
             .map_err(|e| Failure::failed(format!("cannot run dunlin init: {e}")))?;
-        let said = String::from_utf8_lossy(&output.stderr).into_owned();
+        let errors = String::from_utf8_lossy(&output.stderr).into_owned();
         let document: InitDocument = serde_json::from_slice(&output.stdout)
-            .map_err(|_| Failure::failed(format!("dunlin init failed: {}", said.trim())))?;
+            .map_err(|_| Failure::failed(format!("dunlin init failed: {}", errors.trim())))?;
         Ok(document.token)
     }
 
-    /// Starts (or starts again) one agent.
+    /// Starts or restarts one agent.
     pub(super) fn start_agent(&mut self, n: usize) -> Result<(), Failure> {
         let seed = self.nodes[0].port().to_string();
         let node = &self.nodes[n];
@@ -89,7 +89,7 @@ impl Cluster {
         command.arg("agent").arg("--data-dir").arg(&node.dir).args(["--name", &node.name]);
         command.args(["--bind", &node.port().to_string(), "--dns", &node.dns().to_string(), "--workload-dns", "off"]);
         command.args(["--cpus", "1", "--memory", "512M", "--network", "off"]);
-        // Ranges apart, for workloads that bind all addresses: these nodes share one host.
+        // The nodes share one host, so they need disjoint port ranges for workloads that bind all addresses.
         let base = 21_000 + 500 * n;
         command.args(["--ports", &format!("{base}-{}", base + 499)]);
         if n > 0 {
@@ -101,11 +101,11 @@ impl Cluster {
         Ok(())
     }
 
-    /// `kill -9` of one node: its agent, its keepers, its workloads, all at once, as when a host loses power (but for the
-    /// kernel, which goes on to answer that nobody listens).
+    /// Kills a node's agent, keepers and workloads with SIGKILL, and returns their number. This resembles a power loss,
+    /// except that the kernel still refuses connections.
     pub(super) fn kill(&mut self, n: usize) -> usize {
         let mut all = BTreeSet::new();
-        // Keepers may start something between two looks: look until nothing is left.
+        // A keeper may start a process between two scans, so repeat until none is left.
         loop {
             let found = processes_in(&self.nodes[n].dir);
             if found.is_empty() {
@@ -121,17 +121,17 @@ impl Cluster {
     }
 
     /// The last lines of an agent's log, for failures.
-    pub(super) fn last_words(&self, n: usize) -> String {
+    pub(super) fn log_tail(&self, n: usize) -> String {
         let text = std::fs::read_to_string(self.nodes[n].dir.join("agent.log")).unwrap_or_default();
         let lines: Vec<&str> = text.lines().collect();
         let from = lines.len().saturating_sub(5);
         format!("{}'s log ends with: {}", self.nodes[n].name, lines.get(from..).unwrap_or_default().join(" / "))
     }
 
-    /// True if this node sees all others alive.
+    /// Succeeds if this node sees all nodes alive.
     pub(super) fn sees_all_alive(&self, n: usize) -> Result<(), String> {
-        let rows: Vec<NodeRow> = self.nodes[n].client.get("nodes").map_err(|_| self.last_words(n))?;
-        // Known by name means that its header has arrived, hence its capacity: only then can it be chosen.
+        let rows: Vec<NodeRow> = self.nodes[n].client.get("nodes").map_err(|_| self.log_tail(n))?;
+        // A known name means that the node's header, and so its capacity, has arrived. Only then can it get replicas.
         let alive = rows.iter().filter(|r| r.state == "alive" && !r.name.is_empty()).count();
         if alive == self.nodes.len() {
             return Ok(());
@@ -141,12 +141,12 @@ impl Cluster {
 }
 
 fn node(dir: &Path, n: u8) -> Result<Node, Failure> {
-    // A block of 127/8 for each demo, so that two can run beside each other.
+    // Each demo uses its own block of 127/8, so that two can run at the same time.
     let pid = std::process::id();
     let block = u8::try_from(pid % 100).unwrap_or(0);
     let sub = u8::try_from(pid / 100 % 250).unwrap_or(0);
     let dir = dir.join(format!("n{n}"));
-    std::fs::create_dir_all(&dir).map_err(|e| Failure::failed(format!("cannot make {}: {e}", dir.display())))?;
+    std::fs::create_dir_all(&dir).map_err(|e| Failure::failed(format!("cannot create {}: {e}", dir.display())))?;
     Ok(Node {
         name: format!("n{n}"),
         address: IpAddr::V4(Ipv4Addr::new(127, 100 + block, sub, n)),
@@ -156,7 +156,7 @@ fn node(dir: &Path, n: u8) -> Result<Node, Failure> {
     })
 }
 
-/// Looks until the probe is content; its last word is in the failure.
+/// Polls until `probe` succeeds. On timeout, the failure includes the probe's last error.
 pub(super) fn wait<T>(
     what: &str,
     within: Duration,
@@ -168,9 +168,9 @@ pub(super) fn wait<T>(
             Ok(value) => return Ok(value),
             Err(missing) if start.elapsed() > within => {
                 let text = format!("waited {within:?} for {what}: {missing}");
-                return Err(Failure::new(Kind::TimedOut, text, "look with: dunlin demo --hold"));
+                return Err(Failure::new(Kind::TimedOut, text, "inspect the cluster with: dunlin demo --hold"));
             }
-            Err(_) => std::thread::sleep(LOOK),
+            Err(_) => std::thread::sleep(POLL_INTERVAL),
         }
     }
 }

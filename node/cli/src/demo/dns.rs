@@ -1,50 +1,50 @@
-//! A DNS client of one datagram, so that the demo asks the servers as anybody would.
+//! A minimal DNS client over UDP, so that the demo queries the nodes like any other client.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
-/// Longest wait for an answer.
-const PATIENCE: Duration = Duration::from_millis(500);
+/// The timeout for a response.
+const TIMEOUT: Duration = Duration::from_millis(500);
 /// Type SRV (RFC 2782).
 const SRV: u16 = 33;
 /// Type A.
 const A: u16 = 1;
 
-/// Where a service is, as one server says.
+/// The addresses and ports in one DNS response.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Found {
-    /// Addresses in A records, of the answer and the additional section.
+    /// The addresses from the A records in the answer and additional sections.
     pub(super) addresses: Vec<IpAddr>,
     /// Ports in SRV records.
     pub(super) ports: Vec<u16>,
 }
 
-/// Asks for the SRV records of a name; the additional section brings the addresses.
+/// Queries the SRV records of a name. The additional section supplies the addresses.
 ///
 /// # Errors
-/// What went wrong, in one line.
+/// A one-line message if the query fails.
 pub(super) fn srv(server: SocketAddr, name: &str) -> Result<Found, String> {
-    ask(server, name, SRV)
+    resolve(server, name, SRV)
 }
 
-/// Asks for the A records of a name.
+/// Queries the A records of a name.
 ///
 /// # Errors
-/// What went wrong, in one line.
+/// A one-line message if the query fails.
 pub(super) fn a(server: SocketAddr, name: &str) -> Result<Found, String> {
-    ask(server, name, A)
+    resolve(server, name, A)
 }
 
-fn ask(server: SocketAddr, name: &str, kind: u16) -> Result<Found, String> {
-    let said = |e: std::io::Error| format!("DNS at {server}: {e}");
+fn resolve(server: SocketAddr, name: &str, kind: u16) -> Result<Found, String> {
+    let describe = |e: std::io::Error| format!("DNS at {server}: {e}");
     let local: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
-    let socket = UdpSocket::bind(local).map_err(said)?;
-    socket.set_read_timeout(Some(PATIENCE)).map_err(said)?;
-    socket.connect(server).map_err(said)?;
-    socket.send(&query(name, kind)).map_err(said)?;
+    let socket = UdpSocket::bind(local).map_err(describe)?;
+    socket.set_read_timeout(Some(TIMEOUT)).map_err(describe)?;
+    socket.connect(server).map_err(describe)?;
+    socket.send(&query(name, kind)).map_err(describe)?;
     let mut buffer = [0; 4096];
-    let n = socket.recv(&mut buffer).map_err(said)?;
-    parse(buffer.get(..n).unwrap_or_default()).ok_or_else(|| format!("DNS at {server}: an answer that makes no sense"))
+    let n = socket.recv(&mut buffer).map_err(describe)?;
+    parse(buffer.get(..n).unwrap_or_default()).ok_or_else(|| format!("DNS at {server}: malformed response"))
 }
 
 fn query(name: &str, kind: u16) -> Vec<u8> {
@@ -56,7 +56,7 @@ fn query(name: &str, kind: u16) -> Vec<u8> {
     out.push(0);
     out.extend_from_slice(&kind.to_be_bytes());
     out.extend_from_slice(&[0, 1]);
-    // OPT (RFC 6891): 4,096 bytes are welcome.
+    // An OPT record (RFC 6891) that allows responses of 4,096 bytes.
     out.extend_from_slice(&[0, 0, 41, 16, 0, 0, 0, 0, 0, 0, 0]);
     out
 }
@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_cut_of_an_answer_is_refused_or_harmless() {
+    fn truncated_response_is_rejected_at_every_length() {
         let mut reply = query("web.shop.dunlin.internal", A);
         reply[7] = 1;
         reply[11] = 0;

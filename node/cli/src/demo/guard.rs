@@ -1,5 +1,7 @@
-//! Nothing is left behind, however a demo ends: a process of its own group waits for the demo's end (its standard input
-//! closes, also when the demo is killed), then ends everything that runs in the demo's directory and removes it.
+//! Cleans up after a demo, however it exits.
+//!
+//! A guard process in its own process group waits for its standard input to close, which happens even if the demo is
+//! killed. It then kills every process that runs in the demo's directory and removes the directory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read as _;
@@ -12,26 +14,26 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{SigHandler, Signal, kill, signal};
 use nix::unistd::Pid;
 
-use crate::command::Done;
+use crate::command::CommandResult;
 use crate::failure::Failure;
 
-/// How long the guard tries before it gives up and says so.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// How long the guard keeps killing processes before it reports a failure.
+const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The demo's end of its guard.
+/// The demo's handle to its guard process. Dropping it triggers the cleanup and waits for it.
 pub(super) struct Guard {
     process: Child,
     line: Option<ChildStdin>,
 }
 
 impl Guard {
-    /// Starts the guard of a directory.
+    /// Starts the guard for a directory.
     pub(super) fn start(exe: &Path, dir: &Path) -> Result<Self, Failure> {
         let mut process = Command::new(exe)
             .arg("demo-guard")
             .arg(dir)
             .stdin(Stdio::piped())
-            // From its first instruction it is out of a terminal's Ctrl-C.
+            // A separate process group shields the guard from the terminal's Ctrl-C from the start.
             .process_group(0)
             .spawn()
             .map_err(|e| Failure::failed(format!("cannot start the demo's guard: {e}")))?;
@@ -44,13 +46,13 @@ impl Drop for Guard {
     fn drop(&mut self) {
         self.line = None;
         if let Err(error) = self.process.wait() {
-            eprintln!("the demo's guard was lost: {error}; look for processes with `ps`");
+            eprintln!("cannot wait for the demo's cleanup: {error}; check for leftover processes with `ps`");
         }
     }
 }
 
-/// Body of the hidden command.
-pub(crate) fn run(dir: &Path) -> Done {
+/// Runs the hidden `demo-guard` subcommand.
+pub(crate) fn run(dir: &Path) -> CommandResult {
     let mut rest = Vec::new();
     let _either_way_the_demo_is_over = std::io::stdin().read_to_end(&mut rest);
     let start = Instant::now();
@@ -60,8 +62,8 @@ pub(crate) fn run(dir: &Path) -> Done {
             break;
         }
         kill_all(&left);
-        if start.elapsed() > PATIENCE {
-            return Err(Failure::failed(format!("these processes of the demo do not end: {left:?}")));
+        if start.elapsed() > TIMEOUT {
+            return Err(Failure::failed(format!("cannot kill these processes of the demo: {left:?}")));
         }
         std::thread::sleep(Duration::from_millis(20));
     }
@@ -73,7 +75,7 @@ pub(crate) fn run(dir: &Path) -> Done {
     }
 }
 
-/// Lets Ctrl-C and SIGTERM end the demo at once; its guard does the rest. (A panic unwinds or aborts: the same.)
+/// Makes SIGINT, SIGTERM and SIGHUP terminate the demo immediately. The guard then cleans up, as it does after a panic.
 pub(super) fn die_on_signals() -> Result<(), Failure> {
     for which in [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP] {
         default_action(which).map_err(|e| Failure::failed(format!("cannot reset {which}: {e}")))?;
@@ -87,15 +89,16 @@ fn default_action(which: Signal) -> nix::Result<()> {
     unsafe { signal(which, SigHandler::SigDfl) }.map(drop)
 }
 
-/// Ends processes at once.
+/// Sends SIGKILL to the processes.
 pub(super) fn kill_all(pids: &BTreeSet<i32>) {
     for pid in pids {
-        // One that is gone already is what we want.
-        let _gone = kill(Pid::from_raw(*pid), Signal::SIGKILL);
+        // Ignore errors: the process may have exited already.
+        let _ignored = kill(Pid::from_raw(*pid), Signal::SIGKILL);
     }
 }
 
-/// Every process that names the directory on its command line or works in it, and all their descendants, but ourselves.
+/// Finds the processes that have the directory on their command line or as their working directory, and all their
+/// descendants. Excludes this process.
 pub(super) fn processes_in(dir: &Path) -> BTreeSet<i32> {
     let me = i32::try_from(std::process::id()).unwrap_or(0);
     let mut parents = BTreeMap::new();
@@ -103,7 +106,7 @@ pub(super) fn processes_in(dir: &Path) -> BTreeSet<i32> {
     for entry in std::fs::read_dir("/proc").into_iter().flatten().flatten() {
         let Some(pid) = entry.file_name().to_str().and_then(|n| n.parse::<i32>().ok()) else { continue };
         let (state, parent) = stat(&entry.path());
-        // A zombie is dead already; it waits only for its parent.
+        // Skip zombies, which have already exited.
         if pid == me || state == Some('Z') {
             continue;
         }
@@ -132,7 +135,8 @@ fn contains(text: &[u8], part: &[u8]) -> bool {
     !part.is_empty() && text.windows(part.len()).any(|w| w == part)
 }
 
-/// State and parent from `/proc/PID/stat`; the command's name may hold spaces and brackets, so count from its end.
+/// Reads the state and the parent from `/proc/PID/stat`. The command name may contain spaces and brackets, so parsing
+/// starts after the last `)`.
 fn stat(process: &Path) -> (Option<char>, i32) {
     let text = std::fs::read_to_string(process.join("stat")).unwrap_or_default();
     let after = text.rsplit_once(')').map_or("", |(_, rest)| rest);

@@ -1,8 +1,8 @@
-//! Data to text: tables for people, one JSON document for programs.
+//! Output formatting: tables for people and JSON for programs.
 
+pub(crate) mod progress;
 pub(crate) mod table;
 pub(crate) mod terminal;
-pub(crate) mod waiting;
 
 use std::io::Write as _;
 
@@ -13,13 +13,13 @@ use crate::failure::Failure;
 /// Prints one JSON document.
 ///
 /// # Errors
-/// If standard output is closed or the value cannot be expressed.
+/// Standard output is closed, or the value cannot be serialized.
 pub(crate) fn json<T: Serialize>(value: &T) -> Result<(), Failure> {
     let text = serde_json::to_string_pretty(value).map_err(|e| Failure::failed(e.to_string()))?;
     print_line(&text)
 }
 
-/// Prints a line; a closed pipe (`dunlin ps | head -1`) ends the command quietly as a failure, not a panic.
+/// Prints a line. A closed pipe (`dunlin ps | head -1`) gives a silent failure instead of a panic.
 ///
 /// # Errors
 /// If standard output is closed.
@@ -27,7 +27,7 @@ pub(crate) fn print_line(text: &str) -> Result<(), Failure> {
     writeln!(std::io::stdout(), "{text}").map_err(|e| Failure::output(&e))
 }
 
-/// Prints bytes as they are, at once.
+/// Prints raw bytes and flushes them.
 ///
 /// # Errors
 /// If standard output is closed.
@@ -36,12 +36,12 @@ pub(crate) fn print(bytes: &[u8]) -> Result<(), Failure> {
     out.write_all(bytes).and_then(|()| out.flush()).map_err(|e| Failure::output(&e))
 }
 
-/// Milliseconds since the Unix epoch as an age: `3s`, `5m`, `2h`, `4d`.
+/// Formats the time since a Unix timestamp in milliseconds: `3s`, `5m`, `2h`, `4d`.
 pub(crate) fn age(since_ms: u64) -> String {
     span(now_ms().saturating_sub(since_ms) / 1_000)
 }
 
-/// How long until a time given in milliseconds since 1970, as `in 5m`; or a word for what is past.
+/// Formats the time until a Unix timestamp in milliseconds as `in 5m`. Returns `past` if less than a second is left.
 pub(crate) fn until(at_ms: u64, past: &str) -> String {
     let left = at_ms.saturating_sub(now_ms()) / 1_000;
     if left == 0 { past.to_owned() } else { format!("in {}", span(left)) }
@@ -62,7 +62,7 @@ fn span(seconds: u64) -> String {
     }
 }
 
-/// Milliseconds since the Unix epoch as `2026-01-31T12:00:00.000Z` (days to date after Hinnant's `civil_from_days`).
+/// Formats a Unix timestamp in milliseconds as `2026-01-31T12:00:00.000Z`, using Hinnant's `civil_from_days`.
 pub(crate) fn clock(ms: u64) -> String {
     let (days, rest) = (ms / 86_400_000, ms % 86_400_000);
     let z = days + 719_468;
@@ -78,7 +78,7 @@ pub(crate) fn clock(ms: u64) -> String {
     format!("{year:04}-{month:02}-{day:02}T{h:02}:{m:02}:{s:02}.{milli:03}Z")
 }
 
-/// Bytes in the largest unit that leaves at least one: `512MiB`, `2GiB`.
+/// Formats a size in the largest unit that gives at least 1: `512MiB`, `1.5GiB`.
 pub(crate) fn bytes(n: u64) -> String {
     match n {
         0..0x400 => format!("{n}B"),
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn dates_are_right() {
+    fn timestamps_are_formatted_as_utc_dates() {
         assert_eq!(clock(0), "1970-01-01T00:00:00.000Z");
         assert_eq!(clock(951_782_400_123), "2000-02-29T00:00:00.123Z");
         assert_eq!(clock(1_795_219_199_000), "2026-11-20T23:59:59.000Z");

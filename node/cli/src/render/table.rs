@@ -1,37 +1,37 @@
-//! Tables that fit the terminal: columns as wide as their content, and what would stand beyond its edge in full below.
+//! Tables that fit the terminal. Columns are as wide as their content, and cells that do not fit wrap below their row.
 
 use std::io::IsTerminal as _;
 
 use super::terminal;
 use crate::failure::Failure;
 
-/// What the lines below a row begin with.
+/// The indent of the wrapped lines below a row.
 const INDENT: &str = "    ";
 
 /// A table.
 pub(crate) struct Table {
     head: Vec<&'static str>,
     rows: Vec<Vec<String>>,
-    spare: &'static [&'static str],
+    optional: &'static [&'static str],
 }
 
 impl Table {
     pub(crate) fn new(head: &[&'static str]) -> Self {
-        Self { head: head.to_vec(), rows: Vec::new(), spare: &[] }
+        Self { head: head.to_vec(), rows: Vec::new(), optional: &[] }
     }
 
-    /// Of these columns a narrow terminal has only those for which there is room, the first of them first.
-    pub(crate) fn spare(mut self, columns: &'static [&'static str]) -> Self {
-        self.spare = columns;
+    /// Marks columns that a narrow terminal may drop, most important first.
+    pub(crate) fn optional_columns(mut self, columns: &'static [&'static str]) -> Self {
+        self.optional = columns;
         self
     }
 
-    /// A row of one line, whatever is in its cells: a command may have several.
+    /// Adds a row. Control characters become spaces, since a cell may hold a multi-line command.
     pub(crate) fn row(&mut self, cells: Vec<String>) {
         self.rows.push(cells.into_iter().map(|cell| cell.replace(char::is_control, " ")).collect());
     }
 
-    /// Prints it; an empty one says so in the given words, on standard error.
+    /// Prints the table, or prints `when_empty` on standard error if it has no rows.
     ///
     /// # Errors
     /// If standard output is closed.
@@ -53,7 +53,7 @@ impl Table {
         let wide = |c: usize| all.iter().filter_map(|r| r.get(c)).map(|s| s.chars().count()).max().unwrap_or(0);
         let mut columns: Vec<(usize, usize)> = (0..self.head.len()).map(|c| (c, wide(c))).collect();
         if columns.iter().map(|(_, wide)| wide + 2).sum::<usize>() > max.saturating_add(2) {
-            columns.retain(|(c, _)| *c == 0 || self.says(*c));
+            columns.retain(|(c, _)| *c == 0 || self.has_content(*c));
             self.make_room(&mut columns, max);
         }
         let widths: Vec<usize> = columns.iter().map(|(_, wide)| *wide).collect();
@@ -63,31 +63,31 @@ impl Table {
         all.into_iter().flat_map(|row| fold(&shown(row), &widths, max)).collect()
     }
 
-    /// Leaves out what can be spared and has no room. The last column explains the others, and may as well stand below.
+    /// Drops the optional columns that do not fit. The last column needs no room: it holds details and may wrap.
     fn make_room(&self, columns: &mut Vec<(usize, usize)>, max: usize) {
         let name = |c: usize| self.head.get(c).copied().unwrap_or_default();
-        let is_spare = |c: usize| self.spare.contains(&name(c));
-        let needed = columns.iter().filter(|(c, _)| !is_spare(*c) && *c + 1 < self.head.len());
+        let is_optional = |c: usize| self.optional.contains(&name(c));
+        let needed = columns.iter().filter(|(c, _)| !is_optional(*c) && *c + 1 < self.head.len());
         let needed = needed.map(|(_, wide)| wide + 2).sum::<usize>();
         let (mut room, mut kept) = (max.saturating_add(2).saturating_sub(needed), Vec::new());
-        for spare in self.spare {
-            let column = columns.iter().find(|(c, _)| name(*c) == *spare);
+        for optional in self.optional {
+            let column = columns.iter().find(|(c, _)| name(*c) == *optional);
             if let Some((c, wide)) = column.filter(|(_, wide)| wide + 2 <= room) {
                 room -= wide + 2;
                 kept.push(*c);
             }
         }
-        columns.retain(|(c, _)| !is_spare(*c) || kept.contains(c));
+        columns.retain(|(c, _)| !is_optional(*c) || kept.contains(c));
     }
 
-    /// False for a column in which no row says anything: where room is short it is left out.
-    fn says(&self, column: usize) -> bool {
+    /// True if some cell of the column is not empty, `-` or `0`. A narrow table drops the other columns.
+    fn has_content(&self, column: usize) -> bool {
         self.rows.iter().filter_map(|row| row.get(column)).any(|cell| !matches!(cell.as_str(), "" | "-" | "0"))
     }
 }
 
-/// A row's line, and below it the cells that would not end within so many characters: the last ones, which explain the
-/// others, so nothing of them is left out.
+/// Formats a row as one line of at most `max` characters, followed by the remaining cells on wrapped lines. Those cells
+/// hold the details, so they are never truncated.
 fn fold(row: &[String], widths: &[usize], max: usize) -> Vec<String> {
     let mut start = 0;
     let fitting = row.iter().zip(widths).take_while(|(cell, width)| {
@@ -95,17 +95,17 @@ fn fold(row: &[String], widths: &[usize], max: usize) -> Vec<String> {
         start += **width + 2;
         end <= max
     });
-    // The first is what the row is about.
+    // The first cell identifies the row and always stays on its line.
     let fitting = fitting.count().max(1);
     let cells = row.iter().zip(widths).take(fitting).map(|(cell, w)| format!("{cell:<w$}"));
     let line = cells.collect::<Vec<_>>().join("  ").trim_end().to_owned();
     let rest = row.get(fitting..).unwrap_or_default();
-    let said = rest.iter().rposition(|cell| !matches!(cell.as_str(), "" | "-")).map_or(0, |last| last + 1);
-    let below = wrap(&rest[..said].join("  "), max.saturating_sub(INDENT.len()));
+    let filled = rest.iter().rposition(|cell| !matches!(cell.as_str(), "" | "-")).map_or(0, |last| last + 1);
+    let below = wrap(&rest[..filled].join("  "), max.saturating_sub(INDENT.len()));
     std::iter::once(line).chain(below.iter().map(|line| format!("{INDENT}{}", line.trim_end()))).collect()
 }
 
-/// Lines of at most so many characters, broken between words. A longer word stays whole, to be copied.
+/// Wraps text between words at `max` characters. A longer word stays whole, so that it can be copied.
 fn wrap(text: &str, max: usize) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     for word in text.split(' ') {
@@ -118,17 +118,17 @@ fn wrap(text: &str, max: usize) -> Vec<String> {
     lines
 }
 
-/// The terminal's width; none when it is too narrow, or standard output is no terminal: there each row is one line.
+/// The terminal's width. `None` if it is too narrow or standard output is not a terminal; each row is then one line.
 fn terminal_width() -> Option<usize> {
     if !std::io::stdout().is_terminal() {
         return None;
     }
-    let asked = std::env::var("COLUMNS").ok().and_then(|c| c.parse().ok());
-    let width = asked.or_else(|| terminal::size().map(|size| usize::from(size.columns)));
+    let from_env = std::env::var("COLUMNS").ok().and_then(|c| c.parse().ok());
+    let width = from_env.or_else(|| terminal::size().map(|size| usize::from(size.columns)));
     width.filter(|width| *width > 20)
 }
 
-/// A text as a cell: `-` if it is empty.
+/// Formats text as a cell, with `-` for empty text.
 pub(crate) fn cell(text: &str) -> String {
     if text.is_empty() { "-" } else { text }.to_owned()
 }
@@ -148,14 +148,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_row_is_a_line() {
+    fn control_characters_in_cells_become_spaces() {
         let mut table = Table::new(&["RUNS"]);
         table.row(vec!["sh -c a\nb\t\x1b[2Jc".to_owned()]);
         assert_eq!(table.lines(None), ["RUNS", "sh -c a b  [2Jc"]);
     }
 
     #[test]
-    fn columns_align_and_what_does_not_fit_follows_in_full() {
+    fn columns_align_and_overflow_wraps_below_row() {
         let mut table = Table::new(&["REPLICA", "ENDPOINT", "DETAIL"]);
         table.row(["web.1", "192.0.2.7:80", "-"].map(str::to_owned).to_vec());
         table.row(["web.2", "-", "no room on 3 nodes"].map(str::to_owned).to_vec());
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn columns_that_say_nothing_make_room_for_those_that_do() {
+    fn narrow_table_drops_empty_columns() {
         let mut table = Table::new(&["REPLICA", "RESTARTS", "ENDPOINT", "DETAIL"]);
         table.row(["web.1", "0", "192.0.2.7:80", "-"].map(str::to_owned).to_vec());
         assert_eq!(table.lines(Some(39)), table.lines(None), "all fit");
@@ -180,8 +180,9 @@ mod tests {
     }
 
     #[test]
-    fn columns_that_can_be_spared_are_there_where_they_have_room() {
-        let mut table = Table::new(&["NAME", "ADDRESS", "ZONE", "ID", "DETAIL"]).spare(&["ZONE", "ADDRESS", "ID"]);
+    fn narrow_table_keeps_optional_columns_that_fit() {
+        let mut table =
+            Table::new(&["NAME", "ADDRESS", "ZONE", "ID", "DETAIL"]).optional_columns(&["ZONE", "ADDRESS", "ID"]);
         table.row(["n1", "192.0.2.7", "cellar", "0a1b", "it is about to leave"].map(str::to_owned).to_vec());
         assert_eq!(table.lines(Some(51)), table.lines(None), "all fit");
         let below = table.lines(Some(50));

@@ -1,4 +1,4 @@
-//! The terminal at standard input: its size, and its keys as they are for a command that runs elsewhere.
+//! The terminal on standard input: its size, and raw mode for `dunlin exec`.
 
 use std::io::stdin;
 use std::process::{Command, Stdio, exit};
@@ -8,7 +8,7 @@ use dunlin_agent::api::session::Size;
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::termios::{SetArg, Termios, cfmakeraw, tcgetattr, tcsetattr};
 
-/// How large it is; none where it does not say.
+/// The terminal's size, or `None` if `stty` cannot report it.
 pub(crate) fn size() -> Option<Size> {
     let stty = Command::new("stty").arg("size").stdin(Stdio::inherit()).output().ok()?;
     let text = String::from_utf8(stty.stdout).ok()?;
@@ -17,16 +17,17 @@ pub(crate) fn size() -> Option<Size> {
     Some(Size { columns, rows })
 }
 
-/// While this lives every key goes on as it is, Ctrl-C as well. However the process ends, unless it is killed, the
-/// terminal is as before.
-pub(crate) struct Raw {
+/// Keeps the terminal in raw mode, so that every key, including Ctrl-C, is passed on. The previous mode is restored on
+/// drop and on SIGHUP, SIGINT, SIGQUIT and SIGTERM.
+pub(crate) struct RawMode {
     before: Termios,
 }
 
-impl Raw {
-    /// Begins, and tells when the terminal has another size. To be called before there are other threads: these would
-    /// get the signals for which one waits here.
-    pub(crate) fn begin(resized: impl Fn(Size) + Send + 'static) -> nix::Result<Self> {
+impl RawMode {
+    /// Enters raw mode and calls `resized` whenever the terminal's size changes.
+    ///
+    /// Call this before spawning other threads, or they would receive the signals that it waits for.
+    pub(crate) fn enter(resized: impl Fn(Size) + Send + 'static) -> nix::Result<Self> {
         let before = tcgetattr(stdin())?;
         let mut signals = SigSet::empty();
         for signal in [Signal::SIGWINCH, Signal::SIGHUP, Signal::SIGINT, Signal::SIGQUIT, Signal::SIGTERM] {
@@ -50,13 +51,13 @@ impl Raw {
     }
 }
 
-impl Drop for Raw {
+impl Drop for RawMode {
     fn drop(&mut self) {
         restore(&self.before);
     }
 }
 
 fn restore(before: &Termios) {
-    // One that has hung up needs nothing.
-    let _gone = tcsetattr(stdin(), SetArg::TCSANOW, before);
+    // This fails if the terminal has hung up, and then there is nothing to restore.
+    let _ignored = tcsetattr(stdin(), SetArg::TCSANOW, before);
 }

@@ -1,7 +1,7 @@
-//! The agent's answers as commands read them: of each row, the fields that some command uses.
+//! The agent's responses as typed rows. Each row has only the fields that some command uses.
 //!
-//! The type after `from` documents the fields. To use one more, add it here under the same name. `--json` does not pass through
-//! these types: it prints the agent's document, unknown fields included.
+//! The type after `from` documents the fields. To use another field, add it here under the same name. `--json` does not
+//! pass through these types: it prints the agent's response, including unknown fields.
 
 mod read;
 
@@ -145,7 +145,7 @@ read::rows! {
         revisions: Vec<RevisionRow>,
     }
 
-    /// The write that asked for a revision.
+    /// The write that requested a revision.
     struct WriteRow from query::WriteRow {
         hlc: u64,
         author: String,
@@ -170,7 +170,7 @@ read::rows! {
         digest: Option<String>,
     }
 
-    /// The answer to `GET /v1/network`.
+    /// The response to `GET /v1/network`.
     struct NetworkReport from query::NetworkReport {
         container_pool: Option<String>,
         service_pool: Option<String>,
@@ -287,7 +287,7 @@ read::rows! {
     }
 
     /// One of the `peers` of `GET /v1/status`.
-    struct PeerRow from types::PeerSight {
+    struct PeerRow from types::PeerSnapshot {
         node: String,
         state: String,
         since_ms: Option<u64>,
@@ -298,7 +298,7 @@ read::rows! {
         flaps: u64,
     }
 
-    /// The answer to `GET /v1/dns`.
+    /// The response to `GET /v1/dns`.
     struct ResolvedName from dunlin_agent::dns::Explained {
         name: String,
         standing: String,
@@ -317,8 +317,8 @@ read::rows! {
         why_not: String,
     }
 
-    /// The answer to `POST /v1/plan`.
-    struct Planned from ask::Planned {
+    /// The response to `POST /v1/plan`.
+    struct PlanResult from ask::Planned {
         keep: u64,
         changes: Vec<Move>,
         waiting: u64,
@@ -326,8 +326,8 @@ read::rows! {
         warnings: Vec<String>,
     }
 
-    /// The answer to `POST /v1/whatif`.
-    struct Supposed from ask::Supposed {
+    /// The response to `POST /v1/whatif`.
+    struct WhatIfResult from ask::Supposed {
         changes: Vec<Move>,
         moves: u64,
         unplaceable: u64,
@@ -352,17 +352,17 @@ read::rows! {
         memory_bytes: u64,
     }
 
-    /// The answer to `GET /v1/explain`.
-    struct Explained from ask::Explained {
+    /// The response to `GET /v1/explain`.
+    struct Explanation from ask::Explained {
         replica: String,
         asks: Vec<String>,
         waits: Option<String>,
-        taken: Option<Taken>,
+        taken: Option<RebalanceMove>,
         nodes: Vec<CandidateRow>,
     }
 
     /// How a replica was moved by rebalancing.
-    struct Taken from ask::Taken {
+    struct RebalanceMove from ask::Taken {
         by: String,
         from: String,
         full_pct: u64,

@@ -1,7 +1,8 @@
 //! Reads typed rows from JSON, and ties each of their fields to the field that the agent serializes.
 //!
-//! Reading never fails, since the agent may be older or newer. A field that is absent, null or of another type is empty, zero
-//! or false, and unknown fields are skipped. That would hide a mistyped name, so [`rows!`] checks names and types at compile time.
+//! Reading never fails, since the agent may be older or newer. A field that is absent, null or of another type is
+//! empty, zero or false, and unknown fields are skipped. That would hide a mistyped name, so [`rows!`] checks names and
+//! types at compile time.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Reads `build`. Files are merged by now, paths are resolved, and every service with `build` has an `image`.
+//! Reads `build`. At this point files are merged, paths are resolved, and every service with `build` has an `image`.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -9,9 +9,9 @@ use dunlin_gossip::model::{Content, ServiceName};
 
 use super::{amounts, container, is_reference, labels};
 use crate::build::{Build, BuildContext, BuildSecret, Dockerfile, is_address};
-use crate::files::Whole;
+use crate::files::MergedProject;
 use crate::problem::Log;
-use crate::schema::{Fields, Table, Verdict::Used};
+use crate::schema::{Fields, KeySupport::Used, Table};
 use crate::tree::{Entry, Kind, Node};
 use crate::value::{Value, quoted};
 
@@ -47,18 +47,19 @@ const BUILD: Table = Table {
     ],
 };
 const SECRET: Table = Table {
-    name: "a secret of a build",
+    name: "a build secret",
     extensible: true,
     keys: &[("gid", Used), ("mode", Used), ("source", Used), ("target", Used), ("uid", Used)],
 };
 const SECRET_FORM: &str = "write the name of a secret, or 'source' and 'target'";
 
 /// The builds of the services that run, and of the services whose images those builds need.
-pub(crate) fn builds(whole: &Whole, log: &mut Log<'_>) -> BTreeMap<ServiceName, Build> {
-    let active = whole.root.get("services").map_or(&[][..], Node::entries);
-    let buildable = active.iter().chain(&whole.idle_services).filter(|service| service.value.get("build").is_some());
+pub(crate) fn builds(merged: &MergedProject, log: &mut Log<'_>) -> BTreeMap<ServiceName, Build> {
+    let active = merged.root.get("services").map_or(&[][..], Node::entries);
+    let buildable =
+        active.iter().chain(&merged.inactive_entries).filter(|service| service.value.get("build").is_some());
     let buildable: BTreeMap<&str, &Entry> = buildable.map(|service| (service.key.as_str(), service)).collect();
-    let reader = Reader { whole, buildable };
+    let reader = Reader { merged, buildable };
     let (mut found, mut seen) = (BTreeMap::new(), BTreeSet::new());
     let mut queue: Vec<&Entry> = active.iter().collect();
     while let Some(service) = queue.pop() {
@@ -69,7 +70,7 @@ pub(crate) fn builds(whole: &Whole, log: &mut Log<'_>) -> BTreeMap<ServiceName, 
             let Some((name, build)) = ServiceName::new(&service.key).ok().zip(build) else { continue };
             queue.extend(build.base_services().filter_map(|base| reader.buildable.get(base.as_str()).copied()));
             found.insert(name, build);
-        } else if !whole.default_images.contains(&service.key) {
+        } else if !merged.default_images.contains(&service.key) {
             // The service can run without its build.
             log.soften_errors(before, "so 'build' is ignored, and nodes pull the 'image'");
         }
@@ -78,7 +79,7 @@ pub(crate) fn builds(whole: &Whole, log: &mut Log<'_>) -> BTreeMap<ServiceName, 
 }
 
 struct Reader<'a> {
-    whole: &'a Whole,
+    merged: &'a MergedProject,
     /// All services that have `build`, whatever their profiles.
     buildable: BTreeMap<&'a str, &'a Entry>,
 }
@@ -94,7 +95,7 @@ impl Reader<'_> {
         entitlements.extend(flag("privileged", log).then(|| "security.insecure".to_string()));
         Some(Build {
             image: service.value.get("image").map_or("", Node::text).to_string(),
-            has_image_key: !self.whole.default_images.contains(&service.key),
+            has_image_key: !self.merged.default_images.contains(&service.key),
             is_always_built: service.value.get("pull_policy").is_some_and(|policy| policy.text() == "build"),
             context: text("context", log).map(folder_or_address).unwrap_or_default(),
             dockerfile: dockerfile(&fields, log),
@@ -165,7 +166,7 @@ impl Reader<'_> {
         items.iter().filter_map(|item| self.secret(item, log)).collect()
     }
 
-    /// The id of a secret in the Dockerfile, and where its value is.
+    /// Reads one build secret. Returns its id in the Dockerfile and the source of its value.
     fn secret(&self, item: &Value<'_>, log: &mut Log<'_>) -> Option<(String, BuildSecret)> {
         let (name, id) = if let Kind::Map(_) = item.node.kind {
             let fields = Fields::read(&SECRET, item, log)?;
@@ -178,7 +179,7 @@ impl Reader<'_> {
         } else {
             (item.text(log, SECRET_FORM)?, None)
         };
-        let Some(declared) = self.whole.root.get("secrets").and_then(|secrets| secrets.get(name)) else {
+        let Some(declared) = self.merged.root.get("secrets").and_then(|secrets| secrets.get(name)) else {
             let what = format!("the file declares no secret {}", quoted(name));
             item.error(log, what, "declare it under 'secrets' at the top level");
             return None;
@@ -218,7 +219,7 @@ fn platforms(service: &Entry, value: Option<&Value<'_>>, log: &mut Log<'_>) -> V
     let listed = value.map(|value| texts(value, log)).unwrap_or_default();
     let Some(own) = service.value.get("platform").map(Node::text).filter(|own| !own.is_empty()) else { return listed };
     if let Some(at) = value.filter(|_| !listed.is_empty() && !listed.iter().any(|platform| platform == own)) {
-        at.error(log, format!("the service's platform {} is not among these", quoted(own)), "add it");
+        at.error(log, format!("the service's platform {} is not in this list", quoted(own)), "add it");
     }
     Vec::from([own.to_string()])
 }
@@ -226,17 +227,17 @@ fn platforms(service: &Entry, value: Option<&Value<'_>>, log: &mut Log<'_>) -> V
 fn tags(value: &Value<'_>, log: &mut Log<'_>) -> Vec<String> {
     let found = texts(value, log);
     if let Some(tag) = found.iter().find(|tag| !is_reference(tag) || tag.contains('@')) {
-        value.error(log, format!("{} cannot name an image", quoted(tag)), "write NAME:TAG, as in shop/web:1.4");
+        value.error(log, format!("{} is not a valid image tag", quoted(tag)), "write NAME:TAG, as in shop/web:1.4");
     }
     found
 }
 
-/// A text; none if it is empty, as after `${VARIABLE:-}`.
+/// Reads a string. Returns `None` if it is empty, as after `${VARIABLE:-}`.
 fn optional_text(value: &Value<'_>, log: &mut Log<'_>) -> Option<String> {
-    value.scalar(log, "a text", "write one text").filter(|text| !text.is_empty()).map(ToString::to_string)
+    value.scalar(log, "a string", "write a single string").filter(|text| !text.is_empty()).map(ToString::to_string)
 }
 
-/// The texts of a list, or one text.
+/// Reads a list of strings, or a single string.
 fn texts(value: &Value<'_>, log: &mut Log<'_>) -> Vec<String> {
     match &value.node.kind {
         Kind::List(items) => value.items(items).iter().filter_map(|item| optional_text(item, log)).collect(),
@@ -244,12 +245,12 @@ fn texts(value: &Value<'_>, log: &mut Log<'_>) -> Vec<String> {
     }
 }
 
-/// Names, each with its text if it has one.
+/// Reads names with optional values.
 fn named_texts(value: &Value<'_>, log: &mut Log<'_>) -> BTreeMap<String, Option<String>> {
     let mut found = BTreeMap::new();
     labels::each(value, log, |name, text, at, mark, log| {
         if name.is_empty() || name.contains(['=', '\0']) {
-            log.error(mark, &at.path, format!("{} is no name", quoted(name)), "write NAME=value");
+            log.error(mark, &at.path, format!("{} is not a valid name", quoted(name)), "write NAME=value");
         }
         found.insert(name.to_string(), (!at.is_null()).then(|| text.to_string()));
     });

@@ -1,6 +1,6 @@
-//! What a service says of its container, as Docker Compose passes it on to the engine: `cap_add`, `tmpfs`, `ulimits` and so on.
+//! Reads the container options that Docker Compose passes on to the engine: `cap_add`, `tmpfs`, `ulimits` and so on.
 //!
-//! What the engine would refuse on every node alike is refused here, where the author still has the file at hand.
+//! A value that every engine would refuse is refused here, where the error can point to the line in the file.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -12,28 +12,27 @@ use dunlin_gossip::model::{ContainerOption, Content, EngineDevices, HostDevice, 
 
 use super::{amounts, dns, engine, files, health, hooks, labels, limits, peers};
 use crate::problem::Log;
-use crate::schema::{self, Fields, Table, Verdict::Used};
+use crate::schema::{self, Fields, KeySupport::Used, Table};
 use crate::tree::Kind;
 use crate::value::{Value, quoted};
 
 const CAPABILITY: &str = "write capabilities by name, as in NET_ADMIN, or ALL";
-const CPUSET: &str = "write processors by number, as in \"0-3,5\"";
+const CPUSET: &str = "write CPUs by number, as in \"0-3,5\"";
 const DEVICE: &str = "write /dev/HOST[:/dev/CONTAINER[:rwm]], or 'source', 'target' and 'permissions'";
 const GROUP: &str = "write groups by name or number";
 const HOSTNAME: &str = "write one name, as in db-1";
-const HOSTS: &str = "write 'NAME: ADDRESS' lines, or '- NAME=ADDRESS' items; the host itself is host-gateway";
+const HOSTS: &str = "write 'NAME: ADDRESS' lines, or '- NAME=ADDRESS' items; use host-gateway for the host";
 const SCORE: &str = "write a whole number from -1000 to 1000";
 const RULE: &str = "write TYPE MAJOR:MINOR ACCESS, as in 'c 189:* rmw'";
 const SECURITY: &str = "write no-new-privileges, seccomp=FILE, systempaths=unconfined, label=... or apparmor=PROFILE";
-const SYSCTL: &str =
-    "write net.*, fs.mqueue.*, or one of kernel's for messages and shared memory; set others on the hosts";
+const SYSCTL: &str = "use net.*, fs.mqueue.*, kernel.msg*, kernel.sem or kernel.shm*; set other sysctls on the hosts";
 const TMPFS: &str = "write /PATH or /PATH:OPTIONS, as in /run:size=64m";
-const ULIMIT: &str = "write a whole number, -1 for none, or 'soft' and 'hard'";
+const ULIMIT: &str = "write a whole number, -1 for unlimited, or 'soft' and 'hard'";
 const USER: &str = "write USER or USER:GROUP, each by name or number, in quotes";
 
-/// What Go reads as a boolean.
+/// The strings that Go parses as a boolean.
 const BOOLEANS: &str = "1 t T true TRUE True 0 f F false FALSE False";
-/// Bytes of a host name, as the kernel has it.
+/// The kernel's limit on the length of a host name, in bytes.
 const MAX_HOSTNAME: usize = 64;
 /// capabilities(7), without `CAP_`.
 const CAPABILITIES: &str = "ALL AUDIT_CONTROL AUDIT_READ AUDIT_WRITE BLOCK_SUSPEND BPF CHECKPOINT_RESTORE CHOWN DAC_OVERRIDE \
@@ -41,9 +40,9 @@ const CAPABILITIES: &str = "ALL AUDIT_CONTROL AUDIT_READ AUDIT_WRITE BLOCK_SUSPE
     NET_ADMIN NET_BIND_SERVICE NET_BROADCAST NET_RAW PERFMON SETFCAP SETGID SETPCAP SETUID SYSLOG SYS_ADMIN \
     SYS_BOOT SYS_CHROOT SYS_MODULE SYS_NICE SYS_PACCT SYS_PTRACE SYS_RAWIO SYS_RESOURCE SYS_TIME SYS_TTY_CONFIG \
     WAKE_ALARM";
-/// What engines know of setrlimit(2).
+/// The limits of setrlimit(2) that engines support.
 const ULIMITS: &str = "core cpu data fsize locks memlock msgqueue nice nofile nproc rss rtprio rttime sigpending stack";
-/// The kernel's settings that each container has for itself, beside `net.` and `fs.mqueue.`.
+/// The sysctls that a container can set for itself, in addition to `net.*` and `fs.mqueue.*`.
 const SYSCTLS: &str = "kernel.domainname kernel.msgmax kernel.msgmnb kernel.msgmni kernel.sem kernel.shm_rmid_forced kernel.shmall kernel.shmmax \
     kernel.shmmni";
 
@@ -52,7 +51,7 @@ const LOGGING: Table = Table { name: "'logging'", extensible: true, keys: &[("dr
 
 type Reader = fn(&Value<'_>, &mut Log<'_>) -> Option<ContainerOption>;
 
-/// Each key and what it says. The order is part of the revision, so new keys go last.
+/// Each container key with its reader. The order is part of the revision, so new keys go last.
 const KEYS: &[(&str, Reader)] = &[
     ("user", |v, log| container_user(v, log).map(ContainerOption::User)),
     ("hostname", |v, log| hostname(v, log).map(ContainerOption::Hostname)),
@@ -60,7 +59,7 @@ const KEYS: &[(&str, Reader)] = &[
     ("cap_drop", |v, log| each(v, log, "capability", CAPABILITY, capability).map(ContainerOption::CapDrop)),
     ("privileged", |v, log| v.boolean(log)?.then_some(ContainerOption::Privileged)),
     ("read_only", |v, log| v.boolean(log)?.then_some(ContainerOption::ReadOnly)),
-    // Engines can be set up to have one unless told otherwise.
+    // `false` is kept too, because an engine can be configured to add an init by default.
     ("init", |v, log| v.boolean(log).map(ContainerOption::Init)),
     ("tmpfs", |v, log| tmpfs(v, log).map(ContainerOption::Tmpfs)),
     ("shm_size", |v, log| amounts::bytes(v, log).map(ContainerOption::ShmSize)),
@@ -84,7 +83,7 @@ const KEYS: &[(&str, Reader)] = &[
     ("pull_policy", super::pulls::never_pull),
     // `pulls::pull_policies` reads it.
     ("pull_refresh_after", |_, _| None),
-    // Whoever deploys does not wait for the output of any.
+    // `attach` has no effect, because a deploy never shows the output of containers.
     ("attach", |v, log| v.boolean(log).and(None)),
     ("dns", |v, log| dns::servers(v, log).map(ContainerOption::DnsServers)),
     ("dns_search", |v, log| dns::words(v, log).map(ContainerOption::DnsSearch)),
@@ -112,7 +111,7 @@ const KEYS: &[(&str, Reader)] = &[
     ("isolation", engine::windows_only),
 ];
 
-/// What a service says of its container.
+/// Reads the container options of a service.
 pub(super) fn options(fields: &Fields<'_>, log: &mut Log<'_>) -> Vec<ContainerOption> {
     let mut found: Vec<ContainerOption> = KEYS.iter().filter_map(|(key, read)| read(fields.get(key)?, log)).collect();
     separate_profile(&mut found);
@@ -121,29 +120,33 @@ pub(super) fn options(fields: &Fields<'_>, log: &mut Log<'_>) -> Vec<ContainerOp
     found.extend(health::start_interval(fields, log).map(ContainerOption::StartInterval));
     peers::check_network_keys(fields, &found, log);
     if let Some(at) = fields.get("hostname").filter(|_| found.contains(&ContainerOption::HostUts)) {
-        at.error(log, "with 'uts: host' the container has its host's name", "keep one of the two");
+        at.error(log, "'hostname' cannot be combined with 'uts: host'", "keep one of the two");
     }
     let sets_network = |option: &ContainerOption| matches!(option, ContainerOption::Sysctls(set) if set.keys().any(|name| name.starts_with("net.")));
     if let Some(at) = fields.get("sysctls")
         && found.contains(&ContainerOption::HostNetwork)
         && found.iter().any(sets_network)
     {
-        let what = "with its host's network a container has no settings of its own for it";
-        at.error(log, what, "remove those that begin with net., and set them on the hosts");
+        let what = "net.* sysctls cannot be set with 'network_mode: host'";
+        at.error(log, what, "remove them, and set them on the hosts");
     }
     found
 }
 
-/// As whom a process of the host runs, of which nothing else of this can be said.
-pub(super) fn of_process(fields: &Fields<'_>, log: &mut Log<'_>) -> Option<String> {
+/// Returns the `user` of a host process, and refuses all keys that apply only to containers.
+pub(super) fn process_user(fields: &Fields<'_>, log: &mut Log<'_>) -> Option<String> {
     if let Some(at) = fields.get("healthcheck").filter(|_| health::start_interval(fields, log).is_some()) {
-        at.warn_once(log, "'start_interval' has no effect on a process, which is checked often at first", "remove it");
+        at.warn_once(
+            log,
+            "'start_interval' has no effect on a process, which is checked often at startup",
+            "remove it",
+        );
     }
     for key in KEYS.iter().map(|(key, _)| *key).chain(limits::CPU_KEYS).filter(|key| *key != "user") {
         if let Some(member) = fields.member(key) {
-            let sees = if matches!(key, "configs" | "secrets") { ", whose files it sees" } else { "" };
-            let what = format!("'{key}' is said of containers, and this service is a process of its host{sees}");
-            log.error(member.mark, &member.value.path, what, "remove it, or name an 'image'");
+            let note = if matches!(key, "configs" | "secrets") { " that reads host files directly" } else { "" };
+            let what = format!("'{key}' is only for containers, and this service is a host process{note}");
+            log.error(member.mark, &member.value.path, what, "remove it, or add an 'image'");
         }
     }
     user(fields.get("user")?, log)
@@ -153,13 +156,13 @@ fn user(value: &Value<'_>, log: &mut Log<'_>) -> Option<String> {
     let text = value.text(log, USER)?;
     let is_name = |part: &str| !part.is_empty() && part.bytes().all(|b| b.is_ascii_graphic());
     if !text.split(':').all(is_name) || text.split(':').count() > 2 {
-        value.error(log, format!("{} is no user", quoted(text)), USER);
+        value.error(log, format!("{} is not a valid user", quoted(text)), USER);
         return None;
     }
     Some(text.to_string())
 }
 
-/// `user` of a container. Docker takes an empty half for root, as `${UID}:${GID}` leaves it where these are not set.
+/// Reads `user` of a container. Docker treats an empty part as root, which happens if `${UID}:${GID}` are unset.
 fn container_user(value: &Value<'_>, log: &mut Log<'_>) -> Option<String> {
     let text = value.text(log, USER)?;
     match text.split_once(':') {
@@ -172,7 +175,7 @@ fn container_user(value: &Value<'_>, log: &mut Log<'_>) -> Option<String> {
     }
 }
 
-/// Engines take any name that the kernel does.
+/// Reads `hostname`. Only its length is checked, because engines accept any name that the kernel does.
 fn hostname(value: &Value<'_>, log: &mut Log<'_>) -> Option<String> {
     let text = value.text(log, HOSTNAME)?;
     if text.len() > MAX_HOSTNAME {
@@ -182,7 +185,7 @@ fn hostname(value: &Value<'_>, log: &mut Log<'_>) -> Option<String> {
     Some(text.to_string())
 }
 
-/// A list of texts, each in the one form that it has here. None for an empty one, which says nothing.
+/// Reads a list of strings, each validated and normalized by `read`. Returns `None` for an empty list.
 fn each(
     value: &Value<'_>,
     log: &mut Log<'_>,
@@ -192,10 +195,10 @@ fn each(
 ) -> Option<Vec<String>> {
     let mut found = Vec::new();
     for item in value.list(log, remedy)? {
-        let Some(text) = item.scalar(log, "a text", remedy) else { continue };
+        let Some(text) = item.scalar(log, "a string", remedy) else { continue };
         match read(text) {
             Some(text) => found.push(text),
-            None => item.error(log, format!("{} is no {what}", quoted(text)), remedy),
+            None => item.error(log, format!("{} is not a valid {what}", quoted(text)), remedy),
         }
     }
     (!found.is_empty()).then_some(found)
@@ -215,7 +218,7 @@ fn group(text: &str) -> Option<String> {
     (!text.is_empty() && text.bytes().all(|b| b.is_ascii_graphic())).then(|| text.to_string())
 }
 
-/// Docker takes `:` for `=` as well, and means to take it no longer.
+/// Validates an item of `security_opt`. Docker's deprecated `:` separator is normalized to `=`.
 fn security(text: &str) -> Option<String> {
     let (name, value) = text.split_once(['=', ':']).unwrap_or((text, ""));
     let is_known = match name {
@@ -249,7 +252,7 @@ fn device_rule(text: &str) -> Option<String> {
     (is_number(major) && is_number(minor) && is_access(access)).then(|| text.to_string())
 }
 
-/// True for some of the letters `rwm`: read, write, make.
+/// True for a device access string made of the letters `rwm`: read, write, mknod.
 fn is_access(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|b| matches!(b, b'r' | b'w' | b'm'))
 }
@@ -266,7 +269,7 @@ fn tmpfs(value: &Value<'_>, log: &mut Log<'_>) -> Option<BTreeMap<String, String
         if path.starts_with('/') && path != "/" {
             found.insert(path.to_string(), options.to_string());
         } else {
-            item.error(log, format!("{} is no place in a container", quoted(path)), TMPFS);
+            item.error(log, format!("{} is not a valid mount target", quoted(path)), TMPFS);
         }
     }
     (!found.is_empty()).then_some(found)
@@ -277,7 +280,7 @@ pub(super) fn ulimits(value: &Value<'_>, log: &mut Log<'_>) -> Option<BTreeMap<S
     for member in value.map(log, "write 'nofile: 65536' lines")? {
         if !is_among(member.name, ULIMITS) {
             let remedy = format!("write one of {ULIMITS}");
-            log.error(member.mark, &member.value.path, format!("there is no limit {}", quoted(member.name)), remedy);
+            log.error(member.mark, &member.value.path, format!("unknown ulimit {}", quoted(member.name)), remedy);
         } else if let Some(limit) = ulimit(&member.value, log) {
             found.insert(member.name.to_string(), limit);
         }
@@ -295,7 +298,7 @@ fn ulimit(value: &Value<'_>, log: &mut Log<'_>) -> Option<Ulimit> {
         return None;
     };
     let limit = Ulimit { soft: amount(soft, log)?, hard: amount(hard, log)? };
-    // None is more than any.
+    // -1 means unlimited, which is above every other value.
     let size = |amount: i64| u64::try_from(amount).unwrap_or(u64::MAX);
     if size(limit.soft) > size(limit.hard) {
         value.error(log, "the soft limit is above the hard one", "lower 'soft', or raise 'hard'");
@@ -307,7 +310,7 @@ fn ulimit(value: &Value<'_>, log: &mut Log<'_>) -> Option<Ulimit> {
 fn amount(value: &Value<'_>, log: &mut Log<'_>) -> Option<i64> {
     let found = value.scalar(log, "a whole number", ULIMIT)?.parse::<i64>().ok().filter(|amount| *amount >= -1);
     if found.is_none() {
-        value.wrong(log, "a whole number", ULIMIT);
+        value.type_error(log, "a whole number", ULIMIT);
     }
     found
 }
@@ -318,18 +321,13 @@ fn sysctls(value: &Value<'_>, log: &mut Log<'_>) -> Option<BTreeMap<String, Stri
         if name.starts_with("net.") || name.starts_with("fs.mqueue.") || is_among(name, SYSCTLS) {
             found.insert(name.to_string(), text.to_string());
         } else {
-            log.error(
-                mark,
-                &at.path,
-                format!("{} is no setting that a container has for itself", quoted(name)),
-                SYSCTL,
-            );
+            log.error(mark, &at.path, format!("{} cannot be set per container", quoted(name)), SYSCTL);
         }
     });
     (!found.is_empty()).then_some(found)
 }
 
-/// Texts by names that are for others to know.
+/// Reads name-value pairs that only the engine interprets. Returns `None` if there are none.
 fn texts(value: &Value<'_>, log: &mut Log<'_>) -> Option<BTreeMap<String, String>> {
     let mut found = BTreeMap::new();
     labels::each(value, log, |name, text, _, _, _| drop(found.insert(name.to_string(), text.to_string())));
@@ -350,9 +348,9 @@ pub(super) fn hosts(value: &Value<'_>, log: &mut Log<'_>) -> Option<Vec<String>>
     let mut add = |name: &str, address: &str, at: &Value<'_>, log: &mut Log<'_>| {
         let address = address.strip_prefix('[').and_then(|inner| inner.strip_suffix(']')).unwrap_or(address);
         if name.is_empty() || name.contains(char::is_whitespace) {
-            at.error(log, format!("{} is no host's name", quoted(name)), HOSTS);
+            at.error(log, format!("{} is not a valid host name", quoted(name)), HOSTS);
         } else if address != "host-gateway" && address.parse::<IpAddr>().is_err() {
-            at.error(log, format!("{} is no address", quoted(address)), HOSTS);
+            at.error(log, format!("{} is not an IP address", quoted(address)), HOSTS);
         } else {
             found.push(format!("{name}:{address}"));
         }
@@ -379,12 +377,12 @@ pub(super) fn hosts(value: &Value<'_>, log: &mut Log<'_>) -> Option<Vec<String>>
                 add(name, address, &item, log);
             }
         }
-        Kind::Scalar(_) => value.wrong(log, "a mapping or a list", HOSTS),
+        Kind::Scalar(_) => value.type_error(log, "a mapping or a list", HOSTS),
     }
     (!found.is_empty()).then_some(found)
 }
 
-/// The paths among `devices`.
+/// Reads the items of `devices` that are host paths.
 fn devices(value: &Value<'_>, log: &mut Log<'_>) -> Option<Vec<HostDevice>> {
     let items = value.list(log, DEVICE)?;
     let paths = items.iter().filter(|item| cdi_name(item).is_none());
@@ -392,7 +390,7 @@ fn devices(value: &Value<'_>, log: &mut Log<'_>) -> Option<Vec<HostDevice>> {
     (!found.is_empty()).then_some(found)
 }
 
-/// The names of the Container Device Interface among `devices`.
+/// Reads the items of `devices` that are Container Device Interface (CDI) names.
 fn cdi_devices(value: &Value<'_>) -> Option<ContainerOption> {
     let Kind::List(items) = &value.node.kind else { return None };
     let ids: Vec<String> = value.items(items).iter().filter_map(cdi_name).map(ToString::to_string).collect();
@@ -426,7 +424,7 @@ fn device(item: &Value<'_>, log: &mut Log<'_>) -> Option<HostDevice> {
     let is_good = [source, target].iter().all(|path| path.starts_with('/')) && is_access(permissions);
     if !is_good {
         let text = format!("{source}:{target}:{permissions}");
-        item.error(log, format!("{} is no device", quoted(&text)), DEVICE);
+        item.error(log, format!("{} is not a valid device", quoted(&text)), DEVICE);
         return None;
     }
     Some(HostDevice { source: source.to_string(), target: target.to_string(), permissions: permissions.to_string() })
@@ -439,7 +437,7 @@ fn cpuset(value: &Value<'_>, log: &mut Log<'_>) -> Option<String> {
         matches!((first.parse::<u16>(), last.parse::<u16>()), (Ok(first), Ok(last)) if first <= last)
     };
     if !text.split(',').all(is_good) {
-        value.error(log, format!("{} names no processors", quoted(text)), CPUSET);
+        value.error(log, format!("{} is not a valid CPU set", quoted(text)), CPUSET);
         return None;
     }
     Some(text.to_string())
@@ -449,7 +447,7 @@ fn score(value: &Value<'_>, log: &mut Log<'_>) -> Option<i16> {
     let text = value.scalar(log, "a whole number", SCORE)?;
     let found = text.parse::<i16>().ok().filter(|score| (-1_000..=1_000).contains(score));
     if found.is_none() {
-        value.error(log, format!("{} is no score", quoted(text)), SCORE);
+        value.error(log, format!("{} is not a valid OOM score", quoted(text)), SCORE);
     }
     found
 }

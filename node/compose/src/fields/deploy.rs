@@ -1,4 +1,4 @@
-//! `deploy` and `restart`: how many, where, with what, and again when.
+//! `deploy` and `restart`: mode, replica count, constraints, resources and restart policy.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -13,25 +13,25 @@ use crate::problem::Log;
 use crate::schema::{self, Fields};
 use crate::value::{Place, Value, quoted};
 
-/// Swarm's own default between two attempts.
+/// Swarm's default delay between two restart attempts.
 const DEFAULT_DELAY: Duration = Duration::from_secs(5);
-/// A run of this length is a success. Swarm decides at once, which would forget every failed attempt.
+/// A run of this length counts as a success. Swarm's default is 0, which would forget every failed attempt.
 const DEFAULT_WINDOW: Duration = Duration::from_secs(30);
-/// Docker gives no container less memory.
-const LEAST_MEMORY: u64 = 6 << 20;
+/// Docker's minimum memory limit for a container.
+const MIN_MEMORY: u64 = 6 << 20;
 const RESTART: &str = "write \"no\", always, unless-stopped, on-failure or on-failure:5";
 const CONDITION: &str = "write none, on-failure or any";
 const CONSTRAINT: &str = "write node.labels.NAME == VALUE, or != instead of ==";
 
-/// The settings of `deploy.resources` besides amounts of cpu and memory; see the same fields of a specification.
+/// The settings of `deploy.resources` other than CPU and memory amounts. `ServiceSpec` documents the fields.
 #[derive(Debug)]
-pub(crate) struct Demand {
+pub(crate) struct ResourceSettings {
     pub(crate) pids_limit: u64,
     pub(crate) firm_cpu: bool,
     pub(crate) firm_memory: bool,
 }
 
-/// What `deploy` says.
+/// The parsed `deploy` section of a service.
 #[derive(Debug)]
 pub(crate) struct Deploy {
     pub(crate) mode: Mode,
@@ -39,22 +39,23 @@ pub(crate) struct Deploy {
     pub(crate) has_count: bool,
     pub(crate) reservation: Resources,
     pub(crate) limits: Resources,
-    /// Limits and reservations beyond these.
-    pub(crate) demand: Demand,
+    /// The remaining resource settings.
+    pub(crate) demand: ResourceSettings,
     pub(crate) constraints: Vec<(Constraint, Place)>,
     pub(crate) restart: RestartPolicy,
 }
 
-/// Reads `deploy` and `restart` of a service, which may have a schedule, and for whose end somebody may wait.
+/// Reads `deploy` and `restart`. `cron` is the service's schedule. `is_awaited` is true if another service waits for
+/// this one to complete.
 pub(crate) fn deploy(service: &Fields<'_>, cron: Option<Cron>, is_awaited: bool, log: &mut Log<'_>) -> Deploy {
     let restart = service.get("restart").and_then(|v| restart(v, log));
     let fields = service.get("deploy").and_then(|v| Fields::read(&schema::DEPLOY, v, log));
     let get = |key: &str| fields.as_ref().and_then(|f| f.get(key));
     let (reservation, limits, demand) = resources(service, get("resources"), log);
-    let count = either(get("replicas"), service.get("scale"), |v, log| v.number(log, 0, MAX_REPLICAS), log);
+    let count = read_with_legacy(get("replicas"), service.get("scale"), |v, log| v.number(log, 0, MAX_REPLICAS), log);
     let mode = match cron {
         None => mode(get("mode"), count, is_awaited, log),
-        Some(cron) => scheduled(cron, get("mode"), count, log),
+        Some(cron) => scheduled_mode(cron, get("mode"), count, log),
     };
     let mut constraints = get("placement").map(|v| placement(v, log)).unwrap_or_default();
     constraints.extend(service.get("platform").and_then(|v| Some((platform(v, log)?, v.place()))));
@@ -69,8 +70,9 @@ pub(crate) fn deploy(service: &Fields<'_>, cron: Option<Cron>, is_awaited: bool,
     }
 }
 
-/// What a key says, and where, or an older key of the same meaning in its place. Both may be there if they agree.
-fn either<'a, 't, T: PartialEq>(
+/// Reads a setting that has a current key and a legacy key, and returns it with its position. Both keys may be present
+/// if they agree.
+fn read_with_legacy<'a, 't, T: PartialEq>(
     new: Option<&'a Value<'t>>,
     old: Option<&'a Value<'t>>,
     read: fn(&Value<'_>, &mut Log<'_>) -> Option<T>,
@@ -81,13 +83,13 @@ fn either<'a, 't, T: PartialEq>(
     if let (Some((new, there)), Some((old, at))) = (&new, &old)
         && new != old
     {
-        let what = format!("{} says otherwise, at {}", there.path, log.place(there.mark()));
+        let what = format!("this conflicts with {} at {}", there.path, log.format_mark(there.mark()));
         at.error(log, what, "keep one of the two");
     }
     new.or(old)
 }
 
-/// How many there are to be, and where that is said.
+/// The number of replicas and its position, if the file states one.
 type Count<'a, 't> = Option<(u32, &'a Value<'t>)>;
 
 fn mode(mode: Option<&Value<'_>>, count: Count<'_, '_>, is_awaited: bool, log: &mut Log<'_>) -> Mode {
@@ -97,7 +99,7 @@ fn mode(mode: Option<&Value<'_>>, count: Count<'_, '_>, is_awaited: bool, log: &
     let remedy = "write replicated, global, replicated-job or global-job";
     let text = mode.and_then(|mode| Some((mode, mode.text(log, remedy)?)));
     match text {
-        // Compose starts nothing again of which nothing is said, so that there such a service ends by itself.
+        // Compose does not restart by default, so files expect such a service to run once and exit.
         None | Some((_, "replicated")) if is_awaited => job,
         None | Some((_, "replicated")) => replicated,
         Some((_, global @ ("global" | "global-job"))) => {
@@ -111,20 +113,20 @@ fn mode(mode: Option<&Value<'_>>, count: Count<'_, '_>, is_awaited: bool, log: &
         }
         Some((_, "replicated-job")) => job,
         Some((mode, other)) => {
-            mode.error(log, format!("{} is no mode", quoted(other)), remedy);
+            mode.error(log, format!("{} is not a valid mode", quoted(other)), remedy);
             replicated
         }
     }
 }
 
-/// Each run of a schedule is a job, and nothing else.
-fn scheduled(cron: Cron, mode: Option<&Value<'_>>, count: Count<'_, '_>, log: &mut Log<'_>) -> Mode {
+/// Returns the mode of a scheduled service. Each run is a replicated job, so other modes are refused.
+fn scheduled_mode(cron: Cron, mode: Option<&Value<'_>>, count: Count<'_, '_>, log: &mut Log<'_>) -> Mode {
     let remedy = "write mode: replicated-job, or leave it out";
     let text = mode.and_then(|mode| Some((mode, mode.text(log, remedy)?)));
     match text {
         None | Some((_, "replicated-job")) => {}
         Some((mode, "global-job")) => {
-            let what = "what is scheduled runs in so many slots, and not once on each node";
+            let what = "a scheduled service cannot be a global job";
             mode.error(
                 log,
                 what,
@@ -132,14 +134,15 @@ fn scheduled(cron: Cron, mode: Option<&Value<'_>>, count: Count<'_, '_>, log: &m
             );
         }
         Some((mode, other)) => {
-            let what = format!("what is scheduled ends, and {} does not", quoted(other));
+            let what = format!("a scheduled service is a job, so its mode cannot be {}", quoted(other));
             mode.error(log, what, "write mode: replicated-job or leave it out, or remove 'x-dunlin.schedule'");
         }
     }
     Mode::Cron(Cron { job: Job { completions: count.map_or(1, |(number, _)| number), ..cron.job }, ..cron })
 }
 
-/// `platform`, written `OS[/ARCH[/VARIANT]]` or `ARCH`: a constraint on the node's processor. The engine is not told.
+/// Reads `platform` (`OS[/ARCH[/VARIANT]]` or `ARCH`) as a constraint on the node's architecture. The value is not
+/// passed to the engine.
 fn platform(value: &Value<'_>, log: &mut Log<'_>) -> Option<Constraint> {
     let remedy = "write linux/amd64 or linux/arm64, or remove it";
     let text = value.text(log, remedy)?.to_ascii_lowercase();
@@ -154,37 +157,50 @@ fn platform(value: &Value<'_>, log: &mut Log<'_>) -> Option<Constraint> {
         }
     };
     let attribute = "node.platform.arch";
-    Some(Constraint { attribute: attribute.into(), op: ConstraintOp::Equal, value: spelled(attribute, arch).into() })
+    Some(Constraint {
+        attribute: attribute.into(),
+        op: ConstraintOp::Equal,
+        value: normalize_arch(attribute, arch).into(),
+    })
 }
 
-/// Reservation and limits, of which some have older names too. A reservation that is not given is the limit, else the
-/// default of that resource.
-fn resources(service: &Fields<'_>, value: Option<&Value<'_>>, log: &mut Log<'_>) -> (Resources, Resources, Demand) {
+/// Reads the reservations and limits, including their legacy keys. A missing reservation defaults to the limit, or else
+/// to the default of that resource.
+fn resources(
+    service: &Fields<'_>,
+    value: Option<&Value<'_>>,
+    log: &mut Log<'_>,
+) -> (Resources, Resources, ResourceSettings) {
     let fields = value.and_then(|v| Fields::read(&schema::RESOURCES, v, log));
     let block = |key: &str| fields.as_ref().and_then(|f| f.get(key));
     let limits = block("limits").and_then(|v| Fields::read(&schema::LIMITS, v, log));
     let reserved = block("reservations").and_then(|v| Fields::read(&schema::RESERVATIONS, v, log));
     let limit = |key: &str| limits.as_ref().and_then(|f| f.get(key));
     let reserve = |key: &str| reserved.as_ref().and_then(|f| f.get(key));
-    let cpu_limit = either(limit("cpus"), service.get("cpus"), cpu_milli, log);
-    let memory_limit = either(limit("memory"), service.get("mem_limit"), bytes, log);
-    let pids_limit = either(limit("pids"), service.get("pids_limit"), |v, log| v.number(log, 1, u32::MAX), log);
-    let mut cpu = either(reserve("cpus"), None, cpu_milli, log);
-    let memory = either(reserve("memory"), service.get("mem_reservation"), bytes, log);
-    if let (true, Some((1..LEAST_MEMORY, at))) = (service.get("image").is_some(), memory_limit) {
-        at.error(log, "no container can have so little memory", "write 6m or more, or leave it out for no limit");
+    let cpu_limit = read_with_legacy(limit("cpus"), service.get("cpus"), cpu_milli, log);
+    let memory_limit = read_with_legacy(limit("memory"), service.get("mem_limit"), bytes, log);
+    let pids_limit =
+        read_with_legacy(limit("pids"), service.get("pids_limit"), |v, log| v.number(log, 1, u32::MAX), log);
+    let mut cpu = read_with_legacy(reserve("cpus"), None, cpu_milli, log);
+    let memory = read_with_legacy(reserve("memory"), service.get("mem_reservation"), bytes, log);
+    if let (true, Some((1..MIN_MEMORY, at))) = (service.get("image").is_some(), memory_limit) {
+        at.error(
+            log,
+            "the memory limit is below Docker's minimum of 6m",
+            "write 6m or more, or leave it out for no limit",
+        );
     }
     if let Some(((reserved, at), (limit, _))) = cpu.zip(cpu_limit)
         && reserved > limit
     {
-        at.warn_once(log, "more cpus are reserved than the limit allows, so the limit is reserved", "reserve less");
+        at.warn_once(log, "the CPU reservation exceeds the limit, and is lowered to it", "reserve less");
         cpu = cpu_limit;
     }
     // Docker Engine refuses this too.
     if let Some(((reserved, at), (limit, _))) = memory.zip(memory_limit)
         && reserved > limit
     {
-        at.error(log, "more is reserved than the limit allows", "raise the limit, or reserve less");
+        at.error(log, "the reservation exceeds the limit", "raise the limit, or reserve less");
     }
     let amount = |found: Option<(u64, &Value<'_>)>| found.map(|(amount, _)| amount);
     let limits = Resources {
@@ -195,8 +211,8 @@ fn resources(service: &Fields<'_>, value: Option<&Value<'_>>, log: &mut Log<'_>)
     let default = Resources::DEFAULT_REQUEST;
     let reservation =
         Resources { cpu_milli: cpu.unwrap_or(default.cpu_milli), memory_bytes: memory.unwrap_or(default.memory_bytes) };
-    // A default can be learnt better; what was written, here or as a limit, is meant.
-    let demand = Demand {
+    // A node may adjust a default to the measured use. An explicit value is firm even if it equals the default.
+    let demand = ResourceSettings {
         pids_limit: pids_limit.map_or(0, |(most, _)| most.into()),
         firm_cpu: cpu == Some(default.cpu_milli),
         firm_memory: memory == Some(default.memory_bytes),
@@ -211,7 +227,7 @@ fn placement(value: &Value<'_>, log: &mut Log<'_>) -> Vec<(Constraint, Place)> {
     items.iter().filter_map(|item| Some((constraint(item, log)?, item.place()))).collect()
 }
 
-/// How constraints compare, as they are written; what contains another comes first.
+/// The operators of constraints. An operator that contains another one comes first.
 const OPERATORS: [(&str, ConstraintOp); 10] = [
     (" version >= ", ConstraintOp::AtLeast),
     (" version <= ", ConstraintOp::AtMost),
@@ -225,18 +241,18 @@ const OPERATORS: [(&str, ConstraintOp); 10] = [
     ("==", ConstraintOp::Equal),
 ];
 
-/// The operator that comes first, and what stands on both sides of it.
+/// Finds the leftmost operator, and returns it with the text on both sides.
 fn operator(text: &str) -> Option<(ConstraintOp, (&str, &str))> {
     let found = OPERATORS.iter().enumerate().filter_map(|(at, (sign, op))| Some((text.find(sign)?, at, *sign, *op)));
     let (_, _, sign, op) = found.min_by_key(|(place, at, ..)| (*place, *at))?;
     Some((op, text.split_once(sign)?))
 }
 
-/// Reads a constraint. None for one that is wrong, or that every node meets.
+/// Reads a constraint. Returns `None` if it is invalid, or if every node meets it.
 pub(super) fn constraint(value: &Value<'_>, log: &mut Log<'_>) -> Option<Constraint> {
     let text = value.text(log, CONSTRAINT)?;
     let Some((op, (attribute, operand))) = operator(text) else {
-        value.error(log, format!("{} is no constraint", quoted(text)), CONSTRAINT);
+        value.error(log, format!("{} is not a valid constraint", quoted(text)), CONSTRAINT);
         return None;
     };
     let (attribute, operand) = (attribute.trim(), operand.trim());
@@ -254,19 +270,19 @@ pub(super) fn constraint(value: &Value<'_>, log: &mut Log<'_>) -> Option<Constra
         return None;
     }
     if operand.is_empty() {
-        value.error(log, format!("the constraint {} compares with nothing", quoted(text)), CONSTRAINT);
+        value.error(log, format!("the constraint {} has no value", quoted(text)), CONSTRAINT);
         return None;
     }
     let is_free =
         matches!(op, ConstraintOp::Matches | ConstraintOp::MatchesNot | ConstraintOp::In | ConstraintOp::NotIn);
     if !is_free && (operand.contains('=') || operand.contains(char::is_whitespace)) {
-        value.error(log, format!("{} is no value of a constraint", quoted(operand)), CONSTRAINT);
+        value.error(log, format!("{} is not a valid constraint value", quoted(operand)), CONSTRAINT);
         return None;
     }
-    Some(Constraint { attribute: attribute.clone(), op, value: spelled(attribute, operand).to_string() })
+    Some(Constraint { attribute: attribute.clone(), op, value: normalize_arch(attribute, operand).to_string() })
 }
 
-/// The attribute of a node that stands for one of Swarm: a label of the engine is read as a label of the node.
+/// Maps a Swarm attribute to a node attribute: `engine.labels.X` is read as `node.labels.X`, with a warning.
 pub(super) fn node_attribute(attribute: &str, at: &Value<'_>, log: &mut Log<'_>) -> String {
     let Some(label) = attribute.strip_prefix("engine.labels.") else { return attribute.to_string() };
     at.warn_once(log, "engine.labels are read as node.labels", "give the nodes these labels with dunlin node label");
@@ -277,8 +293,8 @@ pub(super) fn is_label(name: &str) -> bool {
     !name.is_empty() && name.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.' | b'/'))
 }
 
-/// Swarm calls processors by the kernel's name, nodes here by Go's: both are understood.
-fn spelled<'t>(attribute: &str, value: &'t str) -> &'t str {
+/// Converts the kernel's architecture names, which Swarm uses, to Go's, which nodes use.
+fn normalize_arch<'t>(attribute: &str, value: &'t str) -> &'t str {
     match (attribute, value) {
         ("node.platform.arch", "x86_64") => "amd64",
         ("node.platform.arch", "aarch64") => "arm64",
@@ -286,7 +302,7 @@ fn spelled<'t>(attribute: &str, value: &'t str) -> &'t str {
     }
 }
 
-/// When to restart, and at most how often.
+/// The restart condition and the maximum number of attempts.
 type Restart = (RestartCondition, Option<u32>);
 
 fn restart(value: &Value<'_>, log: &mut Log<'_>) -> Option<Restart> {
@@ -299,10 +315,10 @@ fn restart(value: &Value<'_>, log: &mut Log<'_>) -> Option<Restart> {
     }
     let attempts = text.strip_prefix("on-failure:").filter(|n| n.bytes().all(|b| b.is_ascii_digit()));
     match attempts.map(str::parse::<u32>) {
-        // Docker reads 0 as no bound.
+        // Docker reads 0 as unlimited.
         Some(Ok(n)) => Some((RestartCondition::OnFailure, (n > 0).then_some(n))),
         Some(Err(_)) | None => {
-            value.error(log, format!("{} is no restart policy", quoted(text)), RESTART);
+            value.error(log, format!("{} is not a valid restart policy", quoted(text)), RESTART);
             None
         }
     }
@@ -316,17 +332,17 @@ fn restart_policy(value: Option<&Value<'_>>, restart: Option<Restart>, mode: Mod
     if let Some(at) = fields.get("condition") {
         let stated = match at.text(log, CONDITION) {
             None => None,
-            // Docker takes the words of 'restart' as well.
+            // Docker also accepts the values of `restart` here.
             Some("none" | "no") => Some(RestartCondition::None),
             Some("on-failure") => Some(RestartCondition::OnFailure),
             Some("any" | "always" | "unless-stopped") => Some(RestartCondition::Any),
             Some(other) => {
-                at.error(log, format!("{} is no condition", quoted(other)), CONDITION);
+                at.error(log, format!("{} is not a valid condition", quoted(other)), CONDITION);
                 None
             }
         };
         if restart.is_some() && stated.is_some_and(|stated| stated != condition) {
-            let what = "'restart' of the service says otherwise and does not count beside this 'condition'";
+            let what = "'restart' conflicts with this 'condition' and is ignored";
             log.warn(at.mark(), &at.path, what, "keep one of the two");
             policy.max_attempts = None;
         }
@@ -336,7 +352,7 @@ fn restart_policy(value: Option<&Value<'_>>, restart: Option<Restart>, mode: Mod
         policy.delay = delay;
     }
     if let Some(attempts) = fields.get("max_attempts").and_then(|v| v.number(log, 0, u32::MAX)) {
-        // Swarm reads 0 as no bound.
+        // Swarm reads 0 as unlimited.
         policy.max_attempts = (attempts > 0).then_some(attempts);
     }
     if let Some(window) = fields.get("window").and_then(|v| positive_duration(v, log)) {

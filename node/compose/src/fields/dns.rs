@@ -18,7 +18,7 @@ pub(super) fn servers(value: &Value<'_>, log: &mut Log<'_>) -> Option<Vec<IpAddr
     let mut found = Vec::new();
     for (item, text) in items(value, SERVER, log) {
         match text.parse() {
-            // The node takes the place of Docker's own resolver.
+            // The node replaces Docker's embedded resolver.
             Ok(DOCKER_RESOLVER) => {}
             Ok(address) => found.push(address),
             Err(_) => item.error(log, format!("{} is not an IP address", quoted(text)), SERVER),
@@ -34,7 +34,7 @@ pub(super) fn words(value: &Value<'_>, log: &mut Log<'_>) -> Option<Vec<String>>
     (!found.is_empty()).then_some(found)
 }
 
-/// The texts of a list, or a single text. Empty ones are skipped, as unset variables leave them.
+/// Reads a list of strings or a single string. Skips empty ones, which unset variables produce.
 fn items<'t>(value: &Value<'t>, remedy: &str, log: &mut Log<'_>) -> Vec<(Value<'t>, &'t str)> {
     let items = match &value.node.kind {
         Kind::List(items) => value.items(items),

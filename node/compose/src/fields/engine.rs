@@ -1,4 +1,4 @@
-//! Keys with one word for the engine (`runtime`, `uts`, `cgroup`, `mac_address`), and those that only Windows has.
+//! Reads the single-word engine keys (`runtime`, `uts`, `cgroup`, `mac_address`) and the Windows-only keys.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -11,7 +11,7 @@ use crate::value::{Value, quoted};
 
 const MAC: &str = "write six pairs of hexadecimal digits, as in \"02:42:ac:11:00:02\"";
 
-/// A name that only the engine can judge. None if it is empty.
+/// Reads a name that only the engine can validate. Returns `None` if it is empty.
 pub(super) fn name(value: &Value<'_>, log: &mut Log<'_>) -> Option<String> {
     value.text(log, "write a name").filter(|text| !text.is_empty()).map(ToString::to_string)
 }

@@ -1,4 +1,4 @@
-//! `environment`: a mapping or a list, with values taken from the caller's variables where none is given.
+//! `environment`: a mapping or a list. An entry without a value takes the value of the caller's variable.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -16,35 +16,35 @@ const FORMS: &str = "write 'NAME: value' lines, or '- NAME=value' items";
 /// Prefix of the variables that a node sets itself.
 const RESERVED: &str = "DUNLIN_";
 
-/// What the node tells a process about its ports: each variable with the port, if that is fixed.
-pub(crate) fn told(ports: &[Port]) -> BTreeMap<String, Option<u16>> {
+/// The port variables that a node sets for a process, each with its port number if that is fixed.
+pub(crate) fn port_variables(ports: &[Port]) -> BTreeMap<String, Option<u16>> {
     let first = ports.first().map(|port| ("PORT".to_string(), port.spec.published));
     first.into_iter().chain(ports.iter().map(|p| (PortSpec::variable(&p.spec.name), p.spec.published))).collect()
 }
 
-/// The variables that a service sets. What the node tells it (`told`) may be said as well, but not otherwise.
-/// A variable that gets no value is unset in a container, as in Compose.
+/// Reads the variables of a service. It may set one of `port_vars` only to the value that the node would set. A
+/// variable that gets no value is unset in a container, as in Compose.
 pub(crate) fn environment(
     value: &Value<'_>,
     given: Variables<'_>,
-    told: &BTreeMap<String, Option<u16>>,
+    port_vars: &BTreeMap<String, Option<u16>>,
     workload: Option<&mut Workload>,
     log: &mut Log<'_>,
 ) -> BTreeMap<String, String> {
     let mut found: BTreeMap<String, String> = BTreeMap::new();
     let mut named = BTreeSet::new();
     let mut add = |name: &str, text: Option<&str>, at: &Value<'_>, mark: Mark, log: &mut Log<'_>| {
-        if !is_good_name(name, at, mark, log) {
+        if !check_name(name, at, mark, log) {
             return;
         }
         // The last mention of a variable wins, also one without a value.
         found.remove(name);
         named.insert(name.to_string());
         if let Some(text) = text.map(ToString::to_string).or_else(|| given(name)) {
-            if let Some(port) = told.get(name)
+            if let Some(port) = port_vars.get(name)
                 && port.is_none_or(|port| text != port.to_string())
             {
-                contradicts(name, *port, at, mark, log);
+                report_port_mismatch(name, *port, at, mark, log);
             }
             found.insert(name.into(), text);
         }
@@ -55,7 +55,7 @@ pub(crate) fn environment(
                 let at = &member.value;
                 if at.is_null() {
                     add(member.name, None, at, member.mark, log);
-                } else if let Some(text) = at.scalar(log, "a text or number", FORMS) {
+                } else if let Some(text) = at.scalar(log, "a string or number", FORMS) {
                     add(member.name, Some(text), at, member.mark, log);
                 }
             }
@@ -69,7 +69,7 @@ pub(crate) fn environment(
                 }
             }
         }
-        Kind::Scalar(_) => value.wrong(log, "a mapping or a list", FORMS),
+        Kind::Scalar(_) => value.type_error(log, "a mapping or a list", FORMS),
     }
     named.retain(|name| !found.contains_key(name));
     if let Some(Workload::Docker(image)) = workload.filter(|_| !named.is_empty()) {
@@ -78,24 +78,24 @@ pub(crate) fn environment(
     found
 }
 
-/// A process that listens elsewhere than where its node tells others to look for it would be reachable by nobody.
-fn contradicts(name: &str, port: Option<u16>, at: &Value<'_>, mark: Mark, log: &mut Log<'_>) {
+/// Reports a port variable that differs from the node's value. The process would listen where no client looks for it.
+fn report_port_mismatch(name: &str, port: Option<u16>, at: &Value<'_>, mark: Mark, log: &mut Log<'_>) {
     let (what, remedy) = match port {
         Some(port) => (
-            format!("{name} tells a process its published port, which is {port}"),
-            format!("remove it, or publish the port that the process listens on in place of {port}"),
+            format!("{name} is set by the node to the published port, {port}"),
+            format!("remove it, or change the published port from {port} to this value"),
         ),
         None => (
-            format!("{name} tells a process the port that its node chose"),
+            format!("{name} is set by the node to the port that it chooses"),
             "remove it and listen on that port, or publish a fixed one as in \"8080:8080\"".to_string(),
         ),
     };
     log.error(mark, &at.path, what, remedy);
 }
 
-fn is_good_name(name: &str, at: &Value<'_>, mark: Mark, log: &mut Log<'_>) -> bool {
+fn check_name(name: &str, at: &Value<'_>, mark: Mark, log: &mut Log<'_>) -> bool {
     if name.is_empty() || name.contains(['=', '\0']) || name.ends_with(char::is_whitespace) {
-        log.error(mark, &at.path, format!("{} cannot name a variable", quoted(name)), FORMS);
+        log.error(mark, &at.path, format!("{} is not a valid variable name", quoted(name)), FORMS);
         return false;
     }
     if name.starts_with(RESERVED) {

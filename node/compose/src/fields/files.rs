@@ -1,4 +1,4 @@
-//! `configs` and `secrets` of a service: files that its containers get.
+//! `configs` and `secrets` of a service: files that are mounted into its containers.
 
 use alloc::collections::BTreeSet;
 use alloc::format;
@@ -8,24 +8,24 @@ use alloc::vec::Vec;
 use dunlin_gossip::model::{ContainerFile, Content};
 
 use crate::problem::Log;
-use crate::schema::{Fields, Table, Verdict::Used};
+use crate::schema::{Fields, KeySupport::Used, Table};
 use crate::tree::{Kind, Node};
 use crate::value::{Value, quoted};
 
 const FORM: &str = "write its name, or 'source', 'target', 'uid', 'gid' and 'mode'";
 const MODE: &str = "write permissions in octal digits, as in 0440";
-/// All may read it, and nobody may change it.
+/// Read-only for everyone.
 const DEFAULT_MODE: u32 = 0o444;
 
-/// One of them, in its long form.
-const TAKEN: Table = Table {
-    name: "a file of a container",
+/// An item of a service's `configs` or `secrets`, in its long form.
+const FILE_REFERENCE: Table = Table {
+    name: "a config or secret",
     extensible: true,
     keys: &[("gid", Used), ("mode", Used), ("source", Used), ("target", Used), ("uid", Used)],
 };
 
-/// All of a list, in which each stands beside what it says; this is the folder of those whose place is not whole. None for an empty
-/// one, which says nothing.
+/// Reads a service's `configs` or `secrets`, whose items are `[item, content]` pairs at this point. A relative target
+/// is placed in `folder`. Returns `None` for an empty list.
 pub(super) fn files(value: &Value<'_>, folder: &str, log: &mut Log<'_>) -> Option<Vec<ContainerFile>> {
     let (mut found, mut taken) = (Vec::new(), BTreeSet::new());
     for both in value.list(log, "write '- NAME' items")? {
@@ -34,7 +34,7 @@ pub(super) fn files(value: &Value<'_>, folder: &str, log: &mut Log<'_>) -> Optio
         let item = Value::new(both.path.clone(), item);
         let Some(file) = file(&item, folder, &text.text, log) else { continue };
         if !taken.insert(file.target.clone()) {
-            item.error(log, format!("another one is at {} already", file.target), "keep one of the two");
+            item.error(log, format!("another file is already mounted at {}", file.target), "keep one of the two");
         }
         found.push(file);
     }
@@ -42,7 +42,7 @@ pub(super) fn files(value: &Value<'_>, folder: &str, log: &mut Log<'_>) -> Optio
 }
 
 fn file(item: &Value<'_>, folder: &str, text: &str, log: &mut Log<'_>) -> Option<ContainerFile> {
-    let fields = if let Kind::Map(_) = item.node.kind { Some(Fields::read(&TAKEN, item, log)?) } else { None };
+    let fields = if let Kind::Map(_) = item.node.kind { Some(Fields::read(&FILE_REFERENCE, item, log)?) } else { None };
     let get = |key: &str| fields.as_ref().and_then(|fields| fields.get(key));
     let source = if fields.is_some() { get("source") } else { Some(item) };
     let Some(source) = source else {
@@ -52,9 +52,9 @@ fn file(item: &Value<'_>, folder: &str, text: &str, log: &mut Log<'_>) -> Option
     let source = source.text(log, FORM)?;
     let target = get("target").map_or(Some(source), |at| at.text(log, FORM))?;
     let target = if target.starts_with('/') { target.to_string() } else { format!("{folder}{target}") };
-    // Engines read some mounts as lines, in which colons stand between the parts.
+    // Some mounts are passed to the engine as colon-separated strings, so a target cannot contain a colon.
     if target.ends_with('/') || target.contains(':') {
-        item.error(log, format!("{} is no place of a file", quoted(&target)), "write '/PATH' as its 'target'");
+        item.error(log, format!("{} is not a valid file target", quoted(&target)), "write '/PATH' as its 'target'");
         return None;
     }
     let id = |key: &str, log: &mut Log<'_>| get(key).and_then(|at| at.number(log, 0, u32::MAX)).unwrap_or(0);
@@ -63,7 +63,7 @@ fn file(item: &Value<'_>, folder: &str, text: &str, log: &mut Log<'_>) -> Option
     Some(ContainerFile { target, content: Content(text.to_string()), uid, gid, mode })
 }
 
-/// Permissions. Digits without quotes and without a leading zero are a decimal number to YAML, as in `mode: 292`.
+/// Reads file permissions. YAML reads unquoted digits without a leading zero as decimal, as in `mode: 292`.
 fn mode(value: &Value<'_>, log: &mut Log<'_>) -> Option<u32> {
     let text = value.scalar(log, "permissions", MODE)?;
     let is_octal = text.starts_with('0') || matches!(&value.node.kind, Kind::Scalar(scalar) if !scalar.plain);
@@ -74,7 +74,7 @@ fn mode(value: &Value<'_>, log: &mut Log<'_>) -> Option<u32> {
             value.warn_once(log, format!("{text} is a decimal number, and means 0{mode:o}"), MODE)
         }
         Some(_) => {}
-        None => value.wrong(log, "permissions", MODE),
+        None => value.type_error(log, "permissions", MODE),
     }
     found
 }

@@ -8,10 +8,10 @@ use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use dunlin_gossip::model::{ContainerOption, DeviceRequest, EngineDevices, MAX_DEVICES, WHOLE, Workload};
+use dunlin_gossip::model::{ContainerOption, DeviceRequest, EngineDevices, MAX_DEVICES, WHOLE_DEVICE, Workload};
 
 use super::labels;
-use super::placing::rules;
+use super::placement::rules;
 use crate::problem::Log;
 use crate::schema::{self, Fields};
 use crate::tree::Kind;
@@ -24,16 +24,17 @@ const ALL: i32 = -1;
 
 /// One entry of either list.
 enum Request {
-    /// So many whole GPUs that the node selects.
+    /// A number of whole GPUs, which the node selects.
     Reserved(u32),
     Engine(EngineDevices),
 }
 
 /// Reads both keys. Adds the requests for the engine to the workload, and returns those for placement.
 pub(super) fn gpus(service: &Fields<'_>, workload: Option<&mut Workload>, log: &mut Log<'_>) -> Vec<DeviceRequest> {
-    let deploy = service.get("deploy").and_then(|value| Fields::quiet(&schema::DEPLOY, value));
-    let resources = deploy.and_then(|fields| Fields::quiet(&schema::RESOURCES, fields.get("resources")?));
-    let reservations = resources.and_then(|fields| Fields::quiet(&schema::RESERVATIONS, fields.get("reservations")?));
+    let deploy = service.get("deploy").and_then(|value| Fields::read_quietly(&schema::DEPLOY, value));
+    let resources = deploy.and_then(|fields| Fields::read_quietly(&schema::RESOURCES, fields.get("resources")?));
+    let reservations =
+        resources.and_then(|fields| Fields::read_quietly(&schema::RESERVATIONS, fields.get("reservations")?));
     let (short, long) = (service.get("gpus"), reservations.as_ref().and_then(|fields| fields.get("devices")));
     let mut requests = short.map(|value| short_form(value, log)).unwrap_or_default();
     requests.extend(long.map(|value| rules(value, log, long_form)).unwrap_or_default());
@@ -41,7 +42,7 @@ pub(super) fn gpus(service: &Fields<'_>, workload: Option<&mut Workload>, log: &
     let (mut for_placement, mut for_engine) = (Vec::new(), Vec::new());
     for request in requests {
         match request {
-            Request::Reserved(count) => for_placement.push(on_node(count, WHOLE)),
+            Request::Reserved(count) => for_placement.push(on_node(count, WHOLE_DEVICE)),
             Request::Engine(devices) => {
                 let count = u32::try_from(devices.count).unwrap_or(0).max(1);
                 for_placement.extend(devices.is_for_gpus().then(|| on_node(count, 0)));
@@ -51,11 +52,11 @@ pub(super) fn gpus(service: &Fields<'_>, workload: Option<&mut Workload>, log: &
     }
     let Some(at) = short.or(long).filter(|_| !for_engine.is_empty()) else { return for_placement };
     if for_engine.iter().any(EngineDevices::is_for_gpus) && for_placement.iter().any(|request| request.milli > 0) {
-        at.error(log, "the service both reserves GPUs by 'count' and has the engine select them", "keep one request");
+        at.error(log, "the service both reserves GPUs by 'count' and lets the engine select GPUs", "keep one request");
     }
     match workload {
         Some(Workload::Docker(image)) => {
-            // `devices` may have named some already.
+            // `devices` may already have added engine requests.
             let earlier = image.options.iter_mut().find_map(|option| match option {
                 ContainerOption::EngineDevices(requests) => Some(requests),
                 _ => None,
@@ -81,7 +82,7 @@ fn short_form(value: &Value<'_>, log: &mut Log<'_>) -> Vec<Request> {
         return rules(value, log, |item, log| request(&Fields::read(&schema::DEVICE, item, log)?, item, true, log));
     }
     if value.node.text() != "all" {
-        value.wrong(log, "all or a list", "write 'gpus: all', or 'gpus: [{count: 1}]'");
+        value.type_error(log, "all or a list", "write 'gpus: all', or 'gpus: [{count: 1}]'");
         return Vec::new();
     }
     let all = EngineDevices { count: ALL, capabilities: Vec::from([GPU.into()]), ..EngineDevices::default() };
@@ -91,7 +92,7 @@ fn short_form(value: &Value<'_>, log: &mut Log<'_>) -> Vec<Request> {
 fn long_form(item: &Value<'_>, log: &mut Log<'_>) -> Option<Request> {
     let fields = Fields::read(&schema::DEVICE, item, log)?;
     if fields.get("capabilities").is_none() {
-        item.error(log, "devices without 'capabilities'", CAPABILITIES);
+        item.error(log, "the device request has no 'capabilities'", CAPABILITIES);
         return None;
     }
     request(&fields, item, false, log)
@@ -128,12 +129,12 @@ fn request(fields: &Fields<'_>, item: &Value<'_>, implies_gpu: bool, log: &mut L
 
 fn reserved(fields: &Fields<'_>, item: &Value<'_>, count: Option<i32>, log: &mut Log<'_>) -> Request {
     if let Some(driver) = fields.get("driver") {
-        let what = "'driver' chooses nothing here: any GPU that a node gives may be taken";
-        let remedy = "name the models that will do with x-dunlin.devices, if need be";
+        let what = "'driver' is ignored: the node may select any of its GPUs";
+        let remedy = "use x-dunlin.devices to require specific models";
         log.warn(driver.mark(), &driver.path, what, remedy);
     }
     if count.is_none() {
-        let what = "'count' is not given: 1 GPU is reserved, where Docker would give all of the host";
+        let what = "'count' is not given: 1 GPU is reserved, while Docker would pass all GPUs of the host";
         let remedy = "write 'count: 1', or 'count: all' to share all of them with other services";
         log.warn(fields.get("capabilities").unwrap_or(item).mark(), &item.path, what, remedy);
     }
@@ -142,5 +143,5 @@ fn reserved(fields: &Fields<'_>, item: &Value<'_>, count: Option<i32>, log: &mut
 
 fn texts(list: Option<&Value<'_>>, remedy: &str, log: &mut Log<'_>) -> Vec<String> {
     let items = list.and_then(|list| list.list(log, remedy)).unwrap_or_default();
-    items.iter().filter_map(|item| item.scalar(log, "a text", remedy)).map(ToString::to_string).collect()
+    items.iter().filter_map(|item| item.scalar(log, "a string", remedy)).map(ToString::to_string).collect()
 }

@@ -1,4 +1,4 @@
-//! `healthcheck` of Compose and `x-dunlin.healthcheck`: one probe and its times.
+//! `healthcheck` and `x-dunlin.healthcheck`: one probe and its timing.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -24,7 +24,7 @@ const COMPOSE_DEFAULTS: Times = Times {
     retries: 3,
     start_period: Duration::ZERO,
 };
-/// A connection costs little, so it is tried often: what is dead leaves its names within seconds.
+/// HTTP and TCP probes are cheap, so they run often. A dead replica then leaves DNS within seconds.
 const DUNLIN_DEFAULTS: Times = Times {
     interval: Duration::from_secs(2),
     timeout: Duration::from_secs(2),
@@ -64,7 +64,7 @@ impl Times {
     }
 }
 
-/// `healthcheck`: a command, or none.
+/// Reads Compose's `healthcheck`. Returns `None` if it is disabled or has no valid test.
 pub(crate) fn compose(value: &Value<'_>, log: &mut Log<'_>) -> Option<HealthCheck> {
     let fields = Fields::read(&schema::HEALTHCHECK, value, log)?;
     let times = COMPOSE_DEFAULTS.read(&fields, log);
@@ -74,7 +74,7 @@ pub(crate) fn compose(value: &Value<'_>, log: &mut Log<'_>) -> Option<HealthChec
     }
     let test = fields.get("test").filter(|test| !matches!(&test.node.kind, Kind::List(items) if items.is_empty()));
     let Some(test) = test else {
-        let what = "a health check without 'test' checks nothing: dunlin does not use the image's HEALTHCHECK";
+        let what = "a health check without 'test' is ignored: dunlin does not use the image's HEALTHCHECK";
         value.warn_once(log, what, "add 'test'");
         return None;
     };
@@ -83,25 +83,25 @@ pub(crate) fn compose(value: &Value<'_>, log: &mut Log<'_>) -> Option<HealthChec
 
 /// `healthcheck.start_interval` of a service. Docker reads zero as the default.
 pub(super) fn start_interval(service: &Fields<'_>, log: &mut Log<'_>) -> Option<Duration> {
-    let check = Fields::quiet(&schema::HEALTHCHECK, service.get("healthcheck")?)?;
+    let check = Fields::read_quietly(&schema::HEALTHCHECK, service.get("healthcheck")?)?;
     duration(check.get("start_interval")?, log).filter(|interval| !interval.is_zero())
 }
 
-/// The program of a test; none for `[NONE]` and for what is wrong.
+/// Reads `test` as an argument list. Returns `None` for `[NONE]` and for an invalid test.
 fn command(test: &Value<'_>, log: &mut Log<'_>) -> Option<Vec<String>> {
     let shell = |text: &str| vec!["/bin/sh".into(), "-c".into(), text.to_string()];
     let items = match &test.node.kind {
         Kind::Scalar(_) => {
             let text = test.text(log, TEST)?;
             if text.trim().is_empty() {
-                test.wrong(log, "a command", TEST);
+                test.type_error(log, "a command", TEST);
                 return None;
             }
             return Some(shell(text));
         }
         Kind::List(items) => test.items(items),
         Kind::Map(_) => {
-            test.wrong(log, "a text or a list", TEST);
+            test.type_error(log, "a string or a list", TEST);
             return None;
         }
     };
@@ -112,8 +112,8 @@ fn command(test: &Value<'_>, log: &mut Log<'_>) -> Option<Vec<String>> {
         ["CMD", program, ..] if !program.is_empty() => Some(words.iter().skip(1).map(|w| (*w).to_string()).collect()),
         ["CMD-SHELL", line, arguments @ ..] => {
             if !arguments.is_empty() {
-                let what = format!("the shell runs {} alone: what follows are its arguments", quoted(line));
-                log.warn(test.mark(), &test.path, what, "write the whole command as one text, or use CMD");
+                let what = format!("the shell runs only {}, and gets the other items as arguments", quoted(line));
+                log.warn(test.mark(), &test.path, what, "write the whole command as one string, or use CMD");
             }
             let arguments = arguments.iter().map(|word| (*word).to_string());
             Some(shell(line).into_iter().chain(arguments).collect())
@@ -123,28 +123,28 @@ fn command(test: &Value<'_>, log: &mut Log<'_>) -> Option<Vec<String>> {
             None
         }
         [first, ..] => {
-            let what = format!("a test begins with CMD, CMD-SHELL or NONE, not with {}", quoted(first));
+            let what = format!("a test must start with CMD, CMD-SHELL or NONE, not with {}", quoted(first));
             test.error(log, what, TEST);
             None
         }
     }
 }
 
-/// `x-dunlin.healthcheck`: a request or a connection to one of the service's ports.
+/// Reads `x-dunlin.healthcheck`: an HTTP or TCP probe of one of the service's ports.
 pub(crate) fn dunlin(value: &Value<'_>, ports: &[Port], log: &mut Log<'_>) -> Option<HealthCheck> {
     let fields = Fields::read(&schema::DUNLIN_HEALTH, value, log)?;
     let times = DUNLIN_DEFAULTS.read(&fields, log);
-    // `tcp:` with nothing behind it is a whole check, so null must not count as absent here.
+    // A bare `tcp:` is a complete check, so null must not count as absent here.
     let tcp = tcp_of(value);
     let probe = match (fields.get("http"), tcp) {
         (Some(http), None) => self::http(http, ports, log),
         (None, Some(tcp)) => self::tcp(&tcp, ports, log),
         (Some(_), Some(tcp)) => {
-            tcp.error(log, "'http' and 'tcp' cannot both be the check", "keep one of them");
+            tcp.error(log, "'http' and 'tcp' cannot be combined", "keep one of them");
             None
         }
         (None, None) => {
-            value.error(log, "a health check without 'http' or 'tcp'", "add 'http: {path: /}' or 'tcp: {}'");
+            value.error(log, "the health check needs 'http' or 'tcp'", "add 'http: {path: /}' or 'tcp: {}'");
             None
         }
     };
@@ -157,8 +157,8 @@ fn tcp_of<'t>(value: &Value<'t>) -> Option<Value<'t>> {
     Some(Value::new(format!("{}.tcp", value.path), &entry.value))
 }
 
-/// True if the service asks for an HTTP check; ports are named by it before it is read.
-pub(crate) fn asks_for_http(value: &Value<'_>) -> bool {
+/// True if the service has an HTTP check. Default port names depend on this, and are chosen before the check is read.
+pub(crate) fn has_http_probe(value: &Value<'_>) -> bool {
     matches!(&value.node.kind, Kind::Map(entries) if entries.iter().any(|e| e.key == "http"))
 }
 
@@ -168,13 +168,13 @@ fn http(value: &Value<'_>, ports: &[Port], log: &mut Log<'_>) -> Option<Probe> {
     let remedy = "write the path of a request, as in /health";
     let path = match fields.get("path") {
         None => {
-            value.error(log, "an HTTP check without 'path'", remedy);
+            value.error(log, "the HTTP check has no 'path'", remedy);
             None
         }
         Some(field) => field.text(log, remedy).and_then(|path| {
             let plain = path.bytes().all(|b| b.is_ascii_graphic());
             if !path.starts_with('/') || !plain {
-                let what = format!("{} is no path: it begins with '/' and has no spaces", quoted(path));
+                let what = format!("{} is not a valid path: it must start with '/' and have no spaces", quoted(path));
                 field.error(log, what, remedy);
                 return None;
             }
@@ -192,7 +192,7 @@ fn tcp(value: &Value<'_>, ports: &[Port], log: &mut Log<'_>) -> Option<Probe> {
     port(value, fields.get("port"), ports, log).map(|port| Probe::Tcp { port })
 }
 
-/// The name of the port to probe: by name, by number as written, or the only one there is.
+/// Returns the name of the port to probe. The check selects it by name or by number, or omits it if there is only one.
 fn port(check: &Value<'_>, wanted: Option<&Value<'_>>, ports: &[Port], log: &mut Log<'_>) -> Option<String> {
     let tcp: Vec<&Port> = ports.iter().filter(|p| p.spec.protocol.as_str() == "tcp").collect();
     let names: Vec<&str> = tcp.iter().map(|p| p.spec.name.as_str()).collect();

@@ -7,7 +7,7 @@ use dunlin_gossip::model::{Content, Hook};
 
 use super::{labels, workload};
 use crate::problem::Log;
-use crate::schema::{Fields, Table, Verdict::Used};
+use crate::schema::{Fields, KeySupport::Used, Table};
 use crate::value::Value;
 
 const FORM: &str = "write '- command: ...' items";
@@ -32,7 +32,7 @@ fn hook(item: &Value<'_>, log: &mut Log<'_>) -> Option<Hook> {
         return None;
     }
     let mut text = |key: &str, remedy: &str| {
-        fields.get(key)?.scalar(log, "a text", remedy).filter(|text| !text.is_empty()).map(ToString::to_string)
+        fields.get(key)?.scalar(log, "a string", remedy).filter(|text| !text.is_empty()).map(ToString::to_string)
     };
     let (user, working_dir) = (text("user", "write USER or USER:GROUP"), text("working_dir", "write an absolute path"));
     let privileged = fields.get("privileged").and_then(|value| value.boolean(log)).unwrap_or(false);

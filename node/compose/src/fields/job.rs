@@ -1,4 +1,4 @@
-//! Work that runs to completion: what `x-dunlin.job` says of a service whose `deploy.mode` makes it a job.
+//! Reads the settings of a job, which is a service that runs to completion.
 
 use alloc::format;
 
@@ -12,7 +12,7 @@ use crate::schema::{self, Fields};
 
 const REMEDY: &str = "remove it, or write deploy.mode: replicated-job";
 
-/// Completes a job by what stands elsewhere in its service.
+/// Fills in a job from `x-dunlin.job` and the restart policy, and reports the keys that do not apply to jobs.
 pub(super) fn job(
     service: &Fields<'_>,
     fields: Option<&Fields<'_>>,
@@ -25,7 +25,7 @@ pub(super) fn job(
     let is_global = deploy.mode.is_global();
     let Some(job) = deploy.mode.job_mut() else {
         if let Some(at) = stated {
-            at.error(log, "'job' means nothing for a service that is meant to run on", REMEDY);
+            at.error(log, "'job' is not allowed: this service is not a job", REMEDY);
         }
         return;
     };
@@ -39,9 +39,9 @@ pub(super) fn job(
         }
     }
     if let Some(at) = dunlin.and_then(|f| f.get("canary")) {
-        at.error(log, "a job has no canaries: a changed one begins anew", "remove it");
+        at.error(log, "a job cannot have canaries: a changed job starts again from the beginning", "remove it");
     }
-    let policy = get("restart_policy").and_then(|v| Fields::quiet(&schema::RESTART_POLICY, v));
+    let policy = get("restart_policy").and_then(|v| Fields::read_quietly(&schema::RESTART_POLICY, v));
     let of_policy = |key: &str| policy.as_ref().and_then(|f| f.get(key));
     if deploy.restart.condition == RestartCondition::Any
         && let Some(at) = of_policy("condition").or_else(|| service.get("restart"))
@@ -58,14 +58,14 @@ pub(super) fn job(
     if let Some(at) = fields.get("parallelism") {
         job.parallelism = at.number(log, 0, MAX_REPLICAS).unwrap_or(0);
         if is_global {
-            at.error(log, "the slots of a global job have no order, each node runs its own", "remove it");
+            at.error(log, "a global job cannot have 'parallelism': each node runs its own slot", "remove it");
         }
     }
     if let Some(at) = fields.get("backoff_limit") {
         job.backoff_limit = at.number(log, 0, u32::MAX).unwrap_or(0);
         let other = of_policy("max_attempts").is_some() || deploy.restart.condition == RestartCondition::None;
         if attempts.is_some() || other {
-            at.error(log, "the restart policy says how often it is tried as well", "keep one of the two");
+            at.error(log, "the restart policy also sets the number of attempts", "keep one of the two");
         }
     }
     job.timeout = fields.get("timeout").and_then(|v| positive_duration(v, log));

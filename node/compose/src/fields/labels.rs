@@ -1,4 +1,4 @@
-//! `labels` of a service and of its `deploy`: one set, on containers and for names to choose by.
+//! Merges `labels` and `deploy.labels` into one set. The labels go on containers, and DNS queries can select by them.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -15,10 +15,11 @@ use crate::value::{Value, quoted};
 const FORMS: &str = "write 'NAME: value' lines, or '- NAME=value' items";
 /// Prefix of the labels that a node sets itself.
 const RESERVED: &str = "dunlin.";
-/// The label by which names know ports that speak HTTPS and are called otherwise.
+/// The label that lists, for DNS, the HTTPS ports that are not named `https`.
 const ALSO_HTTPS: &str = "dns-https";
 
-/// The labels of `deploy` and of the service, which wins, as does the last of two in one list. Ports may add one.
+/// Reads the labels of a service. `labels` wins over `deploy.labels`, and within a list the last entry wins. HTTPS
+/// ports may add the label `dns-https`.
 pub(crate) fn labels(
     ports: &[Port],
     service: Option<&Value<'_>>,
@@ -28,7 +29,7 @@ pub(crate) fn labels(
     let mut labels = BTreeMap::new();
     for value in [deploy, service].into_iter().flatten() {
         each(value, log, |name, text, at, mark, log| {
-            if is_good(name, text, at, mark, log) {
+            if check_label(name, text, at, mark, log) {
                 labels.insert(name.to_string(), text.to_string());
             }
         });
@@ -40,7 +41,7 @@ pub(crate) fn labels(
     labels
 }
 
-/// Each name and its text, of a mapping or a list.
+/// Calls `take` with each name and value of a mapping or of a list of `NAME=value`.
 pub(super) fn each(
     value: &Value<'_>,
     log: &mut Log<'_>,
@@ -50,7 +51,7 @@ pub(super) fn each(
         Kind::Map(_) => {
             for member in value.map(log, FORMS).unwrap_or_default() {
                 let at = &member.value;
-                let text = if at.is_null() { Some("") } else { at.scalar(log, "a text or number", FORMS) };
+                let text = if at.is_null() { Some("") } else { at.scalar(log, "a string or number", FORMS) };
                 if let Some(text) = text {
                     take(member.name, text, at, member.mark, log);
                 }
@@ -63,20 +64,20 @@ pub(super) fn each(
                 take(name, text, &item, item.mark(), log);
             }
         }
-        Kind::Scalar(_) => value.wrong(log, "a mapping or a list", FORMS),
+        Kind::Scalar(_) => value.type_error(log, "a mapping or a list", FORMS),
     }
 }
 
-fn is_good(name: &str, text: &str, at: &Value<'_>, mark: Mark, log: &mut Log<'_>) -> bool {
+fn check_label(name: &str, text: &str, at: &Value<'_>, mark: Mark, log: &mut Log<'_>) -> bool {
     let fault = if name.trim().is_empty() {
-        Some((format!("{} cannot name a label", quoted(name)), FORMS))
+        Some((format!("{} is not a valid label name", quoted(name)), FORMS))
     } else if name.starts_with(RESERVED) {
         Some((
             format!("{name} is set by the node: labels that begin with {RESERVED} are reserved"),
             "choose another name",
         ))
     } else {
-        unreadable_label(name, text).map(|remedy| (format!("{} is no {name}", quoted(text)), remedy))
+        unreadable_label(name, text).map(|remedy| (format!("{} is not a valid {name}", quoted(text)), remedy))
     };
     if let Some((what, remedy)) = &fault {
         log.error(mark, &at.path, what.clone(), *remedy);

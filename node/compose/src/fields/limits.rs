@@ -8,7 +8,7 @@ use dunlin_gossip::model::{BlockIo, ContainerOption, CpuScheduling, ServiceSpec}
 
 use super::amounts;
 use crate::problem::Log;
-use crate::schema::{Fields, Table, Verdict::Used};
+use crate::schema::{Fields, KeySupport::Used, Table};
 use crate::value::{Value, quoted};
 
 /// The keys that [`cpu_scheduling`] reads.
@@ -26,9 +26,8 @@ const BLOCK_IO: Table = Table {
         ("weight_device", Used),
     ],
 };
-const RATE: Table = Table { name: "a limit of a device", extensible: false, keys: &[("path", Used), ("rate", Used)] };
-const WEIGHT: Table =
-    Table { name: "a weight of a device", extensible: false, keys: &[("path", Used), ("weight", Used)] };
+const RATE: Table = Table { name: "a device limit", extensible: false, keys: &[("path", Used), ("rate", Used)] };
+const WEIGHT: Table = Table { name: "a device weight", extensible: false, keys: &[("path", Used), ("weight", Used)] };
 
 /// Docker reads 0 and -1 as "the default".
 fn is_default(value: &Value<'_>) -> bool {

@@ -1,4 +1,4 @@
-//! What each key of a service means, one module a theme; [`mod@service`] is where they meet.
+//! The readers of a service's keys, one module per topic. [`mod@service`] combines them.
 
 mod amounts;
 mod build;
@@ -6,6 +6,7 @@ mod container;
 mod depends;
 mod deploy;
 mod dns;
+mod dns_ttl;
 mod engine;
 mod environment;
 mod files;
@@ -15,10 +16,9 @@ mod hooks;
 mod job;
 mod labels;
 mod limits;
-mod naming;
 mod networks;
 mod peers;
-mod placing;
+mod placement;
 mod ports;
 mod pulls;
 mod rollout;
@@ -29,13 +29,13 @@ mod waves;
 mod workload;
 
 pub(crate) use build::builds;
-pub(crate) use depends::Order;
+pub(crate) use depends::Dependencies;
 pub(crate) use networks::Networks;
 pub(crate) use peers::link_peers;
-pub(crate) use placing::Places;
+pub(crate) use placement::RulePlaces;
 pub(crate) use ports::Port;
 pub(crate) use pulls::pull_policies;
-pub(crate) use service::{Given, Read, service};
-pub(crate) use volumes::declared;
+pub(crate) use service::{FileContext, ParsedService, service};
+pub(crate) use volumes::declarations;
 pub(crate) use waves::waves;
 pub use workload::is_reference;

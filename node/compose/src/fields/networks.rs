@@ -11,7 +11,7 @@ use core::net::Ipv4Addr;
 use dunlin_gossip::model::{Attachment, EndpointMode, NetworkName, NetworkRef, ServiceName, ServiceNetworks};
 
 use crate::problem::Log;
-use crate::schema::{Fields, Table, Verdict::Used, near};
+use crate::schema::{Fields, KeySupport::Used, Table, nearest_name};
 use crate::tree::Kind;
 use crate::value::{Member, Place, Value, quoted};
 
@@ -19,8 +19,8 @@ const FORM: &str = "write a list of networks, or 'NAME:' lines";
 const NAME: &str = "write a name";
 const NAMES: &str = "write a list of names";
 const NO_IPV6: (&str, &str) = ("the service network has IPv4 only", "remove the key");
-/// So many names are compared in search of those that were meant: enough for any slips.
-const COMPARED: usize = 10_000;
+/// Maximum number of names compared for "did you mean" suggestions: enough for any realistic number of typos.
+const MAX_COMPARED: usize = 10_000;
 
 /// A network at the top level.
 const NETWORK: Table = Table {
@@ -39,9 +39,9 @@ const NETWORK: Table = Table {
         ("name", Used),
     ],
 };
-/// One of a service's networks.
+/// An entry of a service's `networks`.
 const JOINED: Table = Table {
-    name: "a network of a service",
+    name: "a service's network",
     extensible: true,
     keys: &[
         ("aliases", Used),
@@ -100,7 +100,7 @@ impl<'t> Networks<'t> {
             aliases.dedup();
         }
         attachments.sort_by(|one, other| one.network.cmp(&other.network));
-        // One meaning has one form, so that it has one revision.
+        // Equivalent spellings must give the same specification, and so the same revision.
         if attachments == [default_attachment()] {
             attachments.clear();
         }
@@ -134,7 +134,7 @@ impl<'t> Networks<'t> {
                     found.extend(attachment);
                 }
             }
-            Kind::Scalar(_) => value.wrong(log, "a list or a mapping", FORM),
+            Kind::Scalar(_) => value.type_error(log, "a list or a mapping", FORM),
         }
         found
     }
@@ -143,10 +143,11 @@ impl<'t> Networks<'t> {
         let found = self.by_key.get(key).cloned();
         if found.is_none() {
             let compared = self.compared.replace(self.compared.get().saturating_add(self.by_key.len()));
-            let remedy = near(key, self.by_key.keys().copied().take(COMPARED.saturating_sub(compared))).map_or_else(
-                || "declare it under 'networks' at the top level, or remove it".to_string(),
-                |name| format!("did you mean '{name}'?"),
-            );
+            let remedy = nearest_name(key, self.by_key.keys().copied().take(MAX_COMPARED.saturating_sub(compared)))
+                .map_or_else(
+                    || "declare it under 'networks' at the top level, or remove it".to_string(),
+                    |name| format!("did you mean '{name}'?"),
+                );
             log.error(place.mark, &place.path, format!("the file declares no network {}", quoted(key)), remedy);
         }
         found
@@ -161,7 +162,7 @@ fn default_attachment() -> Attachment {
     attachment(NetworkRef::Own(NetworkRef::DEFAULT_KEY.to_string()))
 }
 
-/// The network that a `network_mode` names, if it is none of the modes that the engine has itself.
+/// Returns the network that `network_mode` names, unless it is one of the engine's built-in modes.
 fn network_of_mode(mode: &str) -> Option<&str> {
     let is_built_in = matches!(mode, "" | "bridge" | "default" | "host" | "none" | "disabled") || mode.contains(':');
     (!is_built_in).then_some(mode)
@@ -196,7 +197,7 @@ fn declare(network: &Member<'_>, log: &mut Log<'_>) -> Attachment {
     }
 }
 
-/// Reads the names and the address that a service asks for in one network.
+/// Reads the aliases and the fixed address of a service in one network.
 fn read_endpoint(value: &Value<'_>, attachment: &mut Attachment, log: &mut Log<'_>) {
     let Some(fields) = Fields::read(&JOINED, value, log) else { return };
     for alias in fields.get("aliases").and_then(|at| at.list(log, NAMES)).unwrap_or_default() {
@@ -224,7 +225,7 @@ fn fixed_address(value: &Value<'_>, log: &mut Log<'_>) -> Option<Ipv4Addr> {
     address
 }
 
-/// The items `NAME:ALIAS` of a list, each as its alias in lower case and its name.
+/// Reads the `NAME:ALIAS` items of a list as pairs of lower-case alias and name.
 fn link_aliases(links: Option<&Value<'_>>, log: &mut Log<'_>) -> Vec<(String, String)> {
     let links = links.and_then(|value| value.list(log, "write a list of services")).unwrap_or_default();
     let pairs = links.iter().filter_map(|link| link.node.text().split_once(':'));
@@ -238,7 +239,7 @@ fn endpoint_mode(value: &Value<'_>, log: &mut Log<'_>) -> Option<EndpointMode> {
         "vip" => Some(EndpointMode::Virtual),
         "dnsrr" => Some(EndpointMode::Replicas),
         other => {
-            value.error(log, format!("{} is no endpoint mode", quoted(other)), remedy);
+            value.error(log, format!("{} is not a valid endpoint mode", quoted(other)), remedy);
             None
         }
     }

@@ -1,6 +1,6 @@
 //! `network_mode`, `pid`, `ipc` and `volumes_from`: what a container shares with its host or with a peer.
 //!
-//! Each service is read by itself first. [`link_peers`] then looks at the whole file and ties each service to its peers.
+//! Each service is read by itself first. [`link_peers`] then looks at the whole file and links services to their peers.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -8,13 +8,13 @@ use alloc::string::ToString;
 use alloc::vec::Vec;
 
 use dunlin_gossip::model::{
-    Affinity, ContainerOption, Mode, Mount, MountSource, Peer, RestartCondition, Service, ServiceName, Shared,
+    Affinity, ContainerOption, Mode, Mount, MountSource, Peer, RestartCondition, Service, ServiceName, SharedPart,
     VolumesFrom, Workload,
 };
 
 use crate::parse::Services;
 use crate::problem::Log;
-use crate::schema::{Fields, near};
+use crate::schema::{Fields, nearest_name};
 use crate::tree::Kind;
 use crate::value::{Value, quoted};
 
@@ -193,13 +193,13 @@ fn resolve(peer: &mut Peer, services: &BTreeMap<&str, ServiceName>, at: &Value<'
 fn check_peer(peer: &ServiceName, user: &str, written: &Value<'_>, at: &Value<'_>, log: &mut Log<'_>) {
     let services = written.node.entries();
     match services.iter().find(|entry| entry.key == peer.as_str()) {
-        Some(entry) if entry.key == user => at.error(log, "the service names itself", "name another service"),
+        Some(entry) if entry.key == user => at.error(log, "the service refers to itself", "name another service"),
         Some(entry) if entry.value.get("image").or_else(|| entry.value.get("build")).is_none() => {
-            at.error(log, format!("'{peer}' is a process of the host, not a container"), "give it an 'image'");
+            at.error(log, format!("'{peer}' is a host process, not a container"), "give it an 'image'");
         }
         Some(_) => {}
         None => {
-            let meant = near(peer.as_str(), services.iter().map(|entry| entry.key.as_str()));
+            let meant = nearest_name(peer.as_str(), services.iter().map(|entry| entry.key.as_str()));
             let remedy = meant.map_or_else(
                 || "name a service of this file, and activate its profile if it has one".to_string(),
                 |name| format!("did you mean '{name}'?"),
@@ -209,7 +209,7 @@ fn check_peer(peer: &ServiceName, user: &str, written: &Value<'_>, at: &Value<'_
     }
 }
 
-/// A service that runs to completion leaves no container to take volumes from. Its mounts are copied instead.
+/// Copies the mounts of a `volumes_from` source that runs to completion, because it leaves no container to share.
 fn copy_mounts_of_jobs(user: &ServiceName, services: &mut Services, written: &Value<'_>, log: &mut Log<'_>) {
     let Some(mut service) = services.get(user).map(|(service, _)| service.clone()) else { return };
     let ends = |other: &&Service| other.mode.job().is_some() || other.spec.restart.condition == RestartCondition::None;
@@ -249,23 +249,23 @@ fn copy_mounts_of_jobs(user: &ServiceName, services: &mut Services, written: &Va
     services.entry(user.clone()).and_modify(|(own, _)| *own = service);
 }
 
-/// Gives a service a required affinity to each of its peers, and keeps these where the service can run.
+/// Gives a service a required affinity to each peer. A single-replica peer also gets the service's constraints.
 fn place_together(user: &ServiceName, services: &mut Services) {
     let Some((service, _)) = services.get_mut(user) else { return };
-    let peers: Vec<(ServiceName, Shared)> =
+    let peers: Vec<(ServiceName, SharedPart)> =
         service.spec.workload.peers().map(|(name, shared)| (name.clone(), shared)).collect();
     for (peer, _) in &peers {
         let affinity = Affinity { stack: None, service: peer.clone(), label: None, anti: false, weight: None };
         push_new(&mut service.spec.placing.affinities, affinity);
     }
-    // The nodes keep a peer with its users' data by themselves.
+    // Data constraints are not copied: placement already keeps a peer with the data of the services that use it.
     let constraints: Vec<_> = service.spec.constraints.iter().filter(|rule| rule.data().is_none()).cloned().collect();
     for (name, shared) in peers {
         let Some((peer, _)) = services.get_mut(&name) else { continue };
         if peer.mode == Mode::Replicated(1) {
             constraints.iter().for_each(|constraint| push_new(&mut peer.spec.constraints, constraint.clone()));
         }
-        if let Some(options) = options_mut(peer).filter(|_| shared == Shared::Volumes) {
+        if let Some(options) = options_mut(peer).filter(|_| shared == SharedPart::Volumes) {
             push_new(options, ContainerOption::SharesVolumes);
         }
     }

@@ -1,4 +1,4 @@
-//! `ports`, short and long, and the names that ports get; `expose`.
+//! Reads `ports` in its short and long form, assigns port names, and checks `expose`.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -14,33 +14,33 @@ use crate::tree::Kind;
 use crate::value::{Place, Value, quoted};
 
 const FORMS: &str = "write \"TARGET\", \"PUBLISHED:TARGET\", \"FIRST-LAST:TARGET\" or \"PUBLISHED:TARGET/udp\"";
-/// Ports that one line can stand for.
+/// Maximum number of ports in one item.
 const MAX_SPAN: u16 = 256;
-/// A name becomes a DNS label behind an underscore.
+/// A port name becomes a DNS label with a leading underscore, and a label has at most 63 bytes.
 const MAX_PORT_NAME: usize = 62;
-/// What DNS tells of a port whatever its name is.
+/// The one application protocol that DNS advertises regardless of the port's name.
 const HTTPS: &str = "https";
-const SPEAKS: &str = "write one word in lower case, as http, https or h2c";
+const APP_PROTOCOL: &str = "write one lower-case word, as in http, https or h2c";
 
-/// A port, and what the author wrote of it.
+/// A parsed port, with the details of how it was written.
 #[derive(Clone, Debug)]
 pub(crate) struct Port {
     pub(crate) spec: PortSpec,
-    /// The target as written, also where the specification does not carry it.
+    /// The target as written, even if the specification omits it.
     pub(crate) written: Option<u16>,
-    /// Of which numbers the node chooses.
+    /// The range from which the node chooses the published port.
     pub(crate) range: Option<Span>,
-    /// Open to its own host only.
+    /// True if the port is reachable only from its own host.
     pub(crate) is_local: bool,
-    /// Its `host_ip`: one for each line that publishes it; empty if it names none.
+    /// The `host_ip` of each item that publishes the port. Empty if none is set.
     pub(crate) host_ips: Vec<IpAddr>,
-    /// It speaks HTTPS, and its name does not say so.
+    /// True if the port serves HTTPS but is not named `https`.
     pub(crate) is_https: bool,
     pub(crate) mark: Mark,
     pub(crate) path: String,
 }
 
-/// Numbers of ports from one to another.
+/// An inclusive range of port numbers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Span {
     pub(crate) first: u16,
@@ -52,7 +52,7 @@ impl Span {
         self.last as u32 - self.first as u32 + 1
     }
 
-    /// The only number.
+    /// The port number, if the range has exactly one.
     fn single(self) -> Option<u16> {
         (self.first == self.last).then_some(self.first)
     }
@@ -61,7 +61,7 @@ impl Span {
 /// One port, before it has a name.
 struct Draft {
     name: Option<String>,
-    speaks: Option<String>,
+    app_protocol: Option<String>,
     target: Option<u16>,
     published: Option<u16>,
     range: Option<Span>,
@@ -71,11 +71,11 @@ struct Draft {
     path: String,
 }
 
-/// One item of the list: its numbers as they were written.
+/// One item of `ports`, with its numbers as written.
 struct Item {
     name: Option<String>,
-    /// Its `app_protocol`: a name for who has none.
-    speaks: Option<String>,
+    /// `app_protocol`, which is also the default name of the port.
+    app_protocol: Option<String>,
     target: Option<Span>,
     published: Option<Span>,
     host_ip: Option<IpAddr>,
@@ -83,13 +83,24 @@ struct Item {
 }
 
 impl Item {
-    /// The ports that an item stands for: each of a range, or one that its node takes from a range.
+    /// Expands an item into ports: one per number of a target range, or else a single one. The node may choose a single
+    /// port's published number from a range.
     fn drafts(self, value: &Value<'_>, log: &mut Log<'_>) -> Vec<Draft> {
-        let Self { name, speaks, target, published, host_ip, protocol } = self;
+        let Self { name, app_protocol, target, published, host_ip, protocol } = self;
         let draft = |target, published, range| {
             let (mark, path) = (value.mark(), value.path.clone());
-            let (name, speaks) = (name.clone(), speaks.clone());
-            Draft { name, speaks, target, published, range, host_ips: Vec::from_iter(host_ip), protocol, mark, path }
+            let (name, app_protocol) = (name.clone(), app_protocol.clone());
+            Draft {
+                name,
+                app_protocol,
+                target,
+                published,
+                range,
+                host_ips: Vec::from_iter(host_ip),
+                protocol,
+                mark,
+                path,
+            }
         };
         let inner = target.map_or(1, Span::len);
         let (single, outer) = (published.and_then(Span::single), published.map_or(inner, Span::len));
@@ -97,9 +108,9 @@ impl Item {
             return Vec::from([draft(target.map(|span| span.first), single, published.filter(|_| single.is_none()))]);
         }
         let fault = match (inner == outer, inner > u32::from(MAX_SPAN), name.is_some()) {
-            (false, ..) => Some(format!("{inner} ports cannot be published as {outer}")),
-            (_, true, _) => Some(format!("{inner} ports on one line; there can be {MAX_SPAN}")),
-            (_, _, true) => Some(format!("one name for {inner} ports")),
+            (false, ..) => Some(format!("the ranges differ in length: {outer} published ports for {inner} targets")),
+            (_, true, _) => Some(format!("{inner} ports in one item, but the limit is {MAX_SPAN}")),
+            (_, _, true) => Some(format!("{inner} ports cannot share one name")),
             (true, false, false) => None,
         };
         if let Some(what) = fault {
@@ -113,19 +124,19 @@ impl Item {
     }
 }
 
-/// What decides over names and targets.
+/// The properties of a service that affect the names and targets of its ports.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Context {
-    /// Processes of the host have no network of their own.
+pub(crate) struct PortContext {
+    /// True for a host process, which has no network of its own.
     pub(crate) is_exec: bool,
-    /// Nor has this container.
+    /// True for a container with `network_mode: host`.
     pub(crate) has_host_network: bool,
-    /// An HTTP check makes `http` of a single port.
+    /// True if the service has an HTTP check. A single port is then named `http` by default.
     pub(crate) has_http_check: bool,
 }
 
-/// The ports of a service.
-pub(crate) fn ports(value: &Value<'_>, context: Context, log: &mut Log<'_>) -> Vec<Port> {
+/// Reads the `ports` of a service.
+pub(crate) fn ports(value: &Value<'_>, context: PortContext, log: &mut Log<'_>) -> Vec<Port> {
     let items = value.list(log, "write each port on a line of its own, beginning with '- '").unwrap_or_default();
     let mut drafts: Vec<Draft> = Vec::new();
     for value in &items {
@@ -136,11 +147,11 @@ pub(crate) fn ports(value: &Value<'_>, context: Context, log: &mut Log<'_>) -> V
         drafts.extend(item.map(|item| item.drafts(value, log)).unwrap_or_default());
     }
     if context.has_host_network {
-        drafts.retain_mut(|draft| is_where_it_listens(draft, log));
+        drafts.retain_mut(|draft| publish_at_target(draft, log));
     }
     let drafts = join_addresses(drafts);
-    twice(&drafts, log);
-    named(drafts, context, log)
+    report_duplicates(&drafts, log);
+    assign_names(drafts, context, log)
 }
 
 fn protocol(text: &str, value: &Value<'_>, log: &mut Log<'_>) -> Option<Protocol> {
@@ -148,13 +159,13 @@ fn protocol(text: &str, value: &Value<'_>, log: &mut Log<'_>) -> Option<Protocol
         "tcp" | "" => Some(Protocol::Tcp),
         "udp" => Some(Protocol::Udp),
         _ => {
-            value.error(log, format!("{} is no protocol of a port here", quoted(text)), "write tcp or udp");
+            value.error(log, format!("{} is not a supported protocol", quoted(text)), "write tcp or udp");
             None
         }
     }
 }
 
-/// A number, or a range of them.
+/// Parses a port number or a range of them.
 pub(super) fn span(text: &str, what: &str, value: &Value<'_>, log: &mut Log<'_>) -> Option<Span> {
     let number = |text: &str| {
         let digits = !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
@@ -168,30 +179,30 @@ pub(super) fn span(text: &str, what: &str, value: &Value<'_>, log: &mut Log<'_>)
             "range of ports" => "write FIRST-LAST, as in 8000-8010",
             _ => "write a number from 1 to 65535",
         };
-        value.error(log, format!("{} is no {what}", quoted(text)), remedy);
+        value.error(log, format!("{} is not a valid {what}", quoted(text)), remedy);
     }
     found.map(|(first, last)| Span { first, last })
 }
 
-/// The address before a port; the inner none if it is left empty.
+/// Parses the host address of a port. Returns `Some(None)` if it is empty, and `None` if it is invalid.
 fn host_ip(text: &str, value: &Value<'_>, log: &mut Log<'_>) -> Option<Option<IpAddr>> {
     let bare = text.strip_prefix('[').and_then(|inner| inner.strip_suffix(']')).unwrap_or(text);
     match bare.parse::<IpAddr>() {
         Ok(address) => Some(Some(address.to_canonical())),
         Err(_) if bare.is_empty() => Some(None),
         Err(_) => {
-            value.error(log, format!("{} is no IP address", quoted(text)), "write an address of the host, or none");
+            value.error(log, format!("{} is not an IP address", quoted(text)), "write an address of the host, or none");
             None
         }
     }
 }
 
-/// True for a published port that Docker chooses itself: `0:80`, or `${UNSET}:80`.
+/// True if the published port is left for the node to choose: `0:80`, or `${UNSET}:80`.
 fn is_left_to_node(published: &str) -> bool {
     matches!(published, "" | "0")
 }
 
-/// Makes one port of lines that differ in their address alone, such as `127.0.0.1:80:80` and `[::1]:80:80`.
+/// Merges items that differ only in their address, such as `127.0.0.1:80:80` and `[::1]:80:80`, into one port.
 fn join_addresses(drafts: Vec<Draft>) -> Vec<Draft> {
     let mut joined: Vec<Draft> = Vec::new();
     let mut places = BTreeMap::new();
@@ -228,7 +239,7 @@ fn short(value: &Value<'_>, log: &mut Log<'_>) -> Option<Item> {
     let published = published.map_or(Some(None), |p| p.map(Some));
     Some(Item {
         name: None,
-        speaks: None,
+        app_protocol: None,
         target: Some(target?),
         published: published?,
         host_ip: host_ip?,
@@ -236,7 +247,7 @@ fn short(value: &Value<'_>, log: &mut Log<'_>) -> Option<Item> {
     })
 }
 
-fn long(value: &Value<'_>, context: Context, log: &mut Log<'_>) -> Option<Item> {
+fn long(value: &Value<'_>, context: PortContext, log: &mut Log<'_>) -> Option<Item> {
     let fields = Fields::read(&schema::PORT, value, log)?;
     let mut broken = false;
     let mut port = |key: &str, what: &str, log: &mut Log<'_>| {
@@ -251,10 +262,10 @@ fn long(value: &Value<'_>, context: Context, log: &mut Log<'_>) -> Option<Item> 
     };
     let target = port("target", "port", log);
     let published = port("published", "published port", log);
-    let mut item = Item { name: None, speaks: None, target, published, host_ip: None, protocol: Protocol::Tcp };
+    let mut item = Item { name: None, app_protocol: None, target, published, host_ip: None, protocol: Protocol::Tcp };
     if let (Some(field), Some(Span { .. })) = (fields.get("target"), item.target.filter(|span| span.single().is_none()))
     {
-        field.error(log, "a range of targets", "list each port on its own line, or use the short form");
+        field.error(log, "'target' cannot be a range", "list each port on its own line, or use the short form");
         broken = true;
     }
     if let Some(field) = fields.get("host_ip") {
@@ -271,15 +282,16 @@ fn long(value: &Value<'_>, context: Context, log: &mut Log<'_>) -> Option<Item> 
         item.name = field.text(log, "write a name").and_then(|text| name(text, field, log));
     }
     if let Some(field) = fields.get("app_protocol") {
-        item.speaks = field.text(log, SPEAKS).and_then(|text| speaks(text, item.name.as_deref(), field, log));
+        item.app_protocol =
+            field.text(log, APP_PROTOCOL).and_then(|text| read_app_protocol(text, item.name.as_deref(), field, log));
     }
     if let Some(field) = fields.get("mode") {
         mode(field, log);
     }
     if item.target.is_none() && !broken && !(context.is_exec && item.name.is_some()) {
         let remedy =
-            if context.is_exec { "add 'target', or 'name' for a port that PORT tells" } else { "add 'target'" };
-        value.error(log, "a port without 'target'", remedy);
+            if context.is_exec { "add 'target', or 'name' for a port passed in $PORT" } else { "add 'target'" };
+        value.error(log, "the port has no 'target'", remedy);
         broken = true;
     }
     (!broken).then_some(item)
@@ -292,20 +304,20 @@ fn name(text: &str, value: &Value<'_>, log: &mut Log<'_>) -> Option<String> {
         return Some(text.into());
     }
     let remedy = format!("use letters, digits, '-' and '_', at most {MAX_PORT_NAME}, beginning with a letter or digit");
-    value.warn_once(log, format!("{} cannot name a port in DNS and is ignored", quoted(text)), remedy);
+    value.warn_once(log, format!("{} is not a valid port name in DNS and is ignored", quoted(text)), remedy);
     None
 }
 
-/// `app_protocol`, which names what has no name.
-fn speaks(text: &str, name: Option<&str>, value: &Value<'_>, log: &mut Log<'_>) -> Option<String> {
+/// Validates `app_protocol`, and warns if the port's `name` hides it from DNS.
+fn read_app_protocol(text: &str, name: Option<&str>, value: &Value<'_>, log: &mut Log<'_>) -> Option<String> {
     let inner = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
     let is_word = text.bytes().next().is_some_and(|b| b.is_ascii_lowercase());
     if !is_word || !text.bytes().all(inner) || text.len() > MAX_PORT_NAME {
-        value.warn_once(log, format!("{} is no application protocol and is ignored", quoted(text)), SPEAKS);
+        value.warn_once(log, format!("{} is not a valid protocol name and is ignored", quoted(text)), APP_PROTOCOL);
         return None;
     }
     if let Some(name) = name.filter(|name| !name.eq_ignore_ascii_case(text) && text != HTTPS) {
-        let what = format!("DNS tells this port by its name, '{name}', and not that it speaks {text}");
+        let what = format!("DNS lists this port under its name '{name}', not under its protocol {text}");
         log.warn(value.mark(), &value.path, what, format!("leave 'name' out, or write name: {text}"));
     }
     Some(text.into())
@@ -319,18 +331,19 @@ fn mode(value: &Value<'_>, log: &mut Log<'_>) {
             let what = "a published port is open on the nodes that run a replica, not on every node";
             log.warn(value.mark(), &value.path, what, "reach the service by its name, and write mode: host");
         }
-        Some(other) => value.error(log, format!("{} is no mode of a port", quoted(other)), remedy),
+        Some(other) => value.error(log, format!("{} is not a valid port mode", quoted(other)), remedy),
     }
 }
 
-/// An image listens where it always does, and in its host's network that is the host's own port.
-fn is_where_it_listens(draft: &mut Draft, log: &mut Log<'_>) -> bool {
+/// Publishes a port of a container on the host network at its target, since no port mapping exists there. Logs an error
+/// and returns false if the file publishes another port.
+fn publish_at_target(draft: &mut Draft, log: &mut Log<'_>) -> bool {
     let Draft { target, published, range, mark, path, .. } = draft;
     let Some(target) = *target else { return true };
     let is_there = range.is_none() && published.is_none_or(|published| published == target);
     *published = Some(target);
     if !is_there {
-        let what = format!("with its host's network a container is reached at the port on which it listens, {target}");
+        let what = format!("with 'network_mode: host' the published port must equal the target, {target}");
         log.error(*mark, path, what, format!("write \"{target}:{target}\""));
     }
     is_there
@@ -344,35 +357,35 @@ pub(super) fn expose(value: &Value<'_>, log: &mut Log<'_>) {
     }
 }
 
-/// The same host port twice cannot be had, whoever asks.
-fn twice(drafts: &[Draft], log: &mut Log<'_>) {
+/// Reports a host port that one service publishes twice.
+fn report_duplicates(drafts: &[Draft], log: &mut Log<'_>) {
     let mut seen = BTreeMap::new();
     for draft in drafts {
         let Some(published) = draft.published else { continue };
         if let Some(first) = seen.insert((published, draft.protocol), draft.mark) {
-            let (protocol, first) = (draft.protocol.as_str(), log.place(first));
+            let (protocol, first) = (draft.protocol.as_str(), log.format_mark(first));
             let what = format!("port {published}/{protocol} is published twice, first at {first}");
             log.error(draft.mark, &draft.path, what, "publish another one, or leave the published port out");
         }
     }
 }
 
-/// Names in use, folded: where, and by which protocol.
-type Taken = BTreeMap<String, (Mark, Protocol)>;
+/// The port names in use, normalized, each with its position and protocol.
+type UsedNames = BTreeMap<String, (Mark, Protocol)>;
 
-/// Names are compared as DNS and the environment will see them.
-fn folded(name: &str) -> String {
+/// Normalizes a port name for comparison: DNS ignores case, and variable names have `_` for `-`.
+fn name_key(name: &str) -> String {
     name.to_ascii_lowercase().replace('-', "_")
 }
 
-fn named(drafts: Vec<Draft>, context: Context, log: &mut Log<'_>) -> Vec<Port> {
+fn assign_names(drafts: Vec<Draft>, context: PortContext, log: &mut Log<'_>) -> Vec<Port> {
     let single = drafts.len() == 1;
-    let mut taken: Taken = BTreeMap::new();
-    // Names that the author gave come first: what is made up must not take one of them.
+    let mut taken: UsedNames = BTreeMap::new();
+    // Register the explicit names first, so that no default name takes one of them.
     for draft in &drafts {
         let Some(name) = &draft.name else { continue };
-        if let Some((first, _)) = taken.insert(folded(name), (draft.mark, draft.protocol)) {
-            let what = format!("the port name '{name}' is given twice, first at {}", log.place(first));
+        if let Some((first, _)) = taken.insert(name_key(name), (draft.mark, draft.protocol)) {
+            let what = format!("the port name '{name}' is given twice, first at {}", log.format_mark(first));
             log.error(draft.mark, &draft.path, what, "give each port of a service its own name");
         }
     }
@@ -380,8 +393,8 @@ fn named(drafts: Vec<Draft>, context: Context, log: &mut Log<'_>) -> Vec<Port> {
     for draft in drafts {
         let name = draft.name.clone().unwrap_or_else(|| {
             let name = default_name(&draft, single, context, &taken);
-            if let Some((first, _)) = taken.insert(folded(&name), (draft.mark, draft.protocol)) {
-                let what = format!("this port and the one at {} would both be named '{name}'", log.place(first));
+            if let Some((first, _)) = taken.insert(name_key(&name), (draft.mark, draft.protocol)) {
+                let what = format!("this port and the one at {} would both be named '{name}'", log.format_mark(first));
                 log.error(draft.mark, &draft.path, what, "use the long form, and give each a 'name'");
             }
             name
@@ -391,9 +404,9 @@ fn named(drafts: Vec<Draft>, context: Context, log: &mut Log<'_>) -> Vec<Port> {
     ports
 }
 
-fn default_name(draft: &Draft, single: bool, context: Context, taken: &Taken) -> String {
-    if let Some(speaks) = draft.speaks.as_ref().filter(|speaks| !taken.contains_key(&folded(speaks))) {
-        return speaks.clone();
+fn default_name(draft: &Draft, single: bool, context: PortContext, taken: &UsedNames) -> String {
+    if let Some(name) = draft.app_protocol.as_ref().filter(|name| !taken.contains_key(&name_key(name))) {
+        return name.clone();
     }
     let is_web = matches!(draft.target, Some(80 | 3000 | 8000 | 8080));
     if single && draft.protocol == Protocol::Tcp && (context.has_http_check || is_web) {
@@ -402,28 +415,28 @@ fn default_name(draft: &Draft, single: bool, context: Context, taken: &Taken) ->
     let number = draft.target.map_or_else(|| "http".to_string(), |target| target.to_string());
     let published = draft.published.map(|published| format!("{number}-{published}"));
     let mut names = [Some(number.clone()), published].into_iter().flatten();
-    let free = names.find_map(|name| match taken.get(&folded(&name)) {
+    let free = names.find_map(|name| match taken.get(&name_key(&name)) {
         None => Some(name),
         // DNS servers and the like listen on one number with both protocols.
         Some((_, protocol)) if *protocol != draft.protocol => {
-            Some(format!("{name}-{}", draft.protocol.as_str())).filter(|name| !taken.contains_key(&folded(name)))
+            Some(format!("{name}-{}", draft.protocol.as_str())).filter(|name| !taken.contains_key(&name_key(name)))
         }
         Some(_) => None,
     });
     free.unwrap_or(number)
 }
 
-/// A process of the host has no port of its own behind the published one: the two must be the same.
-fn finish(draft: Draft, name: String, context: Context, log: &mut Log<'_>) -> Option<Port> {
-    let Draft { speaks, target: written, published, range, mut host_ips, protocol, mark, path, .. } = draft;
+/// Builds the final port. A host process has no port mapping, so its target must equal its published port.
+fn finish(draft: Draft, name: String, context: PortContext, log: &mut Log<'_>) -> Option<Port> {
+    let Draft { app_protocol, target: written, published, range, mut host_ips, protocol, mark, path, .. } = draft;
     let fault = match (context.is_exec, written, published) {
         (false, ..) => None,
         (true, Some(target), _) if range.is_some() => Some((
-            format!("a process of the host listens on the chosen port itself, not on {target}"),
-            "write x-dunlin.ports with the range, leave the published one out, and listen on $PORT".to_string(),
+            format!("a host process has no port mapping: it must listen on the chosen port, not on {target}"),
+            "move the range to x-dunlin.ports, omit the published port, and listen on $PORT".to_string(),
         )),
         (true, Some(target), Some(published)) if target != published => Some((
-            format!("a process of the host listens on the published port {published} itself, not on {target}"),
+            format!("a host process has no port mapping: it must listen on {published}, not on {target}"),
             format!("write \"{published}:{published}\", and listen on $PORT"),
         )),
         (true, ..) => None,
@@ -433,9 +446,10 @@ fn finish(draft: Draft, name: String, context: Context, log: &mut Log<'_>) -> Op
         return None;
     }
     let target = if context.is_exec { published } else { written };
-    let is_https = speaks.as_deref() == Some(HTTPS) && !name.eq_ignore_ascii_case(HTTPS);
+    let is_https = app_protocol.as_deref() == Some(HTTPS) && !name.eq_ignore_ascii_case(HTTPS);
     let is_local = !host_ips.is_empty() && host_ips.iter().all(IpAddr::is_loopback);
-    // `is_local` says all about 127.0.0.1, and nobody can tell a program on the host's network to listen everywhere.
+    // `is_local` already covers 127.0.0.1. A program on the host network binds its own socket, so a wildcard address
+    // has no effect on it.
     let binds_itself = context.is_exec || context.has_host_network;
     if host_ips == [IpAddr::V4(Ipv4Addr::LOCALHOST)] || (binds_itself && host_ips.iter().any(IpAddr::is_unspecified)) {
         host_ips.clear();
@@ -444,7 +458,7 @@ fn finish(draft: Draft, name: String, context: Context, log: &mut Log<'_>) -> Op
     Some(Port { spec, written, range, is_local, host_ips, is_https, mark, path })
 }
 
-/// `x-dunlin.ports`: from where the nodes choose all numbers that the file leaves to them.
+/// Reads `x-dunlin.ports`: the range for all ports whose published number the node chooses.
 pub(super) fn service_range(value: &Value<'_>, ports: &mut [Port], log: &mut Log<'_>) {
     let remedy = "write FIRST-LAST, as in 8000-8010";
     let text = value.text(log, remedy);
@@ -454,11 +468,11 @@ pub(super) fn service_range(value: &Value<'_>, ports: &mut [Port], log: &mut Log
         (port.range, is_used) = (Some(range), true);
     }
     if !is_used {
-        value.error(log, "the service leaves no port to the node", "remove it, or list a port without a published one");
+        value.error(log, "no port uses this range", "remove it, or add a port without a published number");
     }
 }
 
-/// The addresses that the ports of a service name.
+/// Collects the host addresses of a service's ports.
 pub(super) fn host_ips(ports: &[Port]) -> HostIps {
     let named = ports.iter().filter(|port| !port.host_ips.is_empty());
     HostIps { by_port: named.map(|port| (port.spec.name.clone(), port.host_ips.clone())).collect() }

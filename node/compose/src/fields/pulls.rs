@@ -16,7 +16,7 @@ use crate::value::{Value, quoted};
 const POLICIES: &str = "write always, missing, never, daily, weekly, or every_ and a duration, as in every_12h";
 const DAY_SECONDS: u64 = 24 * 3_600;
 
-/// The option of a container whose image no node may pull. [`pull_policies`] reports the faults of the key.
+/// Returns `NeverPull` for the policies `never` and `build`. [`pull_policies`] reports invalid values.
 pub(super) fn never_pull(value: &Value<'_>, _: &mut Log<'_>) -> Option<ContainerOption> {
     matches!(&value.node.kind, Kind::Scalar(scalar) if matches!(scalar.text.as_str(), "never" | "build"))
         .then_some(ContainerOption::NeverPull)
@@ -36,7 +36,7 @@ fn policy(service: &Entry, log: &mut Log<'_>) -> Option<PullPolicy> {
     let (value, after) = (get("pull_policy"), get("pull_refresh_after"));
     let text = value.as_ref().and_then(|value| value.text(log, POLICIES));
     if let Some(after) = after.as_ref().filter(|_| text != Some("refresh")) {
-        log.warn(after.mark(), &after.path, "only pull_policy: refresh reads this key", "write that, or remove it");
+        log.warn(after.mark(), &after.path, "this key needs pull_policy: refresh", "add that, or remove the key");
     }
     let value = value?;
     match text? {
@@ -59,7 +59,7 @@ fn policy(service: &Entry, log: &mut Log<'_>) -> Option<PullPolicy> {
             let period = other.strip_prefix("every_").and_then(|text| parse_duration(text, Dialect::Compose));
             let seconds = period.map(|period| period.as_secs());
             if seconds.is_none() {
-                value.error(log, format!("{} is no pull policy", quoted(other)), POLICIES);
+                value.error(log, format!("{} is not a valid pull policy", quoted(other)), POLICIES);
             }
             seconds.map(PullPolicy::EverySeconds)
         }

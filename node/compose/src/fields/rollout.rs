@@ -1,7 +1,7 @@
-//! How a service goes over to a new revision: `deploy.update_config`, `deploy.rollback_config` and `x-dunlin.canary`.
+//! Reads the rollout policy of a service: `deploy.update_config`, `deploy.rollback_config` and `x-dunlin.canary`.
 //!
-//! Where a file says nothing, nothing is ever held to have failed for good: a slot is tried again until it is ready, and the
-//! next one waits. A file with an `update_config` has Swarm's defaults instead, of which one is to pause at the first failure.
+//! Without these keys a rollout never fails: a slot is retried until it is ready, and the next slot waits. A service
+//! with `update_config` gets Swarm's defaults instead, which include pausing at the first failure.
 
 use alloc::format;
 
@@ -17,7 +17,7 @@ use crate::value::{Value, quoted};
 const RATIO: &str = "write a number from 0 to 1, as in 0.25";
 const MILLION: u32 = 1_000_000;
 
-/// Reads what a service says of its rollouts.
+/// Reads the rollout policy of a service.
 pub(super) fn rollout(
     deploy: Option<&Fields<'_>>,
     dunlin: Option<&Fields<'_>>,
@@ -53,7 +53,7 @@ fn order(value: &Value<'_>, log: &mut Log<'_>) -> Option<UpdateOrder> {
     let text = value.text(log, remedy)?;
     let found = [UpdateOrder::StopFirst, UpdateOrder::StartFirst].into_iter().find(|order| order.as_str() == text);
     if found.is_none() {
-        value.error(log, format!("{} is no order", quoted(text)), remedy);
+        value.error(log, format!("{} is not a valid order", quoted(text)), remedy);
     }
     found
 }
@@ -63,12 +63,12 @@ fn action(value: &Value<'_>, more: &[FailureAction], remedy: &str, log: &mut Log
     let all = [FailureAction::Pause, FailureAction::Continue].iter().chain(more);
     let found = all.copied().find(|action| action.as_str() == text);
     if found.is_none() {
-        value.error(log, format!("{} is not what can be done about a failure here", quoted(text)), remedy);
+        value.error(log, format!("{} is not a valid failure action here", quoted(text)), remedy);
     }
     found
 }
 
-/// A ratio, in millionths.
+/// Reads a ratio from 0 to 1, in millionths.
 fn ratio(value: &Value<'_>, log: &mut Log<'_>) -> Option<u32> {
     let text = value.scalar(log, "a ratio", RATIO)?;
     let (whole, part) = text.split_once('.').unwrap_or((text, ""));
@@ -79,7 +79,7 @@ fn ratio(value: &Value<'_>, log: &mut Log<'_>) -> Option<u32> {
     let found = whole.zip(millionths).and_then(|(whole, part)| whole.checked_mul(MILLION)?.checked_add(part));
     let found = found.filter(|ppm| is_written && *ppm <= MILLION);
     if found.is_none() {
-        value.error(log, format!("{} is no ratio", quoted(text)), RATIO);
+        value.error(log, format!("{} is not a valid ratio", quoted(text)), RATIO);
     }
     found
 }
@@ -87,20 +87,20 @@ fn ratio(value: &Value<'_>, log: &mut Log<'_>) -> Option<u32> {
 fn canary(value: &Value<'_>, mode: Mode, log: &mut Log<'_>) -> Option<Canary> {
     let fields = Fields::read(&schema::CANARY, value, log)?;
     let Some(at) = fields.get("count") else {
-        value.error(log, "a canary without 'count'", "say how many replicas go first: count: 1");
+        value.error(log, "the canary has no 'count'", "set the number of canaries, as in count: 1");
         return None;
     };
     let count = at.number(log, 1, MAX_REPLICAS)?;
     match mode {
         Mode::Global => {
-            value.error(log, "a global service has no canaries: its replicas have no order", "remove 'canary'");
+            value.error(log, "a global service cannot have canaries: its replicas have no order", "remove 'canary'");
             return None;
         }
         Mode::Replicated(all) if count > all => {
-            at.error(log, format!("{count} canaries of {all} replicas"), "have fewer canaries or more replicas");
+            at.error(log, format!("{count} canaries but only {all} replicas"), "lower 'count', or add replicas");
             return None;
         }
-        // What is wrong with a job that has some is said where it is one.
+        // The `job` module reports a job that has canaries.
         Mode::Replicated(_) | Mode::Job(_) | Mode::GlobalJob(_) | Mode::Cron(_) => {}
     }
     let wait = fields.get("after").and_then(|v| duration(v, log));
@@ -109,12 +109,12 @@ fn canary(value: &Value<'_>, mode: Mode, log: &mut Log<'_>) -> Option<Canary> {
         None | Some((_, "by-hand")) => false,
         Some((_, "by-health")) => true,
         Some((at, other)) => {
-            at.error(log, format!("{} is no way to promote canaries", quoted(other)), remedy);
+            at.error(log, format!("{} is not a valid promotion mode", quoted(other)), remedy);
             return None;
         }
     };
     if let (false, Some(after)) = (by_health, fields.get("after")) {
-        after.error(log, "'after' means nothing for canaries that are promoted by hand", "add promote: by-health");
+        after.error(log, "'after' does not apply to canaries promoted by hand", "add promote: by-health");
     }
     let promotion =
         if by_health { Promotion::ByHealth(wait.unwrap_or(Duration::from_secs(30))) } else { Promotion::ByHand };

@@ -1,9 +1,9 @@
-//! `x-dunlin.schedule`: when a run is due, and what becomes of one that overlaps or was missed.
+//! `x-dunlin.schedule`: when a job runs, and what happens to a run that overlaps another or was missed.
 
 use alloc::format;
 
 use dunlin_core::jobs::cron;
-use dunlin_gossip::model::{Calendar, Cron, Job, Missed, Overlap, ZoneName};
+use dunlin_gossip::model::{Calendar, Cron, Job, MissedPolicy, Overlap, ZoneName};
 
 use super::amounts::positive_duration;
 use crate::problem::Log;
@@ -11,7 +11,7 @@ use crate::schema::{self, Fields};
 use crate::tree::Kind;
 use crate::value::{Value, quoted};
 
-/// What stands for a calendar that was refused, so that nothing else is said that only follows from it.
+/// A placeholder for an invalid calendar, which avoids follow-up errors.
 const REFUSED: Calendar = Calendar {
     minutes: 1,
     hours: 1,
@@ -22,7 +22,7 @@ const REFUSED: Calendar = Calendar {
     floats: false,
 };
 
-/// Reads a schedule: an expression, or a map with one in it.
+/// Reads a schedule: a cron expression, or a mapping with `cron` and options.
 pub(super) fn schedule(value: &Value<'_>, log: &mut Log<'_>) -> Cron {
     let mut cron = Cron::of(REFUSED, Job::default());
     if !matches!(value.node.kind, Kind::Map(_)) {
@@ -32,7 +32,7 @@ pub(super) fn schedule(value: &Value<'_>, log: &mut Log<'_>) -> Cron {
     let Some(fields) = Fields::read(&schema::SCHEDULE, value, log) else { return cron };
     match fields.get("cron") {
         Some(at) => cron.calendar = calendar(at, log),
-        None => value.error(log, "a schedule without 'cron'", "write when it is due, as in cron: '30 3 * * *'"),
+        None => value.error(log, "the schedule has no 'cron'", "add one, as in cron: '30 3 * * *'"),
     }
     if let Some(at) = fields.get("timezone") {
         cron.zone = zone(at, log);
@@ -61,7 +61,7 @@ fn calendar(value: &Value<'_>, log: &mut Log<'_>) -> Calendar {
 }
 
 fn zone(value: &Value<'_>, log: &mut Log<'_>) -> ZoneName {
-    let remedy = "write a name of the IANA database, as Europe/Berlin, or leave it out for UTC";
+    let remedy = "write an IANA time zone, as in Europe/Berlin, or leave it out for UTC";
     let Some(text) = value.text(log, remedy) else { return ZoneName::UTC };
     cron::zone(text).unwrap_or_else(|| {
         value.error(log, format!("there is no time zone {}", quoted(text)), remedy);
@@ -70,20 +70,22 @@ fn zone(value: &Value<'_>, log: &mut Log<'_>) -> ZoneName {
 }
 
 fn overlap(value: &Value<'_>, log: &mut Log<'_>) -> Overlap {
-    let remedy = "write allow (both run, the default), forbid (the later one is skipped) or replace (the earlier one is stopped)";
+    let remedy = "write allow (the default), forbid (skip the new run) or replace (stop the old run)";
     let Some(text) = value.text(log, remedy) else { return Overlap::Allow };
     let all = [Overlap::Allow, Overlap::Forbid, Overlap::Replace];
     all.into_iter().find(|overlap| overlap.as_str() == text).unwrap_or_else(|| {
-        value.error(log, format!("{} is no choice for overlaps", quoted(text)), remedy);
+        value.error(log, format!("{} is not a valid overlap policy", quoted(text)), remedy);
         Overlap::Allow
     })
 }
 
-fn missed(value: &Value<'_>, log: &mut Log<'_>) -> Missed {
-    let remedy = "write run-once (the last one missed is made up for, the default) or skip";
-    let Some(text) = value.text(log, remedy) else { return Missed::RunOnce };
-    [Missed::Skip, Missed::RunOnce].into_iter().find(|missed| missed.as_str() == text).unwrap_or_else(|| {
-        value.error(log, format!("{} is no choice for missed runs", quoted(text)), remedy);
-        Missed::RunOnce
-    })
+fn missed(value: &Value<'_>, log: &mut Log<'_>) -> MissedPolicy {
+    let remedy = "write run-once (the default: catch up on the last missed run) or skip";
+    let Some(text) = value.text(log, remedy) else { return MissedPolicy::RunOnce };
+    [MissedPolicy::Skip, MissedPolicy::RunOnce].into_iter().find(|missed| missed.as_str() == text).unwrap_or_else(
+        || {
+            value.error(log, format!("{} is not a valid policy for missed runs", quoted(text)), remedy);
+            MissedPolicy::RunOnce
+        },
+    )
 }

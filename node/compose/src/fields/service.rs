@@ -1,4 +1,4 @@
-//! One service: each theme is read on its own, then what belongs together is held against each other.
+//! Reads one service: first each group of keys by itself, then the checks that span several groups.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -6,74 +6,74 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::limits::MAX_SPEC;
 use dunlin_gossip::model::{
-    ContainerOption, HealthCheck, Mode, Naming, PortRange, Prefer, Probe, RolloutPolicy, Service, ServiceSpec,
+    ContainerOption, DnsPolicy, HealthCheck, Mode, PortRange, Prefer, Probe, RolloutPolicy, Service, ServiceSpec,
     UpdateOrder, Workload,
 };
 use dunlin_gossip::wire::codec;
 
-use super::depends::Order;
+use super::depends::Dependencies;
 use super::networks::Networks;
-use super::placing::Places;
-use super::ports::{Context, Port, Span, address_constraints, expose, host_ips, ports, service_range};
-use super::volumes::{self, Declared};
-use super::{deploy, environment, health, job, labels, limits, naming, placing, rollout, schedule, workload};
+use super::placement::RulePlaces;
+use super::ports::{Port, PortContext, Span, address_constraints, expose, host_ips, ports, service_range};
+use super::volumes::{self, Declarations};
+use super::{deploy, dns_ttl, environment, health, job, labels, limits, placement, rollout, schedule, workload};
 use crate::interpolate::Variables;
 use crate::problem::Log;
 use crate::schema::{self, Fields};
 use crate::tree::Node;
 use crate::value::{Member, Value, quoted};
 
-/// Keys that stand for an image. A service that has one of them and no image is refused, and is no process.
+/// Keys that imply an image. A service with one of them and no image is refused, and is not treated as a process.
 const IMAGE_SOURCES: [&str; 3] = ["build", "extends", "provider"];
 
-/// A service and where its ports were written, for comparison across services.
+/// A parsed service, with the positions needed for checks across services.
 #[derive(Debug)]
-pub(crate) struct Read {
+pub(crate) struct ParsedService {
     pub(crate) service: Service,
     /// The file states the number of replicas.
     pub(crate) has_count: bool,
     pub(crate) ports: Vec<Port>,
     pub(crate) rollout: RolloutPolicy,
-    pub(crate) places: Places,
+    pub(crate) places: RulePlaces,
 }
 
 /// The variables, and the file's volumes, dependencies and networks.
-pub(crate) type Given<'a> = (Variables<'a>, &'a Declared, &'a Order<'a>, &'a Networks<'a>);
+pub(crate) type FileContext<'a> = (Variables<'a>, &'a Declarations, &'a Dependencies<'a>, &'a Networks<'a>);
 
-/// What `x-dunlin` says.
-struct Dunlin {
+/// The settings of a service's `x-dunlin` that no other module reads.
+struct DunlinSettings {
     health: Option<HealthCheck>,
     priority: i32,
     prefer: Prefer,
-    naming: Naming,
+    naming: DnsPolicy,
 }
 
-/// Reads a service. None if it is too broken to be one; the log says why.
-pub(crate) fn service(member: &Member<'_>, file: Given<'_>, log: &mut Log<'_>) -> Option<Read> {
+/// Reads a service. Logs an error and returns `None` if no specification can be built.
+pub(crate) fn service(member: &Member<'_>, file: FileContext<'_>, log: &mut Log<'_>) -> Option<ParsedService> {
     let (given, declared, order, networks) = file;
     let fields = Fields::read(&schema::SERVICE, &member.value, log)?;
     let dunlin_fields = fields.get("x-dunlin").and_then(|v| Fields::read(&schema::DUNLIN, v, log));
     let dunlin_check = dunlin_fields.as_ref().and_then(|f| f.get("healthcheck"));
     let mut workload = workload::workload(member, &fields, has_refused_image(&member.value), log);
-    let on_data = volumes::volumes(&fields, declared, workload.as_mut(), log);
+    let on_volume = volumes::volumes(&fields, declared, workload.as_mut(), log);
     let is_on_host = workload.as_ref().is_some_and(Workload::is_on_host_network);
-    let context = Context {
+    let context = PortContext {
         is_exec: fields.get("image").is_none() && !has_refused_image(&member.value),
         has_host_network: is_on_host && fields.get("image").is_some(),
-        has_http_check: dunlin_check.is_some_and(health::asks_for_http),
+        has_http_check: dunlin_check.is_some_and(health::has_http_probe),
     };
-    let ports = reached(&fields, dunlin_fields.as_ref(), context, log);
+    let ports = read_ports(&fields, dunlin_fields.as_ref(), context, log);
     let dunlin = dunlin(dunlin_fields.as_ref(), &ports, log);
     let compose_check = fields.get("healthcheck").and_then(|v| health::compose(v, log));
     if let (Some(_), Some(at)) = (fields.get("healthcheck"), dunlin_check) {
         at.error(log, "the service has two health checks", "keep one of 'healthcheck' and 'x-dunlin.healthcheck'");
     }
-    let told = if context.is_exec { environment::told(&ports) } else { BTreeMap::new() };
+    let port_vars = if context.is_exec { environment::port_variables(&ports) } else { BTreeMap::new() };
     let environment =
-        fields.get("environment").map(|v| environment::environment(v, given, &told, workload.as_mut(), log));
-    let deploy_fields = fields.get("deploy").and_then(|v| Fields::quiet(&schema::DEPLOY, v));
-    let mut places = Places::default();
-    let (mut placing, more) = placing::placing(&fields, dunlin_fields.as_ref(), workload.as_mut(), &mut places, log);
+        fields.get("environment").map(|v| environment::environment(v, given, &port_vars, workload.as_mut(), log));
+    let deploy_fields = fields.get("deploy").and_then(|v| Fields::read_quietly(&schema::DEPLOY, v));
+    let mut places = RulePlaces::default();
+    let (mut placing, more) = placement::read(&fields, dunlin_fields.as_ref(), workload.as_mut(), &mut places, log);
     let cron = dunlin_fields.as_ref().and_then(|f| f.get("schedule")).map(|v| schedule::schedule(v, log));
     let mut deploy = deploy::deploy(&fields, cron, order.is_awaited_to_end(member.name), log);
     job::job(&fields, deploy_fields.as_ref(), dunlin_fields.as_ref(), &mut deploy, log);
@@ -81,7 +81,7 @@ pub(crate) fn service(member: &Member<'_>, file: Given<'_>, log: &mut Log<'_>) -
     let (port_ranges, local_ports) = ranges_and_local_ports(&ports);
     let of_deploy = deploy_fields.as_ref().and_then(|f| f.get("labels"));
     let labels = labels::labels(&ports, fields.get("labels"), of_deploy, log);
-    let constraints = deploy.constraints.into_iter().chain(more).chain(on_data).chain(address_constraints(&ports));
+    let constraints = deploy.constraints.into_iter().chain(more).chain(on_volume).chain(address_constraints(&ports));
     let (constraints, depends_on) = (places.note_constraints(constraints), order.depends_on(member.name));
     let rollout = rollout::rollout(deploy_fields.as_ref(), dunlin_fields.as_ref(), deploy.mode, log);
     let stop = workload::stop(&fields, context.is_exec, log);
@@ -109,18 +109,18 @@ pub(crate) fn service(member: &Member<'_>, file: Given<'_>, log: &mut Log<'_>) -
         networks: networks.of_service(member.name, &fields, deploy_fields.as_ref(), log),
         ..ServiceSpec::bare(workload?)
     };
-    if !is_short(&spec, member, log) {
+    if !fits_in_record(&spec, member, log) {
         return None;
     }
     limits::check_against_limits(&fields, &spec, log);
     let service = Service { mode: deploy.mode, spec };
-    lone(dunlin_fields.as_ref(), &service, &rollout, log);
-    beside_itself(deploy_fields.as_ref(), &service, &rollout, log);
-    Some(Read { service, has_count: deploy.has_count, ports, rollout, places })
+    check_majority(dunlin_fields.as_ref(), &service, &rollout, log);
+    check_start_first(deploy_fields.as_ref(), &service, &rollout, log);
+    Some(ParsedService { service, has_count: deploy.has_count, ports, rollout, places })
 }
 
-/// The ports at which others reach a service.
-fn reached(fields: &Fields<'_>, dunlin: Option<&Fields<'_>>, context: Context, log: &mut Log<'_>) -> Vec<Port> {
+/// Reads `ports`, `x-dunlin.ports` and `expose`.
+fn read_ports(fields: &Fields<'_>, dunlin: Option<&Fields<'_>>, context: PortContext, log: &mut Log<'_>) -> Vec<Port> {
     let mut ports = fields.get("ports").map(|v| ports(v, context, log)).unwrap_or_default();
     if let Some(range) = dunlin.and_then(|f| f.get("ports")) {
         service_range(range, &mut ports, log);
@@ -131,12 +131,12 @@ fn reached(fields: &Fields<'_>, dunlin: Option<&Fields<'_>>, context: Context, l
     ports
 }
 
-/// Reserves the limit of processes where the file reserves none, and refuses a reservation above the limit.
+/// Defaults the PID reservation to the PID limit, and refuses a reservation above the limit.
 fn reserve_pids(reserved: &mut u64, limit: u64, dunlin: Option<&Fields<'_>>, log: &mut Log<'_>) {
     if *reserved == 0 {
         *reserved = limit;
     } else if let (true, Some(at)) = (limit > 0 && *reserved > limit, dunlin.and_then(|f| f.get("pids"))) {
-        at.error(log, "more is reserved than the limit allows", "raise the limit, or reserve less");
+        at.error(log, "the reservation exceeds the limit", "raise the limit, or reserve less");
     }
 }
 
@@ -151,87 +151,87 @@ fn ranges_and_local_ports(ports: &[Port]) -> (Vec<PortRange>, Vec<u32>) {
     (ranges, local)
 }
 
-/// True if something stands for an image and is refused, be it an `image` that names none.
+/// True if the service has a key that implies an image, or a null `image`. That key gets its own error if it yields no
+/// image.
 fn has_refused_image(service: &Value<'_>) -> bool {
     let is_refused = |key: &str, value: &Node| IMAGE_SOURCES.contains(&key) || (key == "image" && value.is_null());
     service.node.entries().iter().any(|entry| is_refused(&entry.key, &entry.value))
 }
 
-fn dunlin(fields: Option<&Fields<'_>>, ports: &[Port], log: &mut Log<'_>) -> Dunlin {
+fn dunlin(fields: Option<&Fields<'_>>, ports: &[Port], log: &mut Log<'_>) -> DunlinSettings {
     let get = |key: &str| fields.and_then(|f| f.get(key));
-    Dunlin {
+    DunlinSettings {
         health: get("healthcheck").and_then(|v| health::dunlin(v, ports, log)),
         priority: get("priority").and_then(|v| priority(v, log)).unwrap_or(0),
         prefer: partition(get("partition"), get("prefer"), log),
-        naming: get("dns_ttl").and_then(|v| naming::naming(v, log)).unwrap_or_default(),
+        naming: get("dns_ttl").and_then(|v| dns_ttl::dns_policy(v, log)).unwrap_or_default(),
     }
 }
 
-/// Which claim stays, which `partition: majority` decides as well.
+/// Reads `partition` and `prefer`, which together decide which of two conflicting claims wins.
 fn partition(partition: Option<&Value<'_>>, stated: Option<&Value<'_>>, log: &mut Log<'_>) -> Prefer {
     let preferred = stated.and_then(|v| prefer(v, log));
-    let remedy = "write majority (one at most runs, and none without a majority) or available, which is the default";
+    let remedy = "write available (the default) or majority (at most one runs, and none without a majority)";
     let asks = match partition.and_then(|v| Some((v, v.text(log, remedy)?))) {
         Some((_, "majority")) => true,
         Some((_, "available")) | None => false,
         Some((value, other)) => {
-            value.error(log, format!("{} is no choice for partitions", quoted(other)), remedy);
+            value.error(log, format!("{} is not a valid partition policy", quoted(other)), remedy);
             false
         }
     };
     if asks && let (Some(Prefer::Old), Some(at)) = (preferred, stated) {
-        at.error(log, "with partition: majority the newer claim stays", "remove prefer: old; majority implies new");
+        at.error(log, "prefer: old conflicts with partition: majority", "remove it: majority implies prefer: new");
     }
     if asks { Prefer::Majority } else { preferred.unwrap_or(Prefer::Ready) }
 }
 
-/// What cannot go together with `partition: majority`.
-fn lone(fields: Option<&Fields<'_>>, service: &Service, rollout: &RolloutPolicy, log: &mut Log<'_>) {
+/// Refuses the settings that conflict with `partition: majority`.
+fn check_majority(fields: Option<&Fields<'_>>, service: &Service, rollout: &RolloutPolicy, log: &mut Log<'_>) {
     let stated = fields.and_then(|fields| fields.get("partition"));
     let Some(partition) = stated.filter(|_| service.spec.prefer == Prefer::Majority) else { return };
     if service.mode == Mode::Global {
-        partition.error(log, "a global service runs once on each node, where no majority decides", "remove the key");
+        partition.error(log, "a global service cannot use partition: majority", "remove the key");
     }
     if service.mode.job().is_some() {
-        let what = "what runs to completion is done at least once, and where nodes cannot hear each other twice";
-        partition.error(log, what, "remove the key, and let the work tell its runs apart by DUNLIN_EPOCH");
+        let what = "a job cannot use partition: majority, and may run twice during a partition";
+        partition.error(log, what, "remove the key, and use DUNLIN_EPOCH to tell the runs apart");
     }
     if [rollout.update.order, rollout.rollback.order].contains(&UpdateOrder::StartFirst) {
-        let what = "of what one at most may run, none can start before the other has stopped";
+        let what = "start-first conflicts with partition: majority, which never runs two instances at once";
         partition.error(log, what, "write order: stop-first in update_config and rollback_config, or remove the key");
     }
     if matches!(&service.spec.workload, Workload::Docker(image) if image.options.contains(&ContainerOption::HostPid)) {
-        let what = "what sees its host's processes cannot be told from these, so that its guard could not end it";
+        let what = "a guard cannot stop a container with 'pid: host', as partition: majority requires";
         partition.error(log, what, "remove 'pid', or this key");
     }
     if service.spec.workload.options().iter().any(|option| matches!(option, ContainerOption::PidOf(_))) {
-        let what = "a guard cannot end a container that shares the PID namespace of another";
+        let what = "a guard cannot stop a container that shares the PID namespace of another";
         partition.error(log, what, "remove 'pid', or this key");
     }
 }
 
-/// A global service that publishes a port has it once on each host: no revision of it can start beside another.
-fn beside_itself(deploy: Option<&Fields<'_>>, service: &Service, rollout: &RolloutPolicy, log: &mut Log<'_>) {
+/// Refuses `start-first` for a global service with a published port: old and new replica would need the same host port.
+fn check_start_first(deploy: Option<&Fields<'_>>, service: &Service, rollout: &RolloutPolicy, log: &mut Log<'_>) {
     if service.mode != Mode::Global || service.spec.ports.iter().all(|port| port.published.is_none()) {
         return;
     }
     for (key, policy) in [("update_config", &rollout.update), ("rollback_config", &rollout.rollback)] {
-        let fields = deploy.and_then(|f| f.get(key)).and_then(|v| Fields::quiet(&schema::UPDATE, v));
+        let fields = deploy.and_then(|f| f.get(key)).and_then(|v| Fields::read_quietly(&schema::UPDATE, v));
         let stated = fields.as_ref().and_then(|fields| fields.get("order"));
         if let Some(at) = stated.filter(|_| policy.order == UpdateOrder::StartFirst) {
-            let what =
-                "a global service has its port once on each host, so that none can start before the other has stopped";
+            let what = "start-first is impossible for a global service with a published port: the port is in use";
             at.error(log, what, "write stop-first, or leave the published port out");
         }
     }
 }
 
 fn priority(value: &Value<'_>, log: &mut Log<'_>) -> Option<i32> {
-    let remedy = "write a whole number; higher goes first, and 0 is the default";
+    let remedy = "write a whole number; higher wins, and the default is 0";
     let text = value.scalar(log, "a whole number", remedy)?;
     let found = text.parse().ok();
     if found.is_none() {
-        value.wrong(log, "a whole number", remedy);
+        value.type_error(log, "a whole number", remedy);
     }
     found
 }
@@ -242,23 +242,23 @@ fn prefer(value: &Value<'_>, log: &mut Log<'_>) -> Option<Prefer> {
         "new" => Some(Prefer::New),
         "old" => Some(Prefer::Old),
         other => {
-            value.error(log, format!("{} is no preference", quoted(other)), remedy);
+            value.error(log, format!("{} is not a valid preference", quoted(other)), remedy);
             None
         }
     }
 }
 
-/// True if a specification's texts fit into a record.
-fn is_short(spec: &ServiceSpec, member: &Member<'_>, log: &mut Log<'_>) -> bool {
+/// True if the specification fits into a record. Logs an error if it does not.
+fn fits_in_record(spec: &ServiceSpec, member: &Member<'_>, log: &mut Log<'_>) -> bool {
     let size = size(spec);
     if size > MAX_SPEC {
-        let what = format!("the texts of this service have {size} bytes, more than the {MAX_SPEC} that a record holds");
-        log.error(member.mark, &member.value.path, what, "put long values into files of the image");
+        let what = format!("the service definition has {size} bytes, and the limit is {MAX_SPEC}");
+        log.error(member.mark, &member.value.path, what, "move long values into files in the image");
     }
     size <= MAX_SPEC
 }
 
-/// Bytes of all texts of a specification.
+/// Estimates the size of a specification in bytes, from its variable-length parts.
 fn size(spec: &ServiceSpec) -> usize {
     let list = |words: &[alloc::string::String]| words.iter().map(|w| w.len() + 2).sum::<usize>();
     let workload = match &spec.workload {
@@ -291,7 +291,7 @@ fn size(spec: &ServiceSpec) -> usize {
     let of_nodes = spec.placing.spread.iter().chain(spec.placing.skews.iter().map(|skew| &skew.label));
     let of_nodes: usize = of_nodes.map(|label| label.len() + 8).sum();
     let labels: usize = spec.labels.iter().map(|(key, value)| key.len() + value.len() + 4).sum();
-    // The name, and what is said of it with a revision.
+    // Each dependency has a name, plus up to 14 bytes for its condition and revision.
     let awaited: usize = spec.depends_on.iter().map(|next| next.service.as_str().len() + 14).sum();
     let placement = constraints + affinities + devices + of_nodes;
     workload + probe + environment + ports + placement + labels + awaited + codec::encode(&spec.networks).len()

@@ -1,7 +1,7 @@
-//! `volumes`: what a service has at paths of its container, and the volumes that the file declares for that.
+//! `volumes`: the mounts of a service, and the top-level volume declarations.
 //!
-//! A named volume is two things to a specification: a mount for the engine, and for placement a constraint that its data be there.
-//! Who says that the data is everywhere (a file server) gets no constraint.
+//! A named volume adds two things to a specification: a mount for the engine, and a constraint to the node that holds
+//! the data. A shared volume, such as one on a file server, adds no constraint.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -13,20 +13,21 @@ use dunlin_gossip::model::{Constraint, ContainerOption, HostPath, Mount, MountSo
 use super::{amounts, labels};
 use crate::problem::Log;
 use crate::schema::{
-    Fields, Table,
-    Verdict::{Refused, Used},
+    Fields,
+    KeySupport::{Refused, Used},
+    Table,
 };
 use crate::tree::Kind;
 use crate::value::{Member, Place, Value, quoted};
 
 const MOUNT: &str =
-    "write SOURCE:/PATH[:ro], where SOURCE is a volume or a path of the host, or 'type', 'source' and 'target'";
-const NAME: &str = "write letters, digits, '_', '.' and '-', a letter or digit first";
-const DECLARE: &str = "declare it under 'volumes' at the top level, or begin a path of the host with ./ or /";
+    "write SOURCE:/PATH[:ro], where SOURCE is a volume or a host path, or 'type', 'source' and 'target'";
+const NAME: &str = "use letters, digits, '_', '.' and '-', starting with a letter or digit";
+const DECLARE: &str = "declare it under 'volumes' at the top level, or start a host path with ./ or /";
 const PROPAGATION: &str = "write one of rprivate, private, rshared, shared, rslave, slave";
-/// Bytes of a volume's name: with its stack's before it, it is the key of a record and a folder of the engine.
+/// Maximum length of a volume name in bytes. With the stack name as prefix, it is a record key and a folder name.
 const MAX_NAME: usize = 180;
-/// File systems of a server, which every node finds alike.
+/// Network file systems, which show the same data on every node.
 const SHARED: [&str; 6] = ["nfs", "nfs4", "cifs", "smb3", "ceph", "glusterfs"];
 
 /// A volume at the top level.
@@ -42,10 +43,10 @@ const VOLUME: Table = Table {
         ("x-dunlin", Used),
     ],
 };
-/// `x-dunlin` of a volume, or of a mount of a path.
+/// `x-dunlin` of a volume or of a bind mount.
 const DUNLIN: Table = Table { name: "'x-dunlin' of a volume", extensible: false, keys: &[("shared", Used)] };
 const EXTERNAL: Table = Table { name: "'external'", extensible: true, keys: &[("name", Used)] };
-/// One of a service's `volumes`, in its long form.
+/// An item of a service's `volumes`, in its long form.
 const LONG: Table = Table {
     name: "a mount",
     extensible: true,
@@ -71,48 +72,48 @@ const OF_VOLUME: Table =
     Table { name: "'volume'", extensible: true, keys: &[("labels", Used), ("nocopy", Used), ("subpath", Used)] };
 const TMPFS: Table = Table { name: "'tmpfs'", extensible: true, keys: &[("mode", Used), ("size", Used)] };
 
-/// The volumes that a file declares, by the names by which its services know them.
-pub(crate) type Declared = BTreeMap<String, Declaration>;
+/// The top-level volumes of a file, by the key that services use.
+pub(crate) type Declarations = BTreeMap<String, Declaration>;
 
-/// One of them.
+/// One top-level volume.
 #[derive(Debug, Default)]
 pub(crate) struct Declaration {
     volume: Volume,
-    /// Every node finds the same data.
+    /// True if every node sees the same data.
     is_shared: bool,
 }
 
 /// Reads `volumes` of the top level.
-pub(crate) fn declared(value: &Value<'_>, log: &mut Log<'_>) -> Declared {
+pub(crate) fn declarations(value: &Value<'_>, log: &mut Log<'_>) -> Declarations {
     let members = value.map(log, crate::files::VOLUMES).unwrap_or_default();
     members.iter().map(|member| (member.name.to_string(), declaration(member, log).unwrap_or_default())).collect()
 }
 
 fn declaration(member: &Member<'_>, log: &mut Log<'_>) -> Option<Declaration> {
     let Member { name: key, mark, value } = member;
-    // With its stack's name before it, a key may begin with any of a name's characters.
+    // The stack name is prefixed to the key, so the key may start with any character that a name can contain.
     if key.is_empty() || !is_name(&format!("a{key}")) {
-        log.error(*mark, &value.path, format!("{} cannot name a volume", quoted(key)), NAME);
+        log.error(*mark, &value.path, format!("{} is not a valid volume name", quoted(key)), NAME);
         return None;
     }
-    // Its stack's name comes first.
+    // The leading `_` marks a name that gets the stack name as prefix.
     let own = Volume { name: Some(format!("_{key}")), ..Volume::default() };
     if value.is_null() {
         return Some(Declaration { volume: own, is_shared: false });
     }
     let fields = Fields::read(&VOLUME, value, log)?;
-    // Older files have the name below `external`.
+    // Older files write `external: {name: NAME}`.
     let older = fields.get("external").filter(|v| matches!(v.node.kind, Kind::Map(_)));
     let external = older.is_some() || fields.get("external").and_then(|v| v.boolean(log)).unwrap_or_default();
     let older = older.and_then(|v| Fields::read(&EXTERNAL, v, log));
     if let Some(other) = ["driver", "driver_opts", "labels"].iter().find_map(|key| fields.get(key)).filter(|_| external)
     {
-        other.error(log, "an external volume is made by somebody else, who says this", "remove it, or 'external'");
+        other.error(log, "an external volume cannot have this key", "remove it, or remove 'external'");
     }
     let stated = fields.get("name").or_else(|| older.as_ref()?.get("name")).and_then(|v| {
         let text = v.text(log, NAME).filter(|text| !text.is_empty())?;
         if !is_name(text) {
-            v.error(log, format!("{} cannot name a volume", quoted(text)), NAME);
+            v.error(log, format!("{} is not a valid volume name", quoted(text)), NAME);
         }
         Some(text.to_string())
     });
@@ -137,37 +138,38 @@ fn texts(value: Option<&Value<'_>>, log: &mut Log<'_>) -> BTreeMap<String, Strin
     found
 }
 
-/// What engines take.
+/// True for a volume name that engines accept.
 fn is_name(text: &str) -> bool {
     text.len() <= MAX_NAME
         && text.starts_with(|c: char| c.is_ascii_alphanumeric())
         && text.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'.' | b'-'))
 }
 
-/// Reads `volumes` of a service into its workload. Where its data has to be, and where that was written.
+/// Adds the mounts in a service's `volumes` to its workload. Returns a constraint, with its position, for each volume
+/// that has a home.
 pub(super) fn volumes(
     fields: &Fields<'_>,
-    declared: &Declared,
+    declared: &Declarations,
     workload: Option<&mut Workload>,
     log: &mut Log<'_>,
 ) -> Vec<(Constraint, Place)> {
     let Some(member) = fields.member("volumes") else { return Vec::new() };
     if let Some(Workload::Exec(_)) = workload {
-        let what = "volumes are for containers, and this service is a process of its host: it sees the host's files";
-        let remedy = "name the host's own paths, with a constraint if only some hosts have them, or name an 'image'";
+        let what = "'volumes' is only for containers, and this service is a host process";
+        let remedy = "use host paths directly, with a constraint if only some hosts have them, or add an 'image'";
         log.error(member.mark, &member.value.path, what, remedy);
         return Vec::new();
     }
     let files: BTreeSet<&str> =
         workload.as_deref().into_iter().flat_map(Workload::files).map(|file| &*file.target).collect();
-    let (mut found, mut positions): (Vec<(Written, Place)>, _) = (Vec::new(), BTreeMap::new());
+    let (mut found, mut positions): (Vec<(MountItem, Place)>, _) = (Vec::new(), BTreeMap::new());
     for item in member.value.list(log, "write '- SOURCE:/PATH' items").unwrap_or_default() {
         let Some(written) = mount(&item, declared, log) else { continue };
         let target = written.mount.target.trim_end_matches('/');
         if files.contains(target) {
             item.error(log, format!("a config or secret is mounted at {target} already"), "keep one of the two");
         }
-        // As in Compose, the later of two mounts at one target takes the place of the earlier.
+        // As in Compose, a later mount replaces an earlier one with the same target.
         let position = *positions.entry(target.to_string()).or_insert(found.len());
         match found.get_mut(position) {
             Some(earlier) => *earlier = (written, item.place()),
@@ -175,7 +177,7 @@ pub(super) fn volumes(
         }
     }
     let (mut mounts, mut subpaths, mut data) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
-    for (Written { mount, subpath, has_home }, place) in found {
+    for (MountItem { mount, subpath, has_home }, place) in found {
         if let (true, MountSource::Volume(Volume { name: Some(name), .. })) = (has_home, &mount.source) {
             data.entry(name.clone()).or_insert(place);
         }
@@ -186,44 +188,44 @@ pub(super) fn volumes(
         image.options.extend((!mounts.is_empty()).then_some(ContainerOption::Mounts(mounts)));
         image.options.extend((!subpaths.is_empty()).then_some(ContainerOption::Subpaths(subpaths)));
     }
-    data.into_iter().map(|(name, place)| (Constraint::on_data(&name), place)).collect()
+    data.into_iter().map(|(name, place)| (Constraint::on_volume(&name), place)).collect()
 }
 
 /// One item of a service's `volumes`.
-struct Written {
+struct MountItem {
     mount: Mount,
     /// The path inside the volume that is mounted instead of all of it.
     subpath: Option<String>,
-    /// It is a named volume whose data is on one node only.
+    /// True for a named volume whose data is on one node only.
     has_home: bool,
 }
 
-fn mount(item: &Value<'_>, declared: &Declared, log: &mut Log<'_>) -> Option<Written> {
+fn mount(item: &Value<'_>, declared: &Declarations, log: &mut Log<'_>) -> Option<MountItem> {
     let is_long = matches!(item.node.kind, Kind::Map(_));
     let (mut mount, named) = if is_long { long(item, log)? } else { short(item, log)? };
-    // Engines read some mounts as lines, in which colons stand between the parts.
+    // Some mounts are passed to the engine as colon-separated strings, so a target cannot contain a colon.
     let is_place = mount.target.starts_with('/') && !mount.target.contains(':');
     if !is_place || mount.target.trim_end_matches('/').is_empty() {
-        item.error(log, format!("{} is no place in a container", quoted(&mount.target)), MOUNT);
+        item.error(log, format!("{} is not a valid mount target", quoted(&mount.target)), MOUNT);
         return None;
     }
     let MountSource::Volume(own) = &mut mount.source else {
-        return Some(Written { mount, subpath: None, has_home: false });
+        return Some(MountItem { mount, subpath: None, has_home: false });
     };
     let subpath = if is_long { subpath(item, log) } else { None };
-    let Some(name) = named else { return Some(Written { mount, subpath, has_home: false }) };
+    let Some(name) = named else { return Some(MountItem { mount, subpath, has_home: false }) };
     let Some(Declaration { volume, is_shared }) = declared.get(name) else {
         item.error(log, format!("the file declares no volume {}", quoted(name)), DECLARE);
         return None;
     };
     let labels = core::mem::take(&mut own.labels).into_iter().chain(volume.labels.clone()).collect();
     *own = Volume { no_copy: own.no_copy, labels, ..volume.clone() };
-    Some(Written { mount, subpath, has_home: !is_shared })
+    Some(MountItem { mount, subpath, has_home: !is_shared })
 }
 
 /// `volume.subpath` of a mount in its long form.
 fn subpath(item: &Value<'_>, log: &mut Log<'_>) -> Option<String> {
-    let of_volume = Fields::quiet(&OF_VOLUME, Fields::quiet(&LONG, item)?.get("volume")?)?;
+    let of_volume = Fields::read_quietly(&OF_VOLUME, Fields::read_quietly(&LONG, item)?.get("volume")?)?;
     let value = of_volume.get("subpath")?;
     let remedy = "write a relative path inside the volume";
     let text = value.text(log, remedy).filter(|text| !text.is_empty())?;
@@ -233,7 +235,7 @@ fn subpath(item: &Value<'_>, log: &mut Log<'_>) -> Option<String> {
     Some(text.to_string())
 }
 
-/// `SOURCE:/PATH:OPTIONS`, and the name of the volume if it has one.
+/// Reads the short form, `SOURCE:/PATH:OPTIONS`. Returns the mount, and the volume's name if it has one.
 fn short<'t>(item: &Value<'t>, log: &mut Log<'_>) -> Option<(Mount, Option<&'t str>)> {
     let text = item.text(log, MOUNT)?;
     let mut parts = text.splitn(3, ':');
@@ -252,7 +254,7 @@ fn short<'t>(item: &Value<'t>, log: &mut Log<'_>) -> Option<(Mount, Option<&'t s
             "cached" | "delegated" | "consistent" => {}
             word if is_propagation(word) => path.propagation = word.to_string(),
             _ => {
-                let what = format!("{} is no option of a mount, and is ignored as Docker Compose does", quoted(option));
+                let what = format!("{} is not a mount option and is ignored, as in Docker Compose", quoted(option));
                 log.warn(item.mark(), &item.path, what, "write ro, rw, z, Z, nocopy or a propagation");
             }
         }
@@ -266,7 +268,7 @@ fn is_propagation(word: &str) -> bool {
     matches!(word.strip_prefix('r').unwrap_or(word), "private" | "shared" | "slave")
 }
 
-/// The long form, and the name of the volume if it has one.
+/// Reads the long form. Returns the mount, and the volume's name if it has one.
 fn long<'t>(item: &Value<'t>, log: &mut Log<'_>) -> Option<(Mount, Option<&'t str>)> {
     let fields = Fields::read(&LONG, item, log)?;
     let text = |key: &str, log: &mut Log<'_>| fields.get(key).and_then(|v| v.text(log, MOUNT));
@@ -281,11 +283,7 @@ fn long<'t>(item: &Value<'t>, log: &mut Log<'_>) -> Option<(Mount, Option<&'t st
     let (bind, volume, memory) = (of("bind", &BIND, log), of("volume", &OF_VOLUME, log), of("tmpfs", &TMPFS, log));
     let shared = of("x-dunlin", &DUNLIN, log).and_then(|fields| fields.get("shared")?.boolean(log));
     if let Some(at) = fields.get("x-dunlin").filter(|_| shared.is_some() && kind != Some("bind")) {
-        at.error(
-            log,
-            "only a path of the host is called shared in its mount",
-            "say it of the volume, at the top level",
-        );
+        at.error(log, "only a bind mount can be marked as shared here", "set x-dunlin.shared on the top-level volume");
     }
     let (other, own) = match kind {
         Some("bind") => {
@@ -298,18 +296,18 @@ fn long<'t>(item: &Value<'t>, log: &mut Log<'_>) -> Option<(Mount, Option<&'t st
                 MountSource::Volume(Volume { no_copy, labels: texts(get("labels"), log), ..Volume::default() });
             ([("bind", bind.is_some()), ("tmpfs", memory.is_some())], volume)
         }
-        Some("tmpfs") => ([("bind", bind.is_some()), ("volume", volume.is_some())], in_memory(memory.as_ref(), log)),
+        Some("tmpfs") => ([("bind", bind.is_some()), ("volume", volume.is_some())], tmpfs_source(memory.as_ref(), log)),
         Some(_) | None => {
             let what = kind.map_or_else(
                 || "'type' is missing".to_string(),
-                |kind| format!("{} is no type of a mount", quoted(kind)),
+                |kind| format!("{} is not a supported mount type", quoted(kind)),
             );
             item.error(log, what, "write type: volume, bind or tmpfs");
             return None;
         }
     };
     for (key, _) in other.into_iter().filter(|(_, is_there)| *is_there) {
-        let what = format!("'{key}' says nothing of this type of mount");
+        let what = format!("'{key}' is ignored for this type of mount");
         log.warn(item.mark(), &item.path, what, "remove it, or change 'type'");
     }
     Some((
@@ -325,20 +323,25 @@ fn host_path(
     log: &mut Log<'_>,
 ) -> Option<MountSource> {
     let Some(source) = source.filter(|source| source.starts_with('/') && !source.contains(':')) else {
-        item.error(log, "'source' names no path of the host", MOUNT);
+        item.error(log, "'source' is not a valid host path", MOUNT);
         return None;
     };
     let get = |key: &str| fields.and_then(|fields| fields.get(key));
     let word = |key: &str, is_good: fn(&str) -> bool, remedy: &str, log: &mut Log<'_>| {
         let Some((value, text)) = get(key).and_then(|v| Some((v, v.text(log, remedy)?))) else { return String::new() };
         if !is_good(text) {
-            value.error(log, format!("{} is no choice for '{key}'", quoted(text)), remedy);
+            value.error(log, format!("{} is not a valid value for '{key}'", quoted(text)), remedy);
         }
         text.to_string()
     };
     if let Some(value) = get("recursive").filter(|v| v.text(log, "write enabled").is_some_and(|text| text != "enabled"))
     {
-        log.warn(value.mark(), &value.path, "mounts below this path are taken along all the same", "remove it");
+        log.warn(
+            value.mark(),
+            &value.path,
+            "'recursive' is ignored: mounts below this path are always included",
+            "remove it",
+        );
     }
     Some(MountSource::Host(HostPath {
         path: source.to_string(),
@@ -353,7 +356,7 @@ fn host_path(
     }))
 }
 
-fn in_memory(fields: Option<&Fields<'_>>, log: &mut Log<'_>) -> MountSource {
+fn tmpfs_source(fields: Option<&Fields<'_>>, log: &mut Log<'_>) -> MountSource {
     let get = |key: &str| fields.and_then(|fields| fields.get(key));
     let remedy = "write permissions as in 0o1777";
     let mode = get("mode").and_then(|v| {
@@ -362,7 +365,7 @@ fn in_memory(fields: Option<&Fields<'_>>, log: &mut Log<'_>) -> MountSource {
         let mode = octal.map_or_else(|| text.parse().ok(), |digits| u32::from_str_radix(digits, 8).ok());
         let mode = mode.filter(|mode| *mode <= 0o7777);
         if mode.is_none() {
-            v.wrong(log, "permissions", remedy);
+            v.type_error(log, "permissions", remedy);
         }
         mode
     });

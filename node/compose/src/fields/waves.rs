@@ -1,8 +1,8 @@
-//! `x-dunlin.waves` of a file: how many nodes act on a deploy first, and for how long all is to stay well there.
+//! The top-level `x-dunlin.waves`: how many nodes apply a deploy first, and how long they must stay healthy.
 
 use alloc::format;
 
-use dunlin_gossip::model::{Share, Waves};
+use dunlin_gossip::model::{WaveSize, Waves};
 use dunlin_gossip::time::Duration;
 
 use super::amounts::positive_duration;
@@ -10,25 +10,25 @@ use crate::problem::Log;
 use crate::schema::{self, Fields};
 use crate::value::Value;
 
-/// For so long all is to stay well unless the file says otherwise.
-const WAIT: Duration = Duration::from_secs(30);
-/// A node is not watched for longer: whoever wants a day means two deploys.
-const LONGEST: Duration = Duration::from_secs(24 * 3_600);
-/// As many as can be named.
+/// The default time for which the first wave must stay healthy.
+const DEFAULT_WAIT: Duration = Duration::from_secs(30);
+/// The maximum wait. For a longer trial, use two deploys.
+const MAX_WAIT: Duration = Duration::from_secs(24 * 3_600);
+/// The maximum number of nodes in the first wave, which is as many as a deploy can list.
 const MOST: u32 = 256;
 
 pub(crate) fn waves(value: &Value<'_>, log: &mut Log<'_>) -> Option<Waves> {
     let fields = Fields::read(&schema::WAVES, value, log)?;
     let Some(first) = fields.get("first") else {
-        value.error(log, "waves without 'first'", "say how many nodes act first, as in first: 1 or first: 5%");
+        value.error(log, "'waves' has no 'first'", "set the size of the first wave, as in first: 1 or first: 5%");
         return None;
     };
-    let first = share(first, log)?;
+    let first = wave_size(first, log)?;
     let wait = match fields.get("wait") {
-        None => WAIT,
+        None => DEFAULT_WAIT,
         Some(at) => {
             let wait = positive_duration(at, log)?;
-            if wait > LONGEST {
+            if wait > MAX_WAIT {
                 at.error(log, "the wait is longer than a day", "write a shorter one");
                 return None;
             }
@@ -38,16 +38,16 @@ pub(crate) fn waves(value: &Value<'_>, log: &mut Log<'_>) -> Option<Waves> {
     Some(Waves { first, wait })
 }
 
-fn share(value: &Value<'_>, log: &mut Log<'_>) -> Option<Share> {
-    let remedy = format!("write a number of nodes from 1 to {MOST}, or a share from 1% to 99%");
-    let text = value.scalar(log, "a number of nodes or a share", &remedy)?;
+fn wave_size(value: &Value<'_>, log: &mut Log<'_>) -> Option<WaveSize> {
+    let remedy = format!("write a number of nodes from 1 to {MOST}, or a percentage from 1% to 99%");
+    let text = value.scalar(log, "a number of nodes or a percentage", &remedy)?;
     let number = |text: &str, most: u32| text.parse::<u32>().ok().filter(|n| (1..=most).contains(n));
     let found = match text.strip_suffix('%') {
-        Some(percent) => number(percent, 99).map(Share::Percent),
-        None => number(text, MOST).map(Share::Nodes),
+        Some(percent) => number(percent, 99).map(WaveSize::Percent),
+        None => number(text, MOST).map(WaveSize::Nodes),
     };
     if found.is_none() {
-        value.wrong(log, "a number of nodes or a share", remedy);
+        value.type_error(log, "a number of nodes or a percentage", remedy);
     }
     found
 }

@@ -1,4 +1,4 @@
-//! What a service runs: `image`, `command`, `entrypoint`, `working_dir`, and how it is stopped.
+//! Reads the workload of a service (`image`, `command`, `entrypoint`, `working_dir`) and its stop policy.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -15,8 +15,8 @@ use crate::tree::Kind;
 use crate::value::{Member, Value, quoted};
 use crate::words::{self, ShellSign, Words, WordsError};
 
-const IMAGE: &str = "write the reference of an image, as in nginx:1.29";
-const COMMAND: &str = "write a command as one text, or as a list of texts";
+const IMAGE: &str = "write an image reference, as in nginx:1.29";
+const COMMAND: &str = "write a command as one string, or as a list of strings";
 const SHELL: &str = "put it in quotes, or write the list [sh, -c, \"...\"] to have a shell run it";
 const SIGNAL: &str = "write a signal's name, as in SIGTERM";
 /// Docker's own default.
@@ -29,27 +29,28 @@ const SIGNALS: [&str; 31] = [
     "PWR", "SYS",
 ];
 
-/// What runs a replica. `explained` is true if the service has a key that stands for an image and is refused.
+/// Reads the workload of a service. `implies_image` is true if a key such as `build` makes it a container even without
+/// a valid `image`.
 pub(crate) fn workload(
     service: &Member<'_>,
     fields: &Fields<'_>,
-    explained: bool,
+    implies_image: bool,
     log: &mut Log<'_>,
 ) -> Option<Workload> {
     let image = fields.get("image");
-    let is_container = image.is_some() || explained;
+    let is_container = image.is_some() || implies_image;
     let entrypoint = fields.get("entrypoint").map(|v| argv(v, is_container, log));
     let command = fields.get("command").map(|v| argv(v, is_container, log));
     let working_dir = fields.get("working_dir").map(|v| directory(v, is_container, log));
     let name = image.map(|v| reference(v, log));
     check_build(service, image.is_some(), log);
     let options = if is_container { container::options(fields, log) } else { Vec::new() };
-    let user = if is_container { None } else { container::of_process(fields, log) };
-    // What was meant for a container must not run on the host because its name was forgotten.
+    let user = if is_container { None } else { container::process_user(fields, log) };
+    // A container's command must not run on the host just because the image name is missing.
     let nameless = service.value.node.entries().iter().find(|entry| entry.key == "image" && entry.value.is_null());
     if let Some(image) = nameless {
-        let remedy = "name one, or remove the key to run a process of the host";
-        log.error(image.value.mark, &format!("{}.image", service.value.path), "'image' names nothing", remedy);
+        let remedy = "name an image, or remove the key to run a host process";
+        log.error(image.value.mark, &format!("{}.image", service.value.path), "'image' is empty", remedy);
         return None;
     }
     let entrypoint = entrypoint.map_or(Some(None), |found| found.map(Some))?;
@@ -58,7 +59,7 @@ pub(crate) fn workload(
     if let Some(name) = name {
         return Some(Workload::Docker(Image { image: name?, entrypoint, command, working_dir, options }));
     }
-    if explained {
+    if implies_image {
         return None;
     }
     let argv: Vec<String> = entrypoint.into_iter().flatten().chain(command.into_iter().flatten()).collect();
@@ -71,7 +72,7 @@ pub(crate) fn workload(
         }
         None => {
             let what = "the service has neither an image nor a command";
-            let remedy = "add 'image' to run a container, or 'command' to run a process of the host";
+            let remedy = "add 'image' to run a container, or 'command' to run a host process";
             log.error(service.mark, &service.value.path, what, remedy);
             None
         }
@@ -92,9 +93,9 @@ fn reference(value: &Value<'_>, log: &mut Log<'_>) -> Option<String> {
     if is_graphic && is_reference(text) {
         return Some(text.into());
     }
-    let what = format!("{} is no reference of an image", quoted(text));
-    // Simulators read files without the variables of images, which mean nothing to them. Whoever deploys is warned, by
-    // the key of the service that has it: the variable can stand in another one.
+    let what = format!("{} is not a valid image reference", quoted(text));
+    // A simulation does not need the variables in image names, so an unset one only causes a warning. The warning has
+    // the key of the affected service, because the variable may be written in another service.
     if is_graphic && !text.is_empty() && log.has_warned(value.mark()) {
         log.warn(value.mark(), &value.path, what, IMAGE);
         return Some(text.into());
@@ -103,22 +104,22 @@ fn reference(value: &Value<'_>, log: &mut Log<'_>) -> Option<String> {
     None
 }
 
-/// True for what engines read as an image: `[HOST[:PORT]/]NAME[:TAG][@DIGEST]`.
+/// True for a valid image reference: `[HOST[:PORT]/]NAME[:TAG][@DIGEST]`.
 #[must_use]
 pub fn is_reference(text: &str) -> bool {
     let (named, digest) = text.split_once('@').map_or((text, None), |(named, digest)| (named, Some(digest)));
-    // Before a slash it is a registry's port.
+    // A colon before a slash starts the registry's port, not a tag.
     let tagged = named.rsplit_once(':').filter(|(_, tag)| !tag.contains('/'));
     let (name, tag) = tagged.map_or((named, None), |(name, tag)| (name, Some(tag)));
     let is_host = |first: &str| {
         first.contains(['.', ':']) || first == "localhost" || first.contains(|c: char| c.is_ascii_uppercase())
     };
     let path = name.split_once('/').filter(|(first, _)| is_host(first)).map_or(name, |(_, path)| path);
-    path.split('/').all(is_folder) && tag.is_none_or(is_tag) && digest.is_none_or(is_digest)
+    path.split('/').all(is_path_component) && tag.is_none_or(is_tag) && digest.is_none_or(is_digest)
 }
 
-/// Lower-case letters and digits, with single signs between them.
-fn is_folder(text: &str) -> bool {
+/// True for a path component of an image name: lower-case letters and digits, joined by `.`, `_`, `__` or dashes.
+fn is_path_component(text: &str) -> bool {
     let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
     let joins = |between: &str| matches!(between, "." | "_" | "__") || between.bytes().all(|b| b == b'-');
     text.starts_with(is_plain) && text.ends_with(is_plain) && text.split(is_plain).all(joins)
@@ -134,11 +135,11 @@ fn is_digest(text: &str) -> bool {
     text.split_once(':').is_some_and(|(algorithm, hash)| !algorithm.is_empty() && is_hash(hash))
 }
 
-/// A command as a list: a text is split as Compose does it, and no shell is involved.
+/// Reads a command as an argument list. A string is split as in Compose, without a shell.
 pub(super) fn argv(value: &Value<'_>, is_container: bool, log: &mut Log<'_>) -> Option<Vec<String>> {
     match &value.node.kind {
         Kind::Map(_) => {
-            value.wrong(log, "a text or a list", COMMAND);
+            value.type_error(log, "a string or a list", COMMAND);
             None
         }
         Kind::List(items) => {
@@ -165,11 +166,7 @@ pub(super) fn argv(value: &Value<'_>, is_container: bool, log: &mut Log<'_>) -> 
             }
             Ok(Words { shell_sign: Some(ShellSign::Ends(sign) | ShellSign::Stays(sign)), .. })
             | Err(WordsError::Shell(sign)) => {
-                value.error(
-                    log,
-                    format!("'{sign}' means something only to a shell, and none runs this command"),
-                    SHELL,
-                );
+                value.error(log, format!("'{sign}' needs a shell, but no shell runs this command"), SHELL);
                 None
             }
         },
@@ -179,11 +176,15 @@ pub(super) fn argv(value: &Value<'_>, is_container: bool, log: &mut Log<'_>) -> 
 fn directory(value: &Value<'_>, is_container: bool, log: &mut Log<'_>) -> Option<String> {
     let text = value.text(log, "write an absolute path")?;
     if !text.starts_with('/') && is_container {
-        value.warn_once(log, "a relative working_dir counts from the container's root", "write an absolute path");
+        value.warn_once(
+            log,
+            "a relative working_dir is resolved against the container's root",
+            "write an absolute path",
+        );
         return Some(format!("/{text}"));
     }
     if !text.starts_with('/') {
-        let what = format!("{} is relative, and to nothing that all nodes share", quoted(text));
+        let what = format!("{} is relative, but a host process needs an absolute path", quoted(text));
         value.error(log, what, "write an absolute path");
         return None;
     }
@@ -197,7 +198,7 @@ pub(crate) fn stop(fields: &Fields<'_>, is_process: bool, log: &mut Log<'_>) -> 
     StopPolicy { signal, grace }
 }
 
-/// A signal's full name, from any form that Docker takes.
+/// Reads a signal in any form that Docker accepts, and returns its full name.
 fn signal(value: &Value<'_>, is_process: bool, log: &mut Log<'_>) -> Option<String> {
     let text = value.scalar(log, "a signal", SIGNAL)?;
     let upper = text.to_ascii_uppercase();

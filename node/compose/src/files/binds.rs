@@ -1,4 +1,4 @@
-//! Paths of the host in `volumes` of a service: makes them absolute, and notes how each was written.
+//! Makes the host paths in a service's `volumes` absolute, and records how each was written.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -9,13 +9,13 @@ use dunlin_core::storage::{PathUse, normalize};
 use super::rebase;
 use crate::tree::{Kind, Node};
 
-/// How the files write each path of the host, by its normalized form.
+/// How the files use each host path, keyed by the normalized path.
 pub(crate) type PathUses = BTreeMap<String, PathUse>;
 
-/// Replaces the relative paths in `volumes` of a service by `whole`, and adds all its paths to `uses`.
-pub(super) fn resolve(volumes: &mut Node, whole: &dyn Fn(&str) -> String, uses: &mut PathUses) {
+/// Makes the relative paths in a service's `volumes` absolute, and adds all its host paths to `uses`.
+pub(super) fn resolve(volumes: &mut Node, absolute: &dyn Fn(&str) -> String, uses: &mut PathUses) {
     let Kind::List(items) = &mut volumes.kind else { return };
-    for (path, usage) in items.iter_mut().filter_map(|item| short(item, whole).or_else(|| long(item, whole))) {
+    for (path, usage) in items.iter_mut().filter_map(|item| short(item, absolute).or_else(|| long(item, absolute))) {
         let known = uses.entry(normalize(&path)).or_default();
         known.is_beside |= usage.is_beside;
         known.may_create |= usage.may_create;
@@ -23,16 +23,16 @@ pub(super) fn resolve(volumes: &mut Node, whole: &dyn Fn(&str) -> String, uses: 
     }
 }
 
-fn short(item: &mut Node, whole: &dyn Fn(&str) -> String) -> Option<(String, PathUse)> {
+fn short(item: &mut Node, absolute: &dyn Fn(&str) -> String) -> Option<(String, PathUse)> {
     let Kind::Scalar(scalar) = &mut item.kind else { return None };
     let (source, rest) = scalar.text.split_once(':').filter(|(source, _)| source.starts_with(['.', '~', '/']))?;
     let usage = PathUse { is_beside: source.starts_with('.'), may_create: true, is_shared: false };
-    let path = if source.starts_with('/') { source.into() } else { whole(source) };
+    let path = if source.starts_with('/') { source.into() } else { absolute(source) };
     scalar.text = format!("{path}:{rest}");
     Some((path, usage))
 }
 
-fn long(item: &mut Node, whole: &dyn Fn(&str) -> String) -> Option<(String, PathUse)> {
+fn long(item: &mut Node, absolute: &dyn Fn(&str) -> String) -> Option<(String, PathUse)> {
     item.get("type").filter(|kind| kind.text() == "bind")?;
     let is_set = |section: &str, key: &str| {
         item.get(section)
@@ -45,6 +45,6 @@ fn long(item: &mut Node, whole: &dyn Fn(&str) -> String) -> Option<(String, Path
         is_shared: is_set("x-dunlin", "shared"),
     };
     let source = item.entries_mut().iter_mut().find(|entry| entry.key == "source")?;
-    rebase(&mut source.value, whole);
+    rebase(&mut source.value, absolute);
     Some((source.value.text().into(), usage))
 }

@@ -1,4 +1,5 @@
-//! Prepares `build` for merging: its long form, paths that hold from anywhere, and the default context and image name.
+//! Prepares `build` for merging: converts it to the long form, resolves paths, and adds the default context and image
+//! name.
 
 use alloc::collections::BTreeSet;
 use alloc::format;
@@ -44,7 +45,7 @@ fn rebase(node: &mut Node, from_here: &dyn Fn(&str) -> String) {
     }
 }
 
-/// A path that nobody takes for an address or an option.
+/// Adds `./` where needed, so that a path cannot be mistaken for an address or an option.
 fn unambiguous(path: String) -> String {
     match path.as_str() {
         "" => ".".to_string(),
@@ -53,7 +54,7 @@ fn unambiguous(path: String) -> String {
     }
 }
 
-/// Gives a merged `build` without a context the project directory.
+/// Sets the context of a merged `build` to the project directory if it has none.
 pub(super) fn add_default_context(service: &mut Node, folder: &str) {
     let Some(build) = service.entries_mut().iter_mut().find(|entry| entry.key == "build") else { return };
     if build.value.get("context").is_none() {

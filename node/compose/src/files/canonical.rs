@@ -1,9 +1,9 @@
-//! Removes from a merged service what Docker Compose reads as nothing: empty texts, zero limits and repeated items.
+//! Removes from a merged service the values that Docker Compose ignores: empty strings, zero limits and duplicates.
 
 use super::merge;
 use crate::tree::{Kind, Node};
 
-/// Keys of a container whose empty text means "not set", as after `${VARIABLE:-}`.
+/// Keys of a container for which an empty string means "not set", as after `${VARIABLE:-}`.
 const EMPTY_IS_UNSET: [&str; 22] = [
     "cgroup",
     "cgroup_parent",
@@ -46,7 +46,7 @@ const ZERO_IS_UNSET: [&str; 12] = [
 /// Lists in which a later item replaces an earlier one for the same port or path.
 const UNIQUE: [&str; 3] = ["configs", "ports", "secrets"];
 
-/// Rewrites a service so that the readers of its keys see none of these cases.
+/// Removes empty strings, zero limits and duplicate items, so that the readers of the keys need not handle them.
 pub(super) fn canonicalize(service: &mut Node) {
     // A process whose `user` came out empty must not run as the agent's user instead.
     if service.get("image").or_else(|| service.get("build")).is_some() {

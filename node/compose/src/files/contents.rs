@@ -1,7 +1,6 @@
-//! `configs` and `secrets`: what they say, put beside each place at which a service takes one.
+//! Loads the content of `configs` and `secrets`, and attaches it to each reference in a service.
 //!
-//! It comes from a file, from a variable, from the Compose file itself or from `dunlin secret create`, and never goes
-//! into a message.
+//! The content comes from a file, a variable, the Compose file itself or `dunlin secret create`. No message quotes it.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -14,16 +13,17 @@ use crate::external::{ExternalKind, is_external_name};
 use crate::interpolate::Variables;
 use crate::problem::Log;
 use crate::schema::{
-    Fields, Table,
-    Verdict::{Refused, Used},
+    Fields,
+    KeySupport::{Refused, Used},
+    Table,
 };
 use crate::tree::{Cost, Entry, Kind, Node, Scalar, TOO_MUCH};
 use crate::value::{Value, quoted};
 
-pub(super) const FORM: &str = "write 'NAME:' lines, each with the 'file' below it that has the text";
-const TEXT: &str = "name a readable text in UTF-8; put binary files into the image or a volume";
+pub(super) const FORM: &str = "write 'NAME:' lines, each with 'file: PATH' below it";
+const TEXT: &str = "name a readable UTF-8 text file; put binary files into the image or a volume";
 
-/// One of `configs` at the top level.
+/// An entry of the top-level `configs`.
 const CONFIG: Table = Table {
     name: "a config",
     extensible: true,
@@ -34,28 +34,29 @@ const CONFIG: Table = Table {
         ("file", Used),
         ("labels", Used),
         ("name", Used),
-        ("template_driver", Refused("templates are not filled in", "write what they would come to")),
+        ("template_driver", Refused("templates are not supported", "provide the expanded text")),
     ],
 };
-/// One of `secrets` at the top level.
+/// An entry of the top-level `secrets`.
 const SECRET: Table = Table {
     name: "a secret",
     extensible: true,
     keys: &[
-        ("driver", Refused("drivers of secrets are not supported", "name a 'file' that has it")),
-        ("driver_opts", Refused("drivers of secrets are not supported", "name a 'file' that has it")),
+        ("driver", Refused("secret drivers are not supported", "use 'file' instead")),
+        ("driver_opts", Refused("secret drivers are not supported", "use 'file' instead")),
         ("environment", Used),
         ("external", Used),
         ("file", Used),
         ("labels", Used),
         ("name", Used),
-        ("template_driver", Refused("templates are not filled in", "write what they would come to")),
+        ("template_driver", Refused("templates are not supported", "provide the expanded text")),
     ],
 };
 
-/// Leaves of a declaration only where its text is: in a `file`, in `content` itself, or in a variable of the `environment` that is not
-/// set, or in the file of an `external` one. Nothing if it is wrong; the log says why.
-pub(super) fn settle(key: &str, entry: &mut Entry, variables: Variables<'_>, log: &mut Log<'_>) {
+/// Reduces a declaration to the one key that gives its source: `file`, `content`, `external` (the path of the stored
+/// value) or `environment` (an unset variable; a set one becomes `content`). An invalid declaration is logged and
+/// becomes empty.
+pub(super) fn reduce_to_source(key: &str, entry: &mut Entry, variables: Variables<'_>, log: &mut Log<'_>) {
     let origin = origin(key, entry, variables, log);
     entry.value.kind = Kind::Map(origin.into_iter().collect());
 }
@@ -63,19 +64,19 @@ pub(super) fn settle(key: &str, entry: &mut Entry, variables: Variables<'_>, log
 fn origin(key: &str, entry: &Entry, variables: Variables<'_>, log: &mut Log<'_>) -> Option<Entry> {
     let at = Value::new(format!("{key}.{}", entry.key), &entry.value);
     if let Kind::Scalar(_) = at.node.kind {
-        // Not repeated: it may be the secret itself.
-        log.error(entry.mark, &at.path, "nothing says what is in it", FORM);
+        // The message does not quote the scalar, which may be the secret itself.
+        log.error(entry.mark, &at.path, "no source is given for the content", FORM);
         return None;
     }
     let fields = Fields::read(if key == "configs" { &CONFIG } else { &SECRET }, &at, log)?;
-    // Older files have its name below it.
+    // Older files write `external: {name: NAME}`.
     if let Some(external) = fields.get("external")
         && (matches!(external.node.kind, Kind::Map(_)) || external.boolean(log)?)
     {
         let stated = [external.node.get("name"), fields.get("name").map(|name| name.node)];
         let name = stated.into_iter().flatten().map(Node::text).find(|name| !name.is_empty()).unwrap_or(&entry.key);
         if !is_external_name(name) {
-            let what = format!("{} cannot name a {}", quoted(name), kind_of(key).as_str());
+            let what = format!("{} is not a valid {} name", quoted(name), kind_of(key).as_str());
             external.error(log, what, "write letters, digits, '_', '.' and '-'");
             return None;
         }
@@ -84,11 +85,16 @@ fn origin(key: &str, entry: &Entry, variables: Variables<'_>, log: &mut Log<'_>)
     }
     let mut origins = ["file", "environment", "content"].into_iter().filter_map(|key| fields.member(key));
     let Some(origin) = origins.next() else {
-        log.error(entry.mark, &at.path, "nothing says what is in it", FORM);
+        log.error(entry.mark, &at.path, "no source is given for the content", FORM);
         return None;
     };
     if let Some(other) = origins.next() {
-        log.error(other.mark, &other.value.path, format!("'{}' says it already", origin.name), "keep one of the two");
+        log.error(
+            other.mark,
+            &other.value.path,
+            format!("'{}' already sets the content", origin.name),
+            "keep one of the two",
+        );
     }
     let text = origin.value.text(log, FORM)?;
     let value = if origin.name == "environment" { variables(text) } else { None };
@@ -101,15 +107,15 @@ fn kind_of(key: &str) -> ExternalKind {
 }
 
 impl Files<'_> {
-    /// Puts what they say beside the configs and secrets that a service takes: each becomes a list of the two.
-    pub(super) fn fill(&mut self, service: &mut Entry, log: &mut Log<'_>) {
+    /// Replaces each item of a service's `configs` and `secrets` by the pair `[item, content]`.
+    pub(super) fn attach_contents(&mut self, service: &mut Entry, log: &mut Log<'_>) {
         let Entry { key: name, value, .. } = service;
         for key in ["configs", "secrets"] {
             let taken = value.entries_mut().iter_mut().find(|entry| entry.key == key);
             let Some(Kind::List(items)) = taken.map(|entry| &mut entry.value.kind) else { continue };
             for (number, item) in items.iter_mut().enumerate() {
                 let at = Value::new(format!("services.{name}.{key}[{number}]"), item);
-                let text = self.said(key, &at, log).unwrap_or_default();
+                let text = self.load_content(key, &at, log).unwrap_or_default();
                 let text = Node { mark: item.mark, kind: Kind::Scalar(Scalar { text, plain: false }) };
                 let kind = mem::replace(&mut item.kind, Kind::List(Vec::new()));
                 item.kind = Kind::List(vec![Node { mark: item.mark, kind }, text]);
@@ -117,9 +123,9 @@ impl Files<'_> {
         }
     }
 
-    /// What the config or secret says that stands at a place; none if that cannot be had, and the log says why.
-    fn said(&mut self, key: &str, at: &Value<'_>, log: &mut Log<'_>) -> Option<String> {
-        // One without a name is refused by whoever reads the service.
+    /// Loads the content of the config or secret that `at` references. Logs a problem and returns `None` on failure.
+    fn load_content(&mut self, key: &str, at: &Value<'_>, log: &mut Log<'_>) -> Option<String> {
+        // The reader of the service reports an item without a name.
         let name = if let Kind::Map(_) = at.node.kind { at.node.get("source") } else { Some(at.node) };
         let name = name.map(Node::text).filter(|name| !name.is_empty())?;
         let Some(declared) = self.declared.get(key).and_then(|known| known.get(name)) else {
@@ -127,19 +133,19 @@ impl Files<'_> {
             at.error(log, what, format!("declare it under '{key}' at the top level"));
             return None;
         };
-        // What is wrong with it has been said.
+        // An invalid declaration is empty, and has been reported.
         let origin = declared.value.entries().first()?;
         let (mark, path) = (origin.value.mark, format!("{key}.{name}.{}", origin.key));
         let text = origin.value.text();
         match origin.key.as_str() {
             "content" => {
-                self.held.charge(Cost::of_value(text)).map_err(|what| at.error(log, what, TOO_MUCH)).ok()?;
+                self.budget.charge(Cost::of_value(text)).map_err(|what| at.error(log, what, TOO_MUCH)).ok()?;
                 Some(text.to_string())
             }
             "file" | "external" => {
                 let (file, is_external) = (text.to_string(), origin.key == "external");
-                let found = self.ask(&file, Format::Plain);
-                // A plan or a simulation does without the value. Whoever deploys is refused, by the key.
+                let found = self.load_counted(&file, Format::Plain);
+                // A plan or a simulation needs no value, so this is a warning. A deploy finds it by its key and fails.
                 if is_external && matches!(found, Ok(None)) {
                     let (kind, name) = (kind_of(key), file.rsplit('/').next().unwrap_or_default());
                     let what = format!("the external {} {name} has no value on this machine", kind.as_str());
@@ -152,7 +158,7 @@ impl Files<'_> {
                 self.charge(Cost::of_value(&text), at, log)?;
                 Some(text.to_string())
             }
-            // Simulators have no use for it, and need not know it. Whoever deploys is refused, by the key.
+            // A simulation needs no value, so this is a warning. A deploy finds it by its key and fails.
             _ => {
                 log.warn(mark, &path, format!("the variable {text} is not set"), "set it, or name a 'file'");
                 None

@@ -1,42 +1,48 @@
-//! `include`: the services of other Compose applications, each read in its own folder and with variables of its own.
+//! `include`: loads the services of other Compose applications, each with its own folder and variables.
 
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use super::{Files, Format, Layer, Scope, folder, items, join, merge, path_of};
-use crate::dotenv::{self, Found};
+use crate::dotenv::{self, VariableMap};
 use crate::problem::Log;
-use crate::schema::{self, Fields, Table, Verdict::Used};
+use crate::schema::{self, Fields, KeySupport::Used, Table};
 use crate::tree::{Cost, Entry, Kind};
 use crate::value::{Value, quoted};
 
-/// One of `include`, in its long form.
+/// An item of `include`, in its long form.
 const INCLUDE: Table = Table {
     name: "an included file",
     extensible: false,
     keys: &[("env_file", Used), ("path", Used), ("project_directory", Used)],
 };
 const FORM: &str = "write the path of a Compose file, or 'path', 'project_directory' and 'env_file'";
-/// So many files may include each other in a row.
+/// Maximum nesting depth of includes.
 const MAX_CHAIN: usize = 16;
 
 impl Files<'_> {
-    /// The services of all that a file includes.
+    /// Returns the services of all applications that a file includes.
     pub(super) fn include(&mut self, layer: &Layer, scope: &Scope<'_>, log: &mut Log<'_>) -> Vec<Entry> {
         let mut services = Vec::new();
         let Some(include) = layer.root.get("include") else { return services };
         let at = Value::new("include".to_string(), include);
         for item in at.list(log, "write '- PATH' items").unwrap_or_default() {
-            for service in self.included(layer, scope, &item, log).unwrap_or_default() {
+            for service in self.load_included(layer, scope, &item, log).unwrap_or_default() {
                 add(service, &mut services, &item, log);
             }
         }
         services
     }
 
-    /// The services of one item; none if they cannot be had, and the log says why.
-    fn included(&mut self, from: &Layer, scope: &Scope<'_>, at: &Value<'_>, log: &mut Log<'_>) -> Option<Vec<Entry>> {
+    /// Loads the services of one `include` item. Logs an error and returns `None` on failure.
+    fn load_included(
+        &mut self,
+        from: &Layer,
+        scope: &Scope<'_>,
+        at: &Value<'_>,
+        log: &mut Log<'_>,
+    ) -> Option<Vec<Entry>> {
         let fields = if let Kind::Map(_) = at.node.kind { Some(Fields::read(&INCLUDE, at, log)?) } else { None };
         let get = |key: &str| fields.as_ref().and_then(|fields| fields.get(key));
         let named = if fields.is_some() { get("path") } else { Some(at) };
@@ -49,12 +55,12 @@ impl Files<'_> {
             return None;
         };
         if scope.chain.contains(first) {
-            let circle = scope.chain.join(", ");
-            at.error(log, format!("files include each other in a circle: {circle}, {first}"), "remove this one");
+            let cycle = scope.chain.join(" -> ");
+            at.error(log, format!("'include' cycle: {cycle} -> {first}"), "remove this include");
             return None;
         }
         if scope.chain.len() > MAX_CHAIN {
-            at.error(log, format!("more than {MAX_CHAIN} files include each other in a row"), "include them here");
+            at.error(log, format!("more than {MAX_CHAIN} files include each other in a row"), "flatten the includes");
             return None;
         }
         let folder = match get("project_directory") {
@@ -62,7 +68,7 @@ impl Files<'_> {
             None => folder(first).to_string(),
         };
         let own = self.variables((from, folder.as_str()), (at, get("env_file")), scope, log)?;
-        // What is given to the whole comes first.
+        // The variables of the including application take precedence.
         let variables = |key: &str| (scope.variables)(key).or_else(|| own.get(key).map(|(value, _)| value.clone()));
         let chain = scope.chain.iter().chain([first]).cloned().collect();
         let inner = Scope { variables: &variables, chain };
@@ -71,56 +77,62 @@ impl Files<'_> {
             layers.extend(self.open(path, &folder, &inner, item, log)?);
         }
         layers.iter().for_each(|layer| check(layer, log));
-        Some(self.application(&layers, &inner, log))
+        Some(self.load_application(&layers, &inner, log))
     }
 
-    /// The variables of an application that is included: those of the files that are named, else of `.env` in its folder.
+    /// Loads the variables of an included application from its `env_file`, or else from `.env` in its folder.
     fn variables(
         &mut self,
         (from, folder): (&Layer, &str),
         (at, stated): (&Value<'_>, Option<&Value<'_>>),
         scope: &Scope<'_>,
         log: &mut Log<'_>,
-    ) -> Option<Found> {
+    ) -> Option<VariableMap> {
         let mut texts = Vec::new();
         if let Some(stated) = stated {
             for item in items(stated) {
-                let path = join(&from.folder, item.text(log, "write the path of a file, or a list of such")?);
+                let path = join(&from.folder, item.text(log, "write a file path, or a list of paths")?);
                 texts.push((self.text(&path, Format::Plain, &item, log)?, path));
             }
         } else {
             let path = join(folder, ".env");
-            texts.extend(self.text_if_any(&path, at, log).map(|text| (text, path)));
+            texts.extend(self.optional_text(&path, at, log).map(|text| (text, path)));
         }
-        let mut found = Found::new();
+        let mut found = VariableMap::new();
         for (text, path) in texts {
             self.charge(Cost::of_text(&text), at, log)?;
-            dotenv::read((&*text, log.file(&path)), scope.variables, &mut self.left, &mut found, log);
+            dotenv::read(
+                (&*text, log.register_file(&path)),
+                scope.variables,
+                &mut self.expansion_budget,
+                &mut found,
+                log,
+            );
         }
         Some(found)
     }
 }
 
-/// Adds a service, unless it is there already by another way.
+/// Adds an included service. An identical duplicate is skipped, and a different one of the same name is an error.
 fn add(service: Entry, services: &mut Vec<Entry>, at: &Value<'_>, log: &mut Log<'_>) {
     match services.iter().find(|known| known.key == service.key) {
         None => services.push(service),
-        Some(known) if merge::same(&known.value, &service.value) => {}
+        Some(known) if merge::is_same(&known.value, &service.value) => {}
         Some(known) => {
-            let (first, second) = (log.place(known.mark), log.place(service.mark));
-            let what = format!("there are two services {}, at {first} and at {second}", quoted(&service.key));
-            let remedy = "rename one, or change the included one by a further file in the list of its 'path'";
+            let (first, second) = (log.format_mark(known.mark), log.format_mark(service.mark));
+            let what = format!("there are two services named {}, at {first} and at {second}", quoted(&service.key));
+            let remedy = "rename one, or override the included one with another file in its 'path' list";
             at.error(log, what, remedy);
         }
     }
 }
 
-/// What else stands in a file that is included is refused as in any other, or means nothing there.
+/// Checks the top-level keys of an included file, and warns that its `x-dunlin` is ignored.
 fn check(layer: &Layer, log: &mut Log<'_>) {
     let root = Value::new(String::new(), &layer.root);
     let Some(fields) = Fields::read(&schema::TOP, &root, log) else { return };
     if let Some(member) = fields.member("x-dunlin") {
-        let remedy = "write it into the file that includes this one";
-        log.warn(member.mark, &member.value.path, "'x-dunlin' of a file that is included means nothing", remedy);
+        let remedy = "move it to the main file";
+        log.warn(member.mark, &member.value.path, "the top-level 'x-dunlin' of an included file is ignored", remedy);
     }
 }

@@ -1,7 +1,7 @@
-//! One service laid over another, as the Compose Specification has it for `extends` and for several files.
+//! Merges one service over another, by the Compose Specification's rules for `extends` and for multiple files.
 //!
-//! Mappings are merged key by key, lists are joined, and of anything else the upper one wins. Keys that are not what they look
-//! like stand in the tables below.
+//! Mappings are merged key by key, lists are joined, and for other values the later one wins. The tables below list the
+//! keys with special rules.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -11,16 +11,16 @@ use alloc::vec::Vec;
 
 use crate::problem::Mark;
 use crate::tree::{Entry, Kind, Node, Scalar};
-use crate::value::{Look, look};
+use crate::value::{ScalarType, scalar_type};
 
-/// A command is one thing, though it is a list; null takes it away.
-const WHOLE: [&str; 3] = ["command", "entrypoint", "test"];
-/// Names with values, in a mapping or in a list of `NAME=value`.
+/// Commands. A later value replaces the earlier one even if it is a list, and null removes it.
+const REPLACED: [&str; 3] = ["command", "entrypoint", "test"];
+/// Keys that hold name-value pairs, as a mapping or as a list of `NAME=value`.
 const PAIRS: [&str; 7] = ["additional_contexts", "annotations", "args", "environment", "labels", "ssh", "sysctls"];
-/// A text that stands for a list of one.
-const SOME: [&str; 5] = ["dns", "dns_search", "env_file", "label_file", "tmpfs"];
+/// Keys for which a single string means a list of one.
+const STRING_OR_LIST: [&str; 5] = ["dns", "dns_search", "env_file", "label_file", "tmpfs"];
 
-/// The services of two files.
+/// Merges the services of two files by name.
 pub(super) fn services(base: Vec<Entry>, over: Vec<Entry>) -> Vec<Entry> {
     if base.is_empty() {
         return over;
@@ -28,12 +28,14 @@ pub(super) fn services(base: Vec<Entry>, over: Vec<Entry>) -> Vec<Entry> {
     maps(base, over, |_, base, over| service(base, over))
 }
 
-/// A service over the one that it extends.
+/// Merges a service over its base.
 pub(super) fn service(base: Node, over: Node) -> Node {
     let mark = over.mark;
     match (base.kind, over.kind) {
         (Kind::Map(base), Kind::Map(over)) => Node { mark, kind: Kind::Map(maps(base, over, merge)) },
-        (base, Kind::Scalar(scalar)) if look(&scalar.text, scalar.plain) == Look::Null => Node { mark, kind: base },
+        (base, Kind::Scalar(scalar)) if scalar_type(&scalar.text, scalar.plain) == ScalarType::Null => {
+            Node { mark, kind: base }
+        }
         (_, kind) => Node { mark, kind },
     }
 }
@@ -50,26 +52,26 @@ fn maps(base: Vec<Entry>, over: Vec<Entry>, merge: fn(&str, Node, Node) -> Node)
     merged.into_values().collect()
 }
 
-/// The values of one key. Depth is bounded by the trees'.
+/// Merges the two values of one key. The depth limit of the trees bounds the recursion.
 fn merge(key: &str, base: Node, over: Node) -> Node {
-    // A check that is disabled has no use for the test below it.
+    // A disabled health check drops the test of the base.
     let is_disabled = key == "healthcheck" && over.get("disable").is_some_and(|v| v.text() == "true");
-    // What is said to one log driver means nothing to another.
+    // The options of one log driver do not apply to another.
     let is_other = key == "logging"
         && matches!((base.get("driver"), over.get("driver")), (Some(below), Some(above)) if below.text() != above.text());
-    if WHOLE.contains(&key) || is_disabled || is_other {
+    if REPLACED.contains(&key) || is_disabled || is_other {
         return over;
     }
     if over.is_null() {
         return base;
     }
     let mark = over.mark;
-    // The `environment` of a config or secret is a text.
+    // The `environment` of a config or secret is a string, not a set of pairs.
     if PAIRS.contains(&key) && !matches!(over.kind, Kind::Scalar(_)) {
-        // What is malformed stays as it is for whoever reads it.
+        // A malformed value stays as it is, and its reader reports it.
         let Some(below) = pairs(&base) else { return base };
         let Some(above) = pairs(&over) else { return over };
-        return Node { mark, kind: Kind::Map(laid(below, above)) };
+        return Node { mark, kind: Kind::Map(overlay(below, above)) };
     }
     if key == "networks" {
         let Some(below) = pairs(&base) else { return base };
@@ -77,11 +79,11 @@ fn merge(key: &str, base: Node, over: Node) -> Node {
         return Node { mark, kind: Kind::Map(services(below, above)) };
     }
     if key == "depends_on" {
-        let Some(below) = awaited(&base) else { return base };
-        let Some(above) = awaited(&over) else { return over };
+        let Some(below) = dependency_entries(&base) else { return base };
+        let Some(above) = dependency_entries(&over) else { return over };
         return Node { mark, kind: Kind::Map(services(below, above)) };
     }
-    let kind = match (listed(key, base), listed(key, over)) {
+    let kind = match (normalize_list(key, base), normalize_list(key, over)) {
         (Kind::Map(base), Kind::Map(over)) => Kind::Map(maps(base, over, merge)),
         (Kind::List(base), Kind::List(over)) => Kind::List(lists(key, base, over)),
         (_, over) => over,
@@ -89,8 +91,8 @@ fn merge(key: &str, base: Node, over: Node) -> Node {
     Node { mark, kind }
 }
 
-fn listed(key: &str, node: Node) -> Kind {
-    let is_one = SOME.contains(&key) && matches!(node.kind, Kind::Scalar(_)) && !node.is_null();
+fn normalize_list(key: &str, node: Node) -> Kind {
+    let is_one = STRING_OR_LIST.contains(&key) && matches!(node.kind, Kind::Scalar(_)) && !node.is_null();
     match node.kind {
         Kind::Map(hosts) if key == "extra_hosts" => Kind::List(hosts.into_iter().flat_map(addresses).collect()),
         kind if is_one => Kind::List(vec![Node { mark: node.mark, kind }]),
@@ -98,14 +100,15 @@ fn listed(key: &str, node: Node) -> Kind {
     }
 }
 
-/// A host of a mapping as `NAME=ADDRESS` items: it may have several addresses, each from another service.
+/// Converts one entry of an `extra_hosts` mapping to `NAME=ADDRESS` items. A host may have several addresses, each from
+/// a different service.
 fn addresses(Entry { key, value, .. }: Entry) -> Vec<Node> {
     let mut items = match value.kind {
         Kind::List(items) => items,
         Kind::Scalar(_) | Kind::Map(_) => vec![value],
     };
     for item in &mut items {
-        // What is malformed stays as it is for whoever reads it.
+        // A malformed item stays as it is, and its reader reports it.
         if let Kind::Scalar(address) = &mut item.kind {
             *address = Scalar { text: format!("{key}={}", address.text), plain: false };
         }
@@ -113,7 +116,7 @@ fn addresses(Entry { key, value, .. }: Entry) -> Vec<Node> {
     items
 }
 
-/// Items of `over` take the places of the same ones in `base`, or follow them all.
+/// Merges two lists. An item of `over` replaces the matching item of `base`, or else is appended.
 fn lists(key: &str, mut base: Vec<Node>, over: Vec<Node>) -> Vec<Node> {
     let places = base.iter().enumerate().filter_map(|(at, item)| Some((identity(key, item)?, at)));
     let places: BTreeMap<String, usize> = places.collect();
@@ -127,11 +130,11 @@ fn lists(key: &str, mut base: Vec<Node>, over: Vec<Node>) -> Vec<Node> {
     base
 }
 
-/// The items of one list. A later item takes the place of the same earlier one.
+/// Removes the duplicates from a list. A later item replaces the matching earlier one.
 pub(super) fn unique(key: &str, items: Vec<Node>) -> Vec<Node> {
     let (mut kept, mut places): (Vec<Node>, BTreeMap<String, usize>) = (Vec::new(), BTreeMap::new());
     for item in items {
-        // Ports that the node chooses can differ by their names alone.
+        // Two ports without a published number may differ only in their names, so both are kept.
         let is_named = key == "ports" && !item.entries().is_empty() && item.get("published").is_none();
         let place = identity(key, &item).filter(|_| !is_named).map(|id| *places.entry(id).or_insert(kept.len()));
         match place.and_then(|at| kept.get_mut(at)) {
@@ -142,7 +145,7 @@ pub(super) fn unique(key: &str, items: Vec<Node>) -> Vec<Node> {
     kept
 }
 
-/// What two items of a list must share to be the same one; none for what is never the same.
+/// Returns the identity by which list items match, or `None` for an item that never matches.
 fn identity(key: &str, item: &Node) -> Option<String> {
     let of = |key: &str| item.get(key).map_or("", Node::text);
     let part = |text: Option<&str>| text.unwrap_or_default().to_string();
@@ -158,14 +161,14 @@ fn identity(key: &str, item: &Node) -> Option<String> {
             let protocol = Some(of("protocol")).filter(|protocol| !protocol.is_empty()).unwrap_or("tcp");
             Some(format!("{} {} {} {protocol}", of("host_ip"), of("published"), of("target")))
         }
-        // The place in the container, which is that on the host unless it is said.
+        // Mounts match by the path in the container, which defaults to the source path.
         ("devices" | "volumes", Kind::Scalar(scalar)) => {
             let mut parts = scalar.text.split(':');
             let source = parts.next();
             parts.next().or(source).map(place)
         }
         ("volumes", Kind::Map(_)) => Some(place(of("target"))),
-        // The same, as the short form has it.
+        // The target relative to the default folder, so that it matches the short form.
         ("configs" | "secrets", Kind::Map(_)) => {
             let target = Some(of("target")).filter(|target| !target.is_empty()).unwrap_or_else(|| of("source"));
             let folder = if key == "configs" { "/" } else { "/run/secrets/" };
@@ -176,21 +179,21 @@ fn identity(key: &str, item: &Node) -> Option<String> {
     }
 }
 
-/// Pairs of `base` stay where `over` has none of that name.
-pub(super) fn laid(mut base: Vec<Entry>, over: Vec<Entry>) -> Vec<Entry> {
+/// Merges two sets of pairs. A pair of `over` replaces the pairs of `base` with the same name.
+pub(super) fn overlay(mut base: Vec<Entry>, over: Vec<Entry>) -> Vec<Entry> {
     let again: BTreeSet<&str> = over.iter().map(|entry| entry.key.as_str()).collect();
     base.retain(|entry| !again.contains(entry.key.as_str()));
     base.extend(over);
     base
 }
 
-/// Names and values as a mapping has them; none for what is neither a mapping nor a list of such texts.
+/// Converts a mapping or a list of `NAME=value` to mapping entries. Returns `None` if the value is malformed.
 pub(super) fn pairs(value: &Node) -> Option<Vec<Entry>> {
     let of_text = |item: &Node| {
         let Kind::Scalar(scalar) = &item.kind else { return None };
         let text = scalar.text.as_str();
         let (name, value) = text.split_once('=').map_or((text, None), |(name, value)| (name, Some(value)));
-        let is_text = look(text, scalar.plain) == Look::Text;
+        let is_text = scalar_type(text, scalar.plain) == ScalarType::Text;
         is_text.then(|| pair(name.to_string(), value.map(ToString::to_string), item.mark))
     };
     match &value.kind {
@@ -200,15 +203,15 @@ pub(super) fn pairs(value: &Node) -> Option<Vec<Entry>> {
     }
 }
 
-/// Services that go first, by name, each with what is said of it: the short form says as much as the long one, and wins over
-/// it. None for what is neither a mapping nor a list of names.
-fn awaited(value: &Node) -> Option<Vec<Entry>> {
+/// Converts `depends_on` to the entries of its long form. A name in the short form gets explicit defaults, so that it
+/// overrides an earlier long form. Returns `None` if the value is neither a mapping nor a list of names.
+fn dependency_entries(value: &Node) -> Option<Vec<Entry>> {
     let of_name = |item: &Node| {
         let Kind::Scalar(name) = &item.kind else { return None };
-        let said = [("condition", "service_started"), ("required", "true")];
-        let said = said.map(|(key, text)| pair(key.to_string(), Some(text.to_string()), item.mark));
-        let value = Node { mark: item.mark, kind: Kind::Map(said.into()) };
-        let is_text = look(&name.text, name.plain) == Look::Text;
+        let defaults = [("condition", "service_started"), ("required", "true")];
+        let defaults = defaults.map(|(key, text)| pair(key.to_string(), Some(text.to_string()), item.mark));
+        let value = Node { mark: item.mark, kind: Kind::Map(defaults.into()) };
+        let is_text = scalar_type(&name.text, name.plain) == ScalarType::Text;
         is_text.then(|| Entry { key: name.text.clone(), mark: item.mark, value })
     };
     match &value.kind {
@@ -218,19 +221,19 @@ fn awaited(value: &Node) -> Option<Vec<Entry>> {
     }
 }
 
-/// A name with a text, or with nothing.
+/// Makes a mapping entry whose value is a string, or null.
 pub(super) fn pair(key: String, text: Option<String>, mark: Mark) -> Entry {
     let scalar = Scalar { plain: text.is_none(), text: text.unwrap_or_default() };
     Entry { key, mark, value: Node { mark, kind: Kind::Scalar(scalar) } }
 }
 
-/// True if two trees say the same, wherever they stand.
-pub(super) fn same(a: &Node, b: &Node) -> bool {
+/// True if two trees are equal, ignoring their positions.
+pub(super) fn is_same(a: &Node, b: &Node) -> bool {
     match (&a.kind, &b.kind) {
         (Kind::Scalar(a), Kind::Scalar(b)) => (a.plain, &a.text) == (b.plain, &b.text),
-        (Kind::List(a), Kind::List(b)) => a.len() == b.len() && a.iter().zip(b).all(|(a, b)| same(a, b)),
+        (Kind::List(a), Kind::List(b)) => a.len() == b.len() && a.iter().zip(b).all(|(a, b)| is_same(a, b)),
         (Kind::Map(a), Kind::Map(b)) => {
-            a.len() == b.len() && a.iter().zip(b).all(|(a, b)| a.key == b.key && same(&a.value, &b.value))
+            a.len() == b.len() && a.iter().zip(b).all(|(a, b)| a.key == b.key && is_same(&a.value, &b.value))
         }
         _ => false,
     }

@@ -1,20 +1,19 @@
-//! What a Compose file takes from others: one that is laid over it, applications that it includes, services that it
-//! extends, variables and labels.
+//! Loads and merges the files of a project: override files, `include`, `extends`, and files of variables and labels.
 //!
-//! All of it becomes one tree of services before any service is read, so that the rest of this package knows one file; each
-//! value keeps the place that it came from. Files are asked for by path, once each. How many there are, what they hold
-//! together and how deep they lead is bounded: whatever they say, reading them ends soon.
+//! Everything is merged into one tree before any service is parsed, so the rest of this crate sees a single file. Each
+//! value keeps its original position. Each file is requested once, by its path. The number of files, their total size
+//! and their nesting depth are bounded, so loading ends quickly for any input.
 //!
-//! Reading order: `texts`, `extends`, `merge` (one service over another), `listed` (`env_file` and `label_file`),
+//! Reading order: `texts`, `extends`, `merge` (merging two services), `env_files` (`env_file` and `label_file`),
 //! `include`, `contents` (`configs` and `secrets`), `build`, `canonical`, `proxy`.
 
 mod binds;
 mod build;
 mod canonical;
 mod contents;
+mod env_files;
 mod extends;
 mod include;
-mod listed;
 mod merge;
 mod proxy;
 mod seccomp;
@@ -31,55 +30,55 @@ pub use proxy::Proxies;
 use self::binds::PathUses;
 use self::texts::{Format, Loaded, Unreadable};
 use crate::interpolate::{self, MAX_EXPANDED, Variables};
-use crate::parse::{Beside, Source, normalize_name};
+use crate::parse::{ParseOptions, Source, normalize_name};
 use crate::problem::Log;
 use crate::resets::Resets;
-use crate::tree::{self, Cost, Document, Entry, Held, Kind, Node, TOO_MUCH};
-use crate::value::{Look, Value, look, quoted};
+use crate::tree::{self, Cost, Document, Entry, Kind, Node, SizeBudget, TOO_MUCH};
+use crate::value::{ScalarType, Value, quoted, scalar_type};
 
-/// Asks for a file by its path: its bytes, none if there is none, or why it cannot be read.
+/// Reads a file by its path. Returns its bytes, `None` if it does not exist, or the reason why it is unreadable.
 type Reader<'r> = &'r dyn Fn(&str) -> Result<Option<Vec<u8>>, String>;
 
-/// The variable that names the stack, or else is given its name.
+/// The variable that overrides the stack name. During interpolation it holds the final stack name.
 const STACK: &str = "COMPOSE_PROJECT_NAME";
 
 const PROFILES: &str = "write a list of names, as in [debug]";
 pub(crate) const SERVICES: &str = "write 'NAME:' lines, each with the keys of a service below it";
-pub(crate) const NETWORKS: &str = "write 'NAME:' lines, each with what is to be said of a network below it";
-pub(crate) const VOLUMES: &str = "write 'NAME:' lines, each with what is to be said of a volume below it";
-/// What a file declares for its services, and how.
+pub(crate) const NETWORKS: &str = "write 'NAME:' lines, each with the keys of a network below it";
+pub(crate) const VOLUMES: &str = "write 'NAME:' lines, each with the keys of a volume below it";
+/// The top-level sections that declare resources for services, each with the remedy for a malformed section.
 const DECLARED: [(&str, &str); 4] =
     [("configs", contents::FORM), ("networks", NETWORKS), ("secrets", contents::FORM), ("volumes", VOLUMES)];
 
-/// Everything that is named, and how much more there may be.
+/// Loads the files of a project, and tracks their size budgets.
 struct Files<'r> {
     reader: Reader<'r>,
-    /// What has been asked for: each service sees the same text.
+    /// The files loaded so far. The cache gives every service the same text.
     texts: BTreeMap<(String, Format), Loaded>,
-    /// How often one was named.
-    named: usize,
-    held: Held,
+    /// The number of file references so far.
+    references: usize,
+    budget: SizeBudget,
     /// Bytes that variables may still expand to.
-    left: usize,
-    /// A service that has profiles needs one of these.
+    expansion_budget: usize,
+    /// The active profiles. A service that has profiles runs only if one of them is active.
     profiles: Vec<String>,
-    /// What all applications declare at the top level, by key and name.
+    /// The top-level declarations of all applications, by section and name.
     declared: BTreeMap<&'static str, BTreeMap<String, Entry>>,
-    /// How the mounted paths of the host are written.
+    /// How the files use each mounted host path.
     paths: PathUses,
 }
 
-/// What holds for all files of one application: the one that was asked for, or one that is included.
+/// The context shared by the files of one application: the main one or an included one.
 struct Scope<'a> {
     variables: Variables<'a>,
-    /// The files that include each other down to this one.
+    /// The chain of includes from the main file to this application.
     chain: Vec<String>,
 }
 
-/// One document of a Compose file, its variables replaced.
+/// One document of a Compose file, with its variables expanded.
 struct Layer {
     path: String,
-    /// What its paths are relative to.
+    /// The folder to which its paths are relative.
     folder: String,
     root: Node,
     resets: Resets,
@@ -93,99 +92,100 @@ impl Layer {
     }
 }
 
-/// Services that are not to run, each with a profile that would have it run.
-pub(crate) type Idle = BTreeMap<String, String>;
+/// The inactive services by name, each with a profile that would activate it.
+pub(crate) type InactiveServices = BTreeMap<String, String>;
 
-/// All files of an application as one.
-pub(crate) struct Whole {
-    /// The tree: its variables are replaced, and its services are those that are to run.
+/// All files of a project, merged into one tree.
+pub(crate) struct MergedProject {
+    /// The merged tree, with variables expanded and with only the active services.
     pub(crate) root: Node,
-    /// The stack's name, if anything says it.
+    /// The stack name, if one is set.
     pub(crate) stack: Option<String>,
-    pub(crate) idle: Idle,
-    /// The services that are not to run. A build may need the image of one.
-    pub(crate) idle_services: Vec<Entry>,
+    pub(crate) inactive: InactiveServices,
+    /// The inactive services. A build may need the image of one.
+    pub(crate) inactive_entries: Vec<Entry>,
     /// The services that have `build` and got the default name of their image.
     pub(crate) default_images: BTreeSet<String>,
     pub(crate) paths: PathUses,
 }
 
-/// The variables, with the stack's name for the one that stands for it.
-pub(crate) fn named(stack: Option<String>, variables: Variables<'_>) -> impl Fn(&str) -> Option<String> {
+/// Wraps `variables` so that `COMPOSE_PROJECT_NAME` is the stack name.
+pub(crate) fn with_stack_name(stack: Option<String>, variables: Variables<'_>) -> impl Fn(&str) -> Option<String> {
     move |key: &str| if key == STACK { stack.clone() } else { variables(key) }
 }
 
-/// Reads a Compose file with all that it takes from others. None if it cannot be read; the log says why.
+/// Loads a Compose file and merges in all files that it references. Logs an error and returns `None` on failure.
 pub(crate) fn read(
     source: Source<'_>,
-    beside: Beside<'_>,
+    options: ParseOptions<'_>,
     variables: Variables<'_>,
     reader: Reader<'_>,
     log: &mut Log<'_>,
-) -> Option<Whole> {
+) -> Option<MergedProject> {
     let profiles = variables("COMPOSE_PROFILES").unwrap_or_default();
     let profiles = profiles.split(',').map(|name| name.trim().to_string()).collect();
-    let (texts, held, declared, paths) = Default::default();
-    let mut files = Files { reader, texts, named: 0, held, left: MAX_EXPANDED, profiles, declared, paths };
-    let mut documents = files.documents(source, beside.over, log)?;
-    let name = files.name(&mut documents, variables, log);
-    let said = name.as_ref().map(|entry| entry.value.text().to_string());
-    let names = [variables(STACK), said, beside.stack.map(ToString::to_string)];
+    let (texts, budget, declared, paths) = Default::default();
+    let (references, expansion_budget) = (0, MAX_EXPANDED);
+    let mut files = Files { reader, texts, references, budget, expansion_budget, profiles, declared, paths };
+    let mut documents = files.documents(source, options.overrides, log)?;
+    let name = files.take_name(&mut documents, variables, log);
+    let stated = name.as_ref().map(|entry| entry.value.text().to_string());
+    let names = [variables(STACK), stated, options.stack.map(ToString::to_string)];
     let stack = names.into_iter().flatten().find(|name| !name.is_empty());
-    let given = named(stack.clone(), variables);
+    let given = with_stack_name(stack.clone(), variables);
     let scope = Scope { variables: &given, chain: vec![source.file.to_string()] };
-    let folder = beside.folder.unwrap_or_else(|| folder(source.file));
+    let folder = options.folder.unwrap_or_else(|| folder(source.file));
     let layers = documents.into_iter().map(|(path, document)| files.layer(path, folder, document, &scope, log));
     let layers: Vec<Layer> = layers.collect();
-    let mut services = files.application(&layers, &scope, log);
+    let mut services = files.load_application(&layers, &scope, log);
     let default_images = build::name_images(&mut services, stack.as_deref());
     let mut root = layers.into_iter().reduce(Layer::merge)?.root;
     if let Kind::Map(entries) = &mut root.kind {
         entries.extend(name);
     }
-    // Without services, or with something else in their place, it stays as it is for whoever reads it.
+    // If `services` is missing, empty or malformed, leave the tree unchanged so that the parser reports it.
     let Some(first) = services.first().map(|service| service.mark) else {
-        return Some(Whole {
+        return Some(MergedProject {
             root,
             stack,
-            idle: Idle::new(),
-            idle_services: Vec::new(),
+            inactive: InactiveServices::new(),
+            inactive_entries: Vec::new(),
             default_images,
             paths: files.paths,
         });
     };
-    let (mut services, idle_services): (Vec<Entry>, Vec<Entry>) =
+    let (mut services, inactive_entries): (Vec<Entry>, Vec<Entry>) =
         services.into_iter().partition(|one| files.is_active(one, log));
-    let idle = idle_services.iter().map(profiled).collect();
+    let inactive = inactive_entries.iter().map(first_profile).collect();
     let mark = root.take("services").map_or(first, |entry| entry.value.mark);
     for service in &mut services {
         canonical::canonicalize(&mut service.value);
-        files.fill(service, log);
+        files.attach_contents(service, log);
         files.read_profiles(service, log);
     }
-    if let Some(proxies) = beside.proxies {
+    if let Some(proxies) = options.proxies {
         files.add_proxies(proxies, &mut services, log);
     }
     if services.is_empty() {
-        let remedy = "name a profile with --profile, or in COMPOSE_PROFILES";
-        log.broken(mark, "services", "each service has profiles, and none of these is active", remedy);
+        let remedy = "enable a profile with --profile or COMPOSE_PROFILES";
+        log.error_and_mute(mark, "services", "no service is active: none of their profiles is enabled", remedy);
     }
-    let mut whole = vec![("services", (mark, mark), services)];
+    let mut sections = vec![("services", (mark, mark), services)];
     for (key, of) in files.declared {
         let first = of.values().next().map_or(mark, |entry| entry.mark);
         let marks = root.take(key).map_or((first, first), |own| (own.mark, own.value.mark));
-        whole.push((key, marks, of.into_values().collect()));
+        sections.push((key, marks, of.into_values().collect()));
     }
     if let Kind::Map(entries) = &mut root.kind {
-        for (key, (mark, below), of) in whole {
+        for (key, (mark, below), of) in sections {
             entries.push(Entry { key: key.to_string(), mark, value: Node { mark: below, kind: Kind::Map(of) } });
         }
     }
-    Some(Whole { root, stack, idle, idle_services, default_images, paths: files.paths })
+    Some(MergedProject { root, stack, inactive, inactive_entries, default_images, paths: files.paths })
 }
 
-/// The name of a service that has profiles, and the first of these.
-fn profiled(service: &Entry) -> (String, String) {
+/// Returns the name of a service and its first profile.
+fn first_profile(service: &Entry) -> (String, String) {
     let first = service.value.get("profiles").and_then(|profiles| match &profiles.kind {
         Kind::List(names) => names.first(),
         Kind::Scalar(_) | Kind::Map(_) => None,
@@ -194,8 +194,8 @@ fn profiled(service: &Entry) -> (String, String) {
 }
 
 impl Files<'_> {
-    /// The services of an application: those of its files, each laid over the one before, and those that it includes.
-    fn application(&mut self, layers: &[Layer], scope: &Scope<'_>, log: &mut Log<'_>) -> Vec<Entry> {
+    /// Returns the services of an application: those of its layers, merged in order, and the included ones.
+    fn load_application(&mut self, layers: &[Layer], scope: &Scope<'_>, log: &mut Log<'_>) -> Vec<Entry> {
         for (key, form) in [("services", SERVICES)].into_iter().chain(DECLARED) {
             for value in layers.iter().filter_map(|layer| layer.root.get(key)) {
                 Value::new(key.to_string(), value).map(log, form);
@@ -207,22 +207,22 @@ impl Files<'_> {
         let mut services = Vec::new();
         for layer in layers {
             let included = self.include(layer, scope, log);
-            let own = self.extended(layer, &included, scope, log);
+            let own = self.resolve_extends(layer, &included, scope, log);
             services = merge::services(services, included);
             layer.resets.apply_to_section("services", &mut services);
             services = merge::services(services, own);
         }
         for service in &mut services {
             build::add_default_context(&mut service.value, layers.first().map_or("", |layer| &layer.folder));
-            // Files of what does not run need not be there.
+            // The files of an inactive service need not exist.
             if self.is_active(service, log) {
-                self.listed(service, scope, log);
+                self.merge_variable_files(service, scope, log);
             }
         }
         services
     }
 
-    /// Adds what an application declares under a key to what the others do.
+    /// Adds an application's declarations in one top-level section to those of the project.
     fn declare(&mut self, key: &'static str, layers: &[Layer], scope: &Scope<'_>, log: &mut Log<'_>) {
         let mut all = Vec::new();
         for layer in layers {
@@ -231,23 +231,27 @@ impl Files<'_> {
         }
         for mut entry in all {
             if matches!(key, "configs" | "secrets") {
-                contents::settle(key, &mut entry, scope.variables, log);
+                contents::reduce_to_source(key, &mut entry, scope.variables, log);
             }
             let known = self.declared.entry(key).or_default();
             match known.get(&entry.key) {
                 None => drop(known.insert(entry.key.clone(), entry)),
                 // Networks have no effect, so two declarations of one cannot conflict.
-                Some(other) if key == "networks" || merge::same(&other.value, &entry.value) => {}
+                Some(other) if key == "networks" || merge::is_same(&other.value, &entry.value) => {}
                 Some(other) => {
                     let (path, one) = (format!("{key}.{}", entry.key), key.trim_end_matches('s'));
-                    let what = format!("there is another {one} {} at {}", quoted(&entry.key), log.place(other.mark));
-                    log.error(entry.mark, &path, what, "rename one, or say the same of both");
+                    let what = format!(
+                        "the {one} {} is defined differently at {}",
+                        quoted(&entry.key),
+                        log.format_mark(other.mark)
+                    );
+                    log.error(entry.mark, &path, what, "rename one, or make the two identical");
                 }
             }
         }
     }
 
-    /// True if a service is to run: it has no profiles, or an active one.
+    /// True if a service has no profiles, or has an active one.
     fn is_active(&self, service: &Entry, log: &mut Log<'_>) -> bool {
         let Some(profiles) = service.value.get("profiles") else { return true };
         let at = Value::new(format!("services.{}.profiles", service.key), profiles);
@@ -255,7 +259,7 @@ impl Files<'_> {
         for item in at.list(log, PROFILES).unwrap_or_default() {
             match item.text(log, PROFILES) {
                 Some(name) if name.contains(',') => {
-                    item.error(log, format!("{} cannot name a profile", quoted(name)), PROFILES);
+                    item.error(log, format!("{} is not a valid profile name", quoted(name)), PROFILES);
                 }
                 name => names.extend(name),
             }
@@ -270,16 +274,16 @@ impl Files<'_> {
         over: &'a [String],
         log: &mut Log<'_>,
     ) -> Option<Vec<(&'a str, Document)>> {
-        let own = tree::read(source.text, 0, &mut self.held, log)?;
+        let own = tree::read(source.text, 0, &mut self.budget, log)?;
         let mut all: Vec<(&str, Document)> = own.into_iter().map(|document| (source.file, document)).collect();
         for path in over {
-            let documents = self.tree(path, &Value::new(String::new(), &all.first()?.1.root), log)?;
+            let documents = self.load_documents(path, &Value::new(String::new(), &all.first()?.1.root), log)?;
             all.extend(documents.into_iter().map(|document| (path.as_str(), document)));
         }
         Some(all)
     }
 
-    /// The layers of a further Compose file, which is named at a place.
+    /// Loads the layers of an additional Compose file. Errors in opening it are logged at `at`.
     fn open(
         &mut self,
         path: &str,
@@ -288,20 +292,20 @@ impl Files<'_> {
         at: &Value<'_>,
         log: &mut Log<'_>,
     ) -> Option<Vec<Layer>> {
-        let documents = self.tree(path, at, log)?;
+        let documents = self.load_documents(path, at, log)?;
         Some(documents.into_iter().map(|document| self.layer(path, folder, document, scope, log)).collect())
     }
 
-    /// The documents of a further Compose file, their variables not yet replaced.
-    fn tree(&mut self, path: &str, at: &Value<'_>, log: &mut Log<'_>) -> Option<Vec<Document>> {
+    /// Loads the documents of an additional Compose file, without expanding variables.
+    fn load_documents(&mut self, path: &str, at: &Value<'_>, log: &mut Log<'_>) -> Option<Vec<Document>> {
         let text = self.text(path, Format::Compose, at, log)?;
-        let file = log.file(path);
-        tree::read(&text, file, &mut self.held, log)
+        let file = log.register_file(path);
+        tree::read(&text, file, &mut self.budget, log)
     }
 
-    /// Takes `name` out of files that are laid over each other: the last one counts. Its variables are replaced before
-    /// all others, since those may refer to it.
-    fn name(
+    /// Removes `name` from all documents and returns the last one. Its variables are expanded first, because other
+    /// values may refer to the stack name.
+    fn take_name(
         &mut self,
         documents: &mut [(&str, Document)],
         variables: Variables<'_>,
@@ -309,7 +313,7 @@ impl Files<'_> {
     ) -> Option<Entry> {
         let names = documents.iter_mut().filter_map(|(_, document)| document.root.take("name"));
         let mut name = names.filter(|entry| !entry.value.is_null()).reduce(|_, last| last)?;
-        interpolate::tree(&mut name.value, "name", variables, &mut self.left, log);
+        interpolate::expand_tree(&mut name.value, "name", variables, &mut self.expansion_budget, log);
         if let Kind::Scalar(scalar) = &mut name.value.kind {
             scalar.text = normalize_name(&scalar.text);
             // Compose falls back to the folder's name.
@@ -320,7 +324,7 @@ impl Files<'_> {
         Some(name)
     }
 
-    /// Replaces the variables of a file, and makes the paths that its services name what they are from here.
+    /// Makes a layer of a document: expands its variables, and resolves its paths against `folder`.
     fn layer(&mut self, path: &str, folder: &str, document: Document, scope: &Scope<'_>, log: &mut Log<'_>) -> Layer {
         let Document { mut root, resets } = document;
         let is_read = |entry: &&mut Entry| {
@@ -328,15 +332,16 @@ impl Files<'_> {
             is_declared || matches!(entry.key.as_str(), "include" | "name" | "services" | "x-dunlin")
         };
         for entry in root.entries_mut().iter_mut().filter(is_read) {
-            interpolate::tree(&mut entry.value, &entry.key, scope.variables, &mut self.left, log);
+            interpolate::expand_tree(&mut entry.value, &entry.key, scope.variables, &mut self.expansion_budget, log);
         }
         let from_here = |path: &str| {
             let home = path.strip_prefix('~').filter(|rest| rest.is_empty() || rest.starts_with('/'));
             let home = home.and_then(|rest| Some(format!("{}{rest}", (scope.variables)("HOME")?)));
             join(folder, home.as_deref().unwrap_or(path))
         };
-        // What is mounted is looked for on other hosts, which know no folder to begin with.
-        let whole = |path: &str| join(&(scope.variables)("PWD").unwrap_or_else(|| "/".to_string()), &from_here(path));
+        // Mount sources must be absolute, because other hosts do not know the working directory.
+        let absolute =
+            |path: &str| join(&(scope.variables)("PWD").unwrap_or_else(|| "/".to_string()), &from_here(path));
         let services = root.entries_mut().iter_mut().filter(|entry| entry.key == "services");
         let keys = services.flat_map(|entry| entry.value.entries_mut()).flat_map(|entry| entry.value.entries_mut());
         for entry in keys {
@@ -344,16 +349,16 @@ impl Files<'_> {
                 "build" => build::normalize(&mut entry.value, &from_here, scope.variables),
                 "env_file" | "label_file" => rebase(&mut entry.value, &from_here),
                 "security_opt" => seccomp::rebase_profiles(&mut entry.value, &from_here),
-                "volumes" => binds::resolve(&mut entry.value, &whole, &mut self.paths),
+                "volumes" => binds::resolve(&mut entry.value, &absolute, &mut self.paths),
                 _ => {}
             }
         }
         for declared in root.entries_mut() {
             for entry in declared.value.entries_mut() {
                 match declared.key.as_str() {
-                    "volumes" => bound(&mut entry.value, &whole),
+                    "volumes" => rebase_bind_device(&mut entry.value, &absolute),
                     "configs" | "secrets" => {
-                        let files = entry.value.entries_mut().iter_mut().filter(|said| said.key == "file");
+                        let files = entry.value.entries_mut().iter_mut().filter(|field| field.key == "file");
                         files.for_each(|file| rebase(&mut file.value, &from_here));
                     }
                     _ => {}
@@ -363,24 +368,24 @@ impl Files<'_> {
         Layer { path: path.to_string(), folder: folder.to_string(), root, resets }
     }
 
-    /// Makes room for what is said at a place; none if there is none left, and the log says so.
+    /// Charges a cost to the size budget. Logs an error at `at` and returns `None` if the budget is exceeded.
     fn charge(&mut self, cost: Cost, at: &Value<'_>, log: &mut Log<'_>) -> Option<()> {
-        self.held.charge(cost).map_err(|what| at.error(log, what, TOO_MUCH)).ok()
+        self.budget.charge(cost).map_err(|what| at.error(log, what, TOO_MUCH)).ok()
     }
 }
 
-/// The path of a Compose file that is named in a folder; none if it names none of this host, and the log says so.
+/// Resolves the path of a referenced Compose file against `folder`. Logs an error for a remote address.
 fn path_of(folder: &str, at: &Value<'_>, form: &str, log: &mut Log<'_>) -> Option<String> {
     let path = at.text(log, form)?;
     if path.contains("://") || path.starts_with("git@") {
-        // Not repeated: such an address can have a password in it.
-        at.error(log, "remote files are not supported", "download it, and name the path of the copy");
+        // The message does not quote the address, which may contain a password.
+        at.error(log, "remote files are not supported", "download the file and use its local path");
         return None;
     }
     Some(join(folder, path))
 }
 
-/// The items of a list, or the one that stands for it.
+/// Returns the items of a list, or a single value as a list of one.
 fn items<'t>(value: &Value<'t>) -> Vec<Value<'t>> {
     match &value.node.kind {
         Kind::List(items) => value.items(items),
@@ -388,10 +393,10 @@ fn items<'t>(value: &Value<'t>) -> Vec<Value<'t>> {
     }
 }
 
-/// Replaces the paths of `env_file` or `label_file`, in any of their forms, or one alone.
+/// Rewrites a single path, or the paths in any form of `env_file` or `label_file`.
 fn rebase(node: &mut Node, from_here: &dyn Fn(&str) -> String) {
     match &mut node.kind {
-        Kind::Scalar(scalar) if look(&scalar.text, scalar.plain) == Look::Null => {}
+        Kind::Scalar(scalar) if scalar_type(&scalar.text, scalar.plain) == ScalarType::Null => {}
         Kind::Scalar(scalar) => scalar.text = from_here(&scalar.text),
         Kind::List(items) => items.iter_mut().for_each(|item| rebase(item, from_here)),
         Kind::Map(entries) => {
@@ -400,8 +405,8 @@ fn rebase(node: &mut Node, from_here: &dyn Fn(&str) -> String) {
     }
 }
 
-/// Replaces the host's path for which a volume of the top level stands, if it does.
-fn bound(volume: &mut Node, whole: &dyn Fn(&str) -> String) {
+/// Makes `driver_opts.device` absolute if a top-level volume is a local bind mount.
+fn rebase_bind_device(volume: &mut Node, absolute: &dyn Fn(&str) -> String) {
     let is_local = volume.get("driver").is_none_or(|driver| driver.text() == "local");
     let options = volume.get("driver_opts").and_then(|options| options.get("o")).map_or("", Node::text);
     if !is_local || !options.split(',').any(|option| matches!(option, "bind" | "rbind")) {
@@ -409,7 +414,7 @@ fn bound(volume: &mut Node, whole: &dyn Fn(&str) -> String) {
     }
     let options = volume.entries_mut().iter_mut().filter(|entry| entry.key == "driver_opts");
     let device = options.flat_map(|entry| entry.value.entries_mut()).filter(|entry| entry.key == "device");
-    device.for_each(|entry| rebase(&mut entry.value, whole));
+    device.for_each(|entry| rebase(&mut entry.value, absolute));
 }
 
 /// The folder of a file.
@@ -421,7 +426,7 @@ fn folder(path: &str) -> &str {
     }
 }
 
-/// A path as it is said in a folder, the shortest that leads there: a file has one name, however it is reached.
+/// Joins a path to a folder and normalizes it, so that a file has one name however it is reached.
 fn join(folder: &str, path: &str) -> String {
     let whole = if path.starts_with('/') || folder.is_empty() { path.to_string() } else { format!("{folder}/{path}") };
     let is_absolute = whole.starts_with('/');
@@ -444,7 +449,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths() {
+    fn join_resolves_and_normalizes_relative_paths() {
         for (at, path, expect) in [
             ("compose.yaml", "a.env", "a.env"),
             ("compose.yaml", "./x/../a.env", "a.env"),

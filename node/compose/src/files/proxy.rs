@@ -8,12 +8,12 @@ use alloc::vec::Vec;
 use core::fmt;
 
 use super::Files;
-use super::merge::{laid, pair, pairs};
+use super::merge::{overlay, pair, pairs};
 use crate::problem::Log;
 use crate::tree::{Entry, Kind, Node, cost};
 use crate::value::Value;
 
-/// One entry of `proxies` in Docker's client configuration. An empty text is not set.
+/// One entry of `proxies` in Docker's client configuration. An empty string means "not set".
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Proxies {
     /// `httpProxy`.
@@ -43,7 +43,7 @@ impl Proxies {
         let urls = [("HTTP", &self.http), ("HTTPS", &self.https), ("FTP", &self.ftp), ("ALL", &self.all)];
         let mut except: Vec<&str> = self.except.split(',').filter(|host| !host.is_empty()).collect();
         let zone = format!(".{}", self.zone);
-        // Most programs understand `*` only if it stands alone.
+        // Most programs understand `*` only if it is the whole value.
         if urls.iter().any(|(_, url)| !url.is_empty()) && except != ["*"] {
             let mut names: Vec<&str> = services.iter().map(|service| service.key.as_str()).collect();
             names.sort_unstable();
@@ -66,10 +66,10 @@ impl Files<'_> {
     pub(super) fn add_proxies(&mut self, proxies: &Proxies, services: &mut [Entry], log: &mut Log<'_>) -> Option<()> {
         let variables = proxies.variables(services);
         for Entry { key, mark, value } in services.iter_mut().filter(|service| service.value.get("image").is_some()) {
-            // The reader of `environment` reports one that is malformed.
+            // The reader of `environment` reports a malformed value.
             let Some(own) = value.get("environment").map_or_else(|| Some(Vec::new()), pairs) else { continue };
             let added = variables.iter().map(|(name, text)| pair(name.clone(), Some(text.clone()), *mark)).collect();
-            let environment = Node { mark: *mark, kind: Kind::Map(laid(added, own)) };
+            let environment = Node { mark: *mark, kind: Kind::Map(overlay(added, own)) };
             self.charge(cost(&environment), &Value::new(format!("services.{key}"), value), log)?;
             value.take("environment");
             if let Kind::Map(entries) = &mut value.kind {

@@ -1,4 +1,4 @@
-//! `security_opt: [seccomp=FILE]`: replaces the path by the profile, which is what an engine expects.
+//! `security_opt: [seccomp=FILE]`: replaces the path with the file's content, which is what the engine expects.
 
 use alloc::format;
 use alloc::string::String;

@@ -1,4 +1,4 @@
-//! The texts of the files that a Compose file names: each is asked for and decoded once.
+//! Loads the files that a Compose file references. Each is read and decoded once.
 
 use alloc::format;
 use alloc::rc::Rc;
@@ -10,14 +10,14 @@ use crate::problem::Log;
 use crate::tree::MAX_TEXT;
 use crate::value::Value;
 
-/// How often files may be named in all, be it the same one: four times for each service of the largest stack.
-const MAX_NAMED: usize = 4_000;
-const FILE: &str = "name a file that can be read here; its path is relative to the file that names it";
+/// Maximum number of file references, including repeats: four for each service of the largest stack.
+const MAX_REFERENCES: usize = 4_000;
+const FILE: &str = "check the path, which is relative to the file that references it";
 
-/// The text of a file; none if there is no such file.
+/// The text of a file, or `None` if the file does not exist.
 pub(super) type Loaded = Result<Option<Rc<str>>, Unreadable>;
 
-/// What a file holds, which decides the encodings that it may have.
+/// The kind of a file, which decides the encodings that it may have.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Format {
     Compose,
@@ -42,34 +42,34 @@ impl Unreadable {
 }
 
 impl Files<'_> {
-    /// Counts one mention of a file, and loads it the first time.
-    pub(super) fn ask(&mut self, path: &str, format: Format) -> Loaded {
-        self.named += 1;
-        if self.named > MAX_NAMED {
-            return Err(Unreadable::new(format!("files are named more than {MAX_NAMED} times")));
+    /// Counts one reference to a file, and loads the file on the first one.
+    pub(super) fn load_counted(&mut self, path: &str, format: Format) -> Loaded {
+        self.references += 1;
+        if self.references > MAX_REFERENCES {
+            return Err(Unreadable::new(format!("the project has more than {MAX_REFERENCES} file references")));
         }
         let reader = self.reader;
         self.texts.entry((path.to_string(), format)).or_insert_with(|| load(reader, path, format)).clone()
     }
 
-    /// What a file says that is named at a place. It has to be there.
+    /// Returns the text of a required file. Logs an error at `at` if the file is missing or unreadable.
     pub(super) fn text(&mut self, path: &str, format: Format, at: &Value<'_>, log: &mut Log<'_>) -> Option<Rc<str>> {
-        let found = self.ask(path, format).and_then(|text| text.ok_or_else(Unreadable::missing));
+        let found = self.load_counted(path, format).and_then(|text| text.ok_or_else(Unreadable::missing));
         found.map_err(|why| at.error(log, format!("{path}: {}", why.what), why.remedy)).ok()
     }
 
-    /// What a file of variables says that need not be there.
-    pub(super) fn text_if_any(&mut self, path: &str, at: &Value<'_>, log: &mut Log<'_>) -> Option<Rc<str>> {
-        let found = self.ask(path, Format::Plain);
+    /// Returns the text of an optional variable file. Logs an error at `at` only if the file exists and is unreadable.
+    pub(super) fn optional_text(&mut self, path: &str, at: &Value<'_>, log: &mut Log<'_>) -> Option<Rc<str>> {
+        let found = self.load_counted(path, Format::Plain);
         found.map_err(|why| at.error(log, format!("{path}: {}", why.what), why.remedy)).ok().flatten()
     }
 }
 
-/// Reads and decodes a file; none if there is no such file.
+/// Reads and decodes a file. Returns `None` if the file does not exist.
 fn load(reader: Reader<'_>, path: &str, format: Format) -> Loaded {
     let Some(bytes) = reader(path).map_err(Unreadable::new)? else { return Ok(None) };
     if bytes.len() > MAX_TEXT {
-        let what = format!("the file has {} bytes, more than the {MAX_TEXT} that are read", bytes.len());
+        let what = format!("the file has {} bytes, and the limit is {MAX_TEXT}", bytes.len());
         return Err(Unreadable::new(what));
     }
     let text = match format {

@@ -5,12 +5,13 @@ use dunlin_gossip::model::{Content, Ulimit};
 
 use super::*;
 
-/// The builds of the stack `shop` in `app/compose.yaml`, by service. Files named `over` are merged into it.
+/// Parses `text` as `app/compose.yaml` of the stack `shop`, and returns its builds by service. A file named `over` is
+/// merged into it.
 fn builds(text: &str, files: &[(&str, &str)]) -> BTreeMap<String, Build> {
     let reader = |path: &str| Ok(files.iter().find(|(name, _)| *name == path).map(|(_, text)| text.to_string()));
     let over: Vec<String> = files.iter().map(|(name, _)| name.to_string()).filter(|name| name == "over").collect();
-    let beside = Beside { stack: Some("shop"), over: &over, ..Beside::default() };
-    let project = parse_with(Source { file: "app/compose.yaml", text }, beside, &variables, &reader);
+    let options = ParseOptions { stack: Some("shop"), overrides: &over, ..ParseOptions::default() };
+    let project = parse_with(Source { file: "app/compose.yaml", text }, options, &variables, &reader);
     project.expect("a project").builds.into_iter().map(|(name, build)| (name.to_string(), build)).collect()
 }
 
@@ -42,7 +43,7 @@ fn service_with_build_is_a_container() {
 }
 
 #[test]
-fn addresses_are_not_paths() {
+fn remote_context_is_not_resolved_as_path() {
     for address in ["https://example.com/a.git#main:web", "git@example.com:a/b.git", "github.com/a/b"] {
         assert_eq!(build(&format!("build: '{address}'")).context, BuildContext::Address(address.into()));
     }
@@ -109,7 +110,7 @@ fn later_file_merges_into_either_form() {
 }
 
 #[test]
-fn paths_and_variables_are_those_of_the_file_that_names_them() {
+fn build_uses_folder_and_variables_of_its_own_file() {
     let files = [
         ("app/db/compose.yaml", "services: {db: {build: {args: [OWN]}}}"),
         ("app/db/.env", "OWN=1"),
@@ -132,14 +133,14 @@ fn base_service_is_built_though_its_profile_is_off() {
 }
 
 #[test]
-fn faults_are_reported_at_their_place() {
+fn invalid_build_is_refused_with_position() {
     for (body, expected) in [
         ("build:", "3:5: services.s.build: 'build' is empty"),
         ("build: [a]", "3:12: services.s.build: expected a mapping"),
         ("build: {contxt: .}", "3:13: services.s.build.contxt: 'build' has no key"),
         ("build: {dockerfile: a, dockerfile_inline: b}", "3:47: services.s.build.dockerfile_inline: the build has"),
         ("build: {secrets: [a]}", "3:23: services.s.build.secrets[0]: the file declares no secret"),
-        ("build: {tags: [A]}", "3:19: services.s.build.tags: \"A\" cannot name an image"),
+        ("build: {tags: [A]}", "3:19: services.s.build.tags: \"A\" is not a valid image tag"),
         ("build: {args: 1}", "3:19: services.s.build.args: expected a mapping or a list"),
         ("build: {platforms: [a]}\nplatform: linux/amd64", "3:24: services.s.build.platforms: the service's"),
         ("build: {additional_contexts: [a=service:t]}", "3:35: services.s.build.additional_contexts.a: there is no"),
@@ -150,8 +151,8 @@ fn faults_are_reported_at_their_place() {
 }
 
 #[test]
-fn faulty_build_beside_an_image_is_ignored_with_a_warning() {
-    let project = good(&wrap("image: i\nbuild: {contxt: .}"));
+fn invalid_build_with_image_is_ignored_with_warning() {
+    let project = parse_ok(&wrap("image: i\nbuild: {contxt: .}"));
     assert!(project.builds.is_empty());
     assert!(matches!(project.warnings.as_slice(), [one] if one.what.contains("'build' is ignored")));
 }

@@ -1,4 +1,4 @@
-//! What a file says of a service's container, or as whom its process runs.
+//! Container options, image references, and the `user` of a process.
 
 use dunlin_gossip::model::{ContainerOption, HostDevice, Logging, Ulimit};
 
@@ -20,7 +20,7 @@ fn pairs<const N: usize>(pairs: [(&str, &str); N]) -> BTreeMap<String, String> {
 }
 
 #[test]
-fn what_is_said_of_a_container() {
+fn container_keys_become_options() {
     let device = |source: &str, target: &str, permissions: &str| {
         let [source, target, permissions] = [source, target, permissions].map(str::to_owned);
         HostDevice { source, target, permissions }
@@ -81,56 +81,59 @@ fn what_is_said_of_a_container() {
         assert_eq!(options(body), [expect], "{body}");
     }
     let both = [ContainerOption::User("a".into()), ContainerOption::Tty];
-    assert_eq!(options("tty: true\nuser: a"), both, "the order in a file makes no revision");
+    assert_eq!(options("tty: true\nuser: a"), both, "key order does not change the revision");
     let nothing = "privileged: false\nread_only: false\ntty: false\nstdin_open: false\ncap_add: []\npid:\n\
                    network_mode: bridge\npull_policy: missing\nlogging: {}\nattach: false";
-    assert_eq!(image(nothing).spec, image("").spec, "what says nothing makes no revision");
+    assert_eq!(image(nothing).spec, image("").spec, "default values do not change the revision");
 }
 
 #[test]
-fn what_no_engine_would_take_is_refused() {
+fn invalid_container_options_are_refused() {
     check(&[
-        ("user: 1000", &["4:11: services.s.user: expected a text, found the number 1000"]),
-        ("user: 'a:b:c'", &["4:11: services.s.user: \"a:b:c\" is no user"]),
-        ("user: '::0'", &["4:11: services.s.user: \"::0\" is no user"]),
-        ("cap_add: [NET_ADMIN, NET_ADMINS]", &["4:26: services.s.cap_add[1]: \"NET_ADMINS\" is no capability"]),
-        ("cap_drop: ALL", &["4:15: services.s.cap_drop: expected a list, found the text \"ALL\""]),
-        ("tmpfs: run", &["4:12: services.s.tmpfs: \"run\" is no place in a container"]),
+        ("user: 1000", &["4:11: services.s.user: expected a string, found the number 1000"]),
+        ("user: 'a:b:c'", &["4:11: services.s.user: \"a:b:c\" is not a valid user"]),
+        ("user: '::0'", &["4:11: services.s.user: \"::0\" is not a valid user"]),
+        (
+            "cap_add: [NET_ADMIN, NET_ADMINS]",
+            &["4:26: services.s.cap_add[1]: \"NET_ADMINS\" is not a valid capability"],
+        ),
+        ("cap_drop: ALL", &["4:15: services.s.cap_drop: expected a list, found the string \"ALL\""]),
+        ("tmpfs: run", &["4:12: services.s.tmpfs: \"run\" is not a valid mount target"]),
         ("shm_size: big", &["4:15: services.s.shm_size: expected an amount of memory"]),
-        ("ulimits: {nofiles: 5}", &["4:15: services.s.ulimits.nofiles: there is no limit \"nofiles\""]),
+        ("ulimits: {nofiles: 5}", &["4:15: services.s.ulimits.nofiles: unknown ulimit \"nofiles\""]),
         ("ulimits: {nofile: many}", &["4:23: services.s.ulimits.nofile: expected a whole number"]),
         ("ulimits: {nofile: {soft: 5}}", &["4:23: services.s.ulimits.nofile: a limit needs both 'soft' and 'hard'"]),
         (
             "ulimits: {nofile: {soft: -1, hard: 5}}",
             &["4:23: services.s.ulimits.nofile: the soft limit is above the hard one"],
         ),
-        ("sysctls: {vm.swappiness: 5}", &["4:15: services.s.sysctls.vm.swappiness: \"vm.swappiness\" is no setting"]),
-        ("group_add: ['']", &["4:17: services.s.group_add[0]: \"\" is no group"]),
-        ("security_opt: [sekcomp=a.json]", &["4:20: services.s.security_opt[0]: \"sekcomp=a.json\" is no security"]),
-        ("extra_hosts: ['a:b']", &["4:19: services.s.extra_hosts[0]: \"b\" is no address"]),
-        ("devices: [kvm]", &["4:15: services.s.devices[0]: \"kvm:kvm:rwm\" is no device"]),
-        ("cpuset: 3-0", &["4:13: services.s.cpuset: \"3-0\" names no processors"]),
-        ("oom_score_adj: 1001", &["4:20: services.s.oom_score_adj: \"1001\" is no score"]),
+        ("sysctls: {vm.swappiness: 5}", &["4:15: services.s.sysctls.vm.swappiness: \"vm.swappiness\" cannot be set"]),
+        ("group_add: ['']", &["4:17: services.s.group_add[0]: \"\" is not a valid group"]),
+        ("security_opt: [sekcomp=a.json]", &["4:20: services.s.security_opt[0]: \"sekcomp=a.json\" is not a valid"]),
+        ("extra_hosts: ['a:b']", &["4:19: services.s.extra_hosts[0]: \"b\" is not an IP address"]),
+        ("devices: [kvm]", &["4:15: services.s.devices[0]: \"kvm:kvm:rwm\" is not a valid device"]),
+        ("cpuset: 3-0", &["4:13: services.s.cpuset: \"3-0\" is not a valid CPU set"]),
+        ("oom_score_adj: 1001", &["4:20: services.s.oom_score_adj: \"1001\" is not a valid OOM score"]),
         ("privileged: a", &["4:17: services.s.privileged: expected a boolean"]),
         ("attach: a", &["4:13: services.s.attach: expected a boolean"]),
         ("logging: {level: a}", &["4:15: services.s.logging.level: 'logging' has no key 'level'"]),
         (
             "network_mode: host\nsysctls: {net.core.somaxconn: 9}",
-            &["5:14: services.s.sysctls: with its host's network a container has no settings of its own"],
+            &["5:14: services.s.sysctls: net.* sysctls cannot be set with 'network_mode: host'"],
         ),
         (
             "deploy: {resources: {limits: {memory: 5m}}}",
-            &["4:43: services.s.deploy.resources.limits.memory: no container can have so little memory"],
+            &["4:43: services.s.deploy.resources.limits.memory: the memory limit is below Docker's minimum"],
         ),
         (
             "pid: host\nx-dunlin: {partition: majority}",
-            &["5:27: services.s.x-dunlin.partition: what sees its host's processes"],
+            &["5:27: services.s.x-dunlin.partition: a guard cannot stop a container with 'pid: host'"],
         ),
     ]);
 }
 
 #[test]
-fn references_of_images_are_read_as_engines_read_them() {
+fn image_references_follow_engine_grammar() {
     let (hash, long) = ("0123456789abcdef".repeat(4), "x".repeat(129));
     for fine in [
         "nginx",
@@ -142,7 +145,7 @@ fn references_of_images_are_read_as_engines_read_them() {
         format!("web:1@sha256:{hash}").as_str(),
         format!("sha256:{hash}").as_str(),
     ] {
-        good(&wrap(&format!("image: '{fine}'")));
+        parse_ok(&wrap(&format!("image: '{fine}'")));
     }
     for wrong in [
         "Cont:BAD:x",
@@ -163,14 +166,14 @@ fn references_of_images_are_read_as_engines_read_them() {
         let expect = format!("3:12: services.s.image: \"{}", &wrong[..wrong.len().min(60)]);
         check_text(&wrap(&format!("image: '{wrong}'")), &[&expect]);
     }
-    let warnings = good(&wrap("image: 'web:${NO}'")).warnings;
-    let told: Vec<&str> = warnings.iter().map(|warning| warning.what.as_str()).collect();
-    let expect = ["\"web:\" is no reference of an image", "the variable NO is not set and counts as empty"];
-    assert_eq!(told, expect, "a simulator has no use for that variable");
+    let warnings = parse_ok(&wrap("image: 'web:${NO}'")).warnings;
+    let messages: Vec<&str> = warnings.iter().map(|warning| warning.what.as_str()).collect();
+    let expect = ["\"web:\" is not a valid image reference", "the variable NO is not set and counts as empty"];
+    assert_eq!(messages, expect, "a simulation does not need that variable");
 }
 
 #[test]
-fn a_process_has_a_user_and_none_of_the_rest() {
+fn process_accepts_user_and_refuses_container_keys() {
     let user = |body: &str| match process(body).spec.workload {
         Workload::Exec(exec) => exec.user,
         Workload::Docker(image) => panic!("{image:?}"),
@@ -180,14 +183,14 @@ fn a_process_has_a_user_and_none_of_the_rest() {
         (Some("www-data".into()), Some("33:33".into()), None)
     );
     check_process(&[
-        ("user: 'a b'", &["4:11: services.s.user: \"a b\" is no user"]),
-        ("cap_add: [NET_ADMIN]", &["4:5: services.s.cap_add: 'cap_add' is said of containers"]),
-        ("logging: {driver: none}", &["4:5: services.s.logging: 'logging' is said of containers"]),
+        ("user: 'a b'", &["4:11: services.s.user: \"a b\" is not a valid user"]),
+        ("cap_add: [NET_ADMIN]", &["4:5: services.s.cap_add: 'cap_add' is only for containers"]),
+        ("logging: {driver: none}", &["4:5: services.s.logging: 'logging' is only for containers"]),
         (
             "tmpfs: /tmp\nread_only: true",
             &[
-                "4:5: services.s.tmpfs: 'tmpfs' is said of containers",
-                "5:5: services.s.read_only: 'read_only' is said of containers",
+                "4:5: services.s.tmpfs: 'tmpfs' is only for containers",
+                "5:5: services.s.read_only: 'read_only' is only for containers",
             ],
         ),
     ]);

@@ -1,4 +1,4 @@
-//! Configs and secrets: where their texts come from, and what containers get.
+//! Configs and secrets: the sources of their content, and the files that containers get.
 
 use super::*;
 use dunlin_gossip::model::{ContainerFile, Content};
@@ -15,7 +15,7 @@ fn read_named(text: &str) -> Result<Project, Vec<Problem>> {
 }
 
 #[test]
-fn they_are_files_with_the_text_that_there_is_at_the_deploy() {
+fn configs_and_secrets_become_files_with_deploy_time_content() {
     let text = "services:\n  s:\n    image: i\n    \
                 configs: [level, {source: page, target: /srv/index.html, uid: '33', gid: 7, mode: 0o640}]\n    \
                 secrets: [db, {source: db, target: again, mode: '0400'}]\n\
@@ -34,27 +34,27 @@ fn they_are_files_with_the_text_that_there_is_at_the_deploy() {
         file("/run/secrets/again", SECRET, 0, 0, 0o400),
     ];
     assert_eq!(service.spec.workload.files().cloned().collect::<Vec<_>>(), expect);
-    assert!(!format!("{service:?}").contains("hunter2"), "it is for its containers alone");
-    assert_eq!(image("configs: []\nsecrets:").spec, image("").spec, "what says nothing makes no revision");
+    assert!(!format!("{service:?}").contains("hunter2"), "Debug must hide the secret");
+    assert_eq!(image("configs: []\nsecrets:").spec, image("").spec, "empty lists do not change the revision");
 }
 
 #[test]
-fn what_cannot_be_had_is_refused_without_its_text() {
+fn invalid_config_or_secret_is_refused_without_quoting_content() {
     let of_tag = "secrets: {a: {environment: TAG}}";
     let long = format!("configs: {{a: {{content: {}}}}}", "x".repeat(100_000));
     for (keys, top, problem) in [
         ("secrets: [db]", "", "x/f:4:15: services.s.secrets[0]: the file declares no secret \"db\""),
         ("configs: [a]", "configs: {a: {file: gone}}", "x/f:5:21: configs.a.file: x/gone: there is no such file"),
         ("configs: [a]", "configs: {a: {file: binary}}", "x/f:5:21: configs.a.file: x/binary: stream did not contain"),
-        ("secrets: [a]", "secrets: {a: {}}", "x/f:5:11: secrets.a: nothing says what is in it"),
-        ("secrets: [a]", "secrets: {a: hunter2}", "x/f:5:11: secrets.a: nothing says what is in it"),
+        ("secrets: [a]", "secrets: {a: {}}", "x/f:5:11: secrets.a: no source is given for the content"),
+        ("secrets: [a]", "secrets: {a: hunter2}", "x/f:5:11: secrets.a: no source is given for the content"),
         (
             "secrets: [a]",
             "secrets: {a: {file: db.txt, environment: TAG}}",
-            "x/f:5:29: secrets.a.environment: 'file' says it already",
+            "x/f:5:29: secrets.a.environment: 'file' already sets the content",
         ),
         ("secrets: [{target: b}]", of_tag, "x/f:4:15: services.s.secrets[0]: 'source' is missing"),
-        ("secrets: [{source: a, target: /b/}]", of_tag, "x/f:4:15: services.s.secrets[0]: \"/b/\" is no place"),
+        ("secrets: [{source: a, target: /b/}]", of_tag, "x/f:4:15: services.s.secrets[0]: \"/b/\" is not a valid file"),
         (
             "secrets: [{source: a, mode: 0999}]",
             of_tag,
@@ -65,17 +65,17 @@ fn what_cannot_be_had_is_refused_without_its_text() {
             of_tag,
             "x/f:5:15: services.s.volumes[0]: a config or secret is mounted at /d already",
         ),
-        ("configs: [a]", long.as_str(), "x/f:2:3: services.s: the texts of this service have 100"),
+        ("configs: [a]", long.as_str(), "x/f:2:3: services.s: the service definition has 100"),
     ] {
         let text = format!("services:\n  s:\n    image: i\n    {keys}\n{top}\n");
         let found = read_named(&text).expect_err(keys);
         assert!(found.len() == 1 && found[0].to_string().starts_with(problem), "{keys} {top:.60}: {found:?}");
         assert!(!format!("{found:?}").contains("hunter2"), "{found:?}");
     }
-    let warnings = good("services: {s: {image: i, secrets: [a]}}\nsecrets: {a: {environment: NO}}").warnings;
-    assert_eq!((warnings.len(), warnings[0].key.as_str()), (1, "secrets.a.environment"), "a simulator does without it");
+    let warnings = parse_ok("services: {s: {image: i, secrets: [a]}}\nsecrets: {a: {environment: NO}}").warnings;
+    assert_eq!((warnings.len(), warnings[0].key.as_str()), (1, "secrets.a.environment"), "only a warning");
     check_text(
         &format!("services: {{s: {{command: x, secrets: [a]}}}}\n{of_tag}"),
-        &["1:28: services.s.secrets: 'secrets' is said of containers, and this service is a process of its host, "],
+        &["1:28: services.s.secrets: 'secrets' is only for containers, and this service is a host process that"],
     );
 }

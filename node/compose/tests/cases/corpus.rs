@@ -1,18 +1,18 @@
-//! Real projects, compared with the model that `docker compose config` makes of each.
+//! Compares real projects with the model that `docker compose config` prints for each (the reference).
 //!
-//! Both sides become lists of facts, one a line. A key of the model that no fact covers fails the test.
+//! Both sides become lists of facts, one per line. A key of the model that no fact covers fails the test.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use dunlin_compose::{Build, BuildContext, Dockerfile};
-use dunlin_gossip::model::{ContainerOption, Image, Mount, MountSource, StackName, Until, VolumeName};
+use dunlin_gossip::model::{ContainerOption, Image, Mount, MountSource, StackName, StartCondition, VolumeName};
 use serde_json::{Value, json};
 
 use super::*;
 
-/// Where the reference saw each project.
+/// The project directory in which the reference model was generated.
 const PROJECT: &str = "/project";
 /// Keys of the model that dunlin's specification does not hold, or holds in another form that other tests check.
 const NOT_COMPARED: [&str; 6] = ["container_name", "expose", "networks", "platform", "profiles", "pull_policy"];
@@ -51,10 +51,10 @@ fn read_project(folder: &Path, extra: &BTreeMap<String, String>) -> Result<Proje
     let given = |key: &str| BTreeMap::from(given).get(key).map(ToString::to_string);
     let dotenv = dunlin_compose::dotenv(&[Source { file: ".env", text: &text_of("/project/.env") }], &given)?.variables;
     let files = compose_files(folder);
-    let (source, beside) = (Source { file: &files[0], text: &text_of(&files[0]) }, Beside::default());
+    let (source, options) = (Source { file: &files[0], text: &text_of(&files[0]) }, ParseOptions::default());
     parse_with(
         source,
-        Beside { over: &files[1..], ..beside },
+        ParseOptions { overrides: &files[1..], ..options },
         &|key| given(key).or_else(|| dotenv.get(key).cloned()),
         &reader,
     )
@@ -68,7 +68,7 @@ fn items(value: &Value) -> impl Iterator<Item = &Value> {
     value.as_array().into_iter().flatten()
 }
 
-/// The text of a scalar of the model, which writes a dollar sign twice.
+/// The text of a scalar in the model, with `$$` unescaped.
 fn text(value: &Value) -> String {
     match value {
         Value::Null => String::new(),
@@ -90,7 +90,7 @@ fn seconds(value: &Value, default: u64) -> u64 {
     value.as_str().map_or(default, |text| text.split_inclusive(['h', 'm', 's']).map(part).sum())
 }
 
-/// What the reference says of a service, where it differs from the defaults.
+/// The facts about a service in the reference model, where they differ from the defaults.
 fn expected_facts(service: &Value, model: &Value) -> Facts {
     let mut facts = Facts::new();
     for (key, value) in
@@ -212,7 +212,7 @@ fn expected_deploy(service: &Value) -> Vec<String> {
     facts
 }
 
-/// What dunlin has read of a service.
+/// The facts about a service as dunlin parsed it.
 fn actual_facts(Service { mode, spec }: &Service, has_restart: bool) -> Facts {
     let Workload::Docker(image) = &spec.workload else { panic!("every service of the reference is a container") };
     let mut facts = container_facts(image);
@@ -229,9 +229,9 @@ fn actual_facts(Service { mode, spec }: &Service, has_restart: bool) -> Facts {
     }
     for next in &spec.depends_on {
         let condition = match next.until {
-            Until::Started => "service_started",
-            Until::Healthy => "service_healthy",
-            Until::Finished => "service_completed_successfully",
+            StartCondition::Started => "service_started",
+            StartCondition::Healthy => "service_healthy",
+            StartCondition::Finished => "service_completed_successfully",
         };
         facts.push(format!("depends_on: {} {condition}", next.service));
     }
@@ -302,10 +302,10 @@ fn actual_mount(mount: &Mount) -> String {
     format!("{kind} {}:{} ro={}", source.trim_end_matches('/'), mount.target.trim_end_matches('/'), mount.read_only)
 }
 
-/// What the engine calls a volume of the stack `proj`.
+/// The engine's name for a volume of the stack `proj`.
 fn engine_name(name: &str) -> String {
     let stack = StackName::new("proj").expect("a name");
-    VolumeName::meant(name, &stack).to_string()
+    VolumeName::resolve(name, &stack).to_string()
 }
 
 /// Compares one project with its model. Returns the differences, and whether it has `build`.
@@ -346,7 +346,7 @@ fn differences_of(project: &Project, model: &Value) -> Vec<String> {
 #[test]
 fn projects_that_compose_accepts_have_same_meaning() {
     let Some(folders) = folders_with("expected.json") else {
-        return dunlin_test_host::left_out("corpus", "DUNLIN_DATA names no folder with real Compose files");
+        return dunlin_test_host::skip_test("corpus", "DUNLIN_DATA names no folder with real Compose files");
     };
     assert!(folders.len() >= 50, "only {} projects", folders.len());
     let (mut differences, mut with_build) = (Vec::new(), 0);
@@ -362,7 +362,7 @@ fn projects_that_compose_accepts_have_same_meaning() {
 #[test]
 fn projects_that_compose_refuses_are_refused() {
     let Some(folders) = folders_with("expected-error.txt") else {
-        return dunlin_test_host::left_out("corpus", "DUNLIN_DATA names no folder with real Compose files");
+        return dunlin_test_host::skip_test("corpus", "DUNLIN_DATA names no folder with real Compose files");
     };
     assert!(!folders.is_empty());
     for folder in folders {

@@ -1,24 +1,24 @@
-//! Which services go first, how far they have to be, and how each fault of that is told.
+//! `depends_on` and `links`: conditions, cycles and errors.
 
 use super::*;
 use dunlin_gossip::hash::hash64;
-use dunlin_gossip::model::{RevisionId, Until};
+use dunlin_gossip::model::{RevisionId, StartCondition};
 use dunlin_gossip::wire::codec;
 
 fn of<'p>(project: &'p Project, name: &str) -> &'p Service {
     project.services.iter().find(|(key, _)| key.as_str() == name).expect(name).1
 }
 
-fn after(project: &Project, name: &str) -> Vec<(String, Until)> {
+fn dependencies(project: &Project, name: &str) -> Vec<(String, StartCondition)> {
     of(project, name).spec.depends_on.iter().map(|next| (next.service.to_string(), next.until)).collect()
 }
 
-fn first(names: &[(&str, Until)]) -> Vec<(String, Until)> {
+fn expected(names: &[(&str, StartCondition)]) -> Vec<(String, StartCondition)> {
     names.iter().map(|(name, until)| (name.to_string(), *until)).collect()
 }
 
-/// The service `s`, whose `depends_on` begins at 4:17, among others.
-fn among(depends: &str) -> String {
+/// Builds a file with several services, in which the `depends_on` value of `s` starts at 4:17.
+fn file_with(depends: &str) -> String {
     format!(
         "services:\n  s:\n    image: i\n    depends_on: {depends}\n  db: {{image: d}}\n  \
          each: {{image: e, deploy: {{mode: global}}}}\n  \
@@ -27,129 +27,133 @@ fn among(depends: &str) -> String {
 }
 
 #[test]
-fn services_wait_for_others() {
+fn depends_on_accepts_short_and_long_form() {
     let text = "services:\n  web:\n    image: w\n    depends_on:\n      \
                 db: {condition: service_healthy}\n      \
                 migrate: {condition: service_completed_successfully}\n      \
                 cache: {condition: service_started, x-mine: 1}\n  \
                 worker: {command: w, depends_on: [db, cache]}\n  db: {image: d, healthcheck: {test: x}}\n  \
                 cache: {image: c, depends_on: []}\n  migrate: {image: w, deploy: {mode: replicated-job}}\n";
-    let project = good(text);
-    let all = [("cache", Until::Started), ("db", Until::Healthy), ("migrate", Until::Finished)];
-    assert_eq!(after(&project, "web"), first(&all));
-    assert_eq!(after(&project, "worker"), first(&[("cache", Until::Started), ("db", Until::Started)]));
+    let project = parse_ok(text);
+    let all =
+        [("cache", StartCondition::Started), ("db", StartCondition::Healthy), ("migrate", StartCondition::Finished)];
+    assert_eq!(dependencies(&project, "web"), expected(&all));
+    assert_eq!(
+        dependencies(&project, "worker"),
+        expected(&[("cache", StartCondition::Started), ("db", StartCondition::Started)])
+    );
     assert_eq!(project.warnings, []);
-    assert_eq!(image("depends_on: []").spec, image("").spec, "none are no other revision");
+    assert_eq!(image("depends_on: []").spec, image("").spec, "an empty list does not change the revision");
 }
 
 #[test]
-fn what_cannot_be_waited_for() {
+fn invalid_dependency_is_refused() {
     let cases = [
-        ("db", "4:17: services.s.depends_on: expected a list or a mapping, found the text \"db\""),
-        ("[5]", "4:18: services.s.depends_on[0]: expected a text, found the number 5"),
+        ("db", "4:17: services.s.depends_on: expected a list or a mapping, found the string \"db\""),
+        ("[5]", "4:18: services.s.depends_on[0]: expected a string, found the number 5"),
         ("[bd]", "4:18: services.s.depends_on[0]: there is no service \"bd\""),
         ("[s]", "4:18: services.s.depends_on[0]: a service cannot wait for itself"),
-        ("[db, db]", "4:22: services.s.depends_on[1]: \"db\" is named twice"),
-        ("[debug]", "4:18: services.s.depends_on[0]: \"debug\" has profiles, and none of these is active"),
-        ("[tidy]", "4:18: services.s.depends_on[0]: \"tidy\" runs by the calendar"),
+        ("[db, db]", "4:22: services.s.depends_on[1]: \"db\" is listed twice"),
+        ("[debug]", "4:18: services.s.depends_on[0]: \"debug\" is inactive: none of its profiles is enabled"),
+        ("[tidy]", "4:18: services.s.depends_on[0]: \"tidy\" runs on a schedule"),
         ("{db: }", "4:18: services.s.depends_on.db: expected a mapping, found nothing"),
         ("{db: {until: x}}", "4:23: services.s.depends_on.db.until: a dependency has no key 'until'"),
-        ("{db: {condition: ready}}", "4:34: services.s.depends_on.db.condition: \"ready\" is no condition"),
+        ("{db: {condition: ready}}", "4:34: services.s.depends_on.db.condition: \"ready\" is not a valid condition"),
         (
             "{each: {condition: service_completed_successfully}}",
-            "4:36: services.s.depends_on.each.condition: \"each\" is meant to run on",
+            "4:36: services.s.depends_on.each.condition: \"each\" is not a job",
         ),
     ];
     for (depends, problem) in cases {
-        check_text(&among(depends), &[problem]);
+        check_text(&file_with(depends), &[problem]);
     }
-    let remedy = |depends: &str| read(&among(depends)).expect_err(depends).remove(0).remedy;
+    let remedy = |depends: &str| read(&file_with(depends)).expect_err(depends).remove(0).remedy;
     assert_eq!(remedy("[bd]"), "did you mean 'db'?");
     assert!(remedy("[debug]").contains("--profile tools"));
 }
 
 #[test]
-fn what_is_not_required_is_passed_over_where_it_is_not_there() {
-    let text = among("{gone: {required: false}, debug: {condition: service_started, required: false}, db: {}}");
+fn optional_dependency_is_skipped_if_missing_or_inactive() {
+    let text = file_with("{gone: {required: false}, debug: {condition: service_started, required: false}, db: {}}");
     let names = |active: &str| {
         let given = |name: &str| (name == "COMPOSE_PROFILES").then(|| active.to_string());
-        after(&parse(Source { file: "f", text: &text }, &given, &|_| Ok(None)).expect("it is good"), "s")
+        dependencies(&parse(Source { file: "f", text: &text }, &given, &|_| Ok(None)).expect("it is good"), "s")
     };
-    assert_eq!(names(""), first(&[("db", Until::Started)]));
-    assert_eq!(names("more"), first(&[("db", Until::Started), ("debug", Until::Started)]));
+    assert_eq!(names(""), expected(&[("db", StartCondition::Started)]));
+    assert_eq!(names("more"), expected(&[("db", StartCondition::Started), ("debug", StartCondition::Started)]));
 }
 
 #[test]
-fn who_is_linked_goes_first_by_its_own_name() {
+fn link_adds_dependency_regardless_of_alias() {
     let of = |links: &str| {
         format!(
             "services:\n  s: {{image: i, links: [{links}], depends_on: {{db: {{condition: service_healthy}}}}}}\n  \
              db: {{image: d, healthcheck: {{test: x}}}}\n  cache: {{image: c}}\n"
         )
     };
-    let both = first(&[("cache", Until::Started), ("db", Until::Healthy)]);
-    assert_eq!(after(&good(&of("db, 'cache:cache', cache")), "s"), both);
-    assert_eq!(after(&good(&of("'cache:other'")), "s"), both);
+    let both = expected(&[("cache", StartCondition::Started), ("db", StartCondition::Healthy)]);
+    assert_eq!(dependencies(&parse_ok(&of("db, 'cache:cache', cache")), "s"), both);
+    assert_eq!(dependencies(&parse_ok(&of("'cache:other'")), "s"), both);
     check_text(&of("gone"), &["2:25: services.s.links[0]: there is no service \"gone\""]);
 }
 
 #[test]
-fn a_circle_is_told_with_its_way() {
+fn dependency_cycle_is_reported_with_its_path() {
     let text = "services:\n  a: {image: i, depends_on: [b]}\n  b: {image: i, depends_on: [c]}\n  \
                 c: {image: i, depends_on: {a: {condition: service_started}}}\n  d: {image: i, depends_on: [a]}\n";
-    check_text(text, &["4:30: services.c.depends_on.a: services wait for each other in a circle: a -> b -> c -> a"]);
+    check_text(text, &["4:30: services.c.depends_on.a: dependency cycle: a -> b -> c -> a"]);
     let all = "services:\n  a: {image: i, depends_on: [b, c]}\n  b: {image: i, depends_on: [a, c]}\n  \
                c: {image: i, depends_on: [a, b]}\n";
-    check_text(all, &["3:30: services.b.depends_on[0]: services wait for each other in a circle: a -> b -> a"]);
+    check_text(all, &["3:30: services.b.depends_on[0]: dependency cycle: a -> b -> a"]);
 }
 
 #[test]
-fn the_search_for_what_was_meant_ends() {
+fn name_suggestions_are_bounded_in_large_file() {
     let all: String = (0..1_000).map(|n| format!("  s{n}: {{image: i, depends_on: [t{n}]}}\n")).collect();
     let found = read(&format!("services:\n{all}")).expect_err("none is there");
     let meant = found.iter().filter(|problem| problem.remedy.starts_with("did you mean")).count();
     assert_eq!((found.len(), meant), (1_000, 10));
 }
 
-/// Somebody waits until `s`, with these keys from line 5 on, is complete.
-fn ended(keys: &str) -> String {
+/// Builds a file in which `web` waits for `s` to complete. `s` has these keys from line 5 on.
+fn awaited_file(keys: &str) -> String {
     let waits = "web: {image: w, depends_on: {s: {condition: service_completed_successfully}}}";
     let lines: String = keys.lines().map(|line| format!("    {line}\n")).collect();
     format!("services:\n  {waits}\n  s:\n    image: i\n{lines}")
 }
 
 #[test]
-fn what_is_to_be_complete_is_a_job() {
-    let mode = |keys: &str| of(&good(&ended(keys)), "s").mode;
+fn service_awaited_to_complete_becomes_job() {
+    let mode = |keys: &str| of(&parse_ok(&awaited_file(keys)), "s").mode;
     assert_eq!(mode(""), Mode::Job(Job::default()));
     assert_eq!(mode("deploy: {replicas: 2}"), Mode::Job(Job { completions: 2, ..Job::default() }));
     assert_eq!(mode("restart: 'no'"), Mode::Job(Job { backoff_limit: 0, ..Job::default() }));
     let ends = "deploy: {mode: replicated, restart_policy: {condition: none}}";
     assert_eq!(mode(ends), Mode::Job(Job { backoff_limit: 0, ..Job::default() }), "that is Compose's default");
     assert_eq!(mode("restart: on-failure:3"), Mode::Job(Job { backoff_limit: 3, ..Job::default() }));
-    assert_eq!(good(&ended("")).warnings, []);
+    assert_eq!(parse_ok(&awaited_file("")).warnings, []);
     for keys in ["restart: unless-stopped", "deploy: {restart_policy: {condition: any}}"] {
-        let project = good(&ended(keys));
+        let project = parse_ok(&awaited_file(keys));
         assert_eq!(of(&project, "s").spec.restart.condition, RestartCondition::OnFailure, "{keys}");
         assert_eq!(project.warnings.len(), 1, "{keys}");
     }
 }
 
 #[test]
-fn health_that_nobody_looks_at_is_warned_about() {
-    let project = good(&among("{db: {condition: service_healthy}}"));
+fn service_healthy_without_health_check_warns() {
+    let project = parse_ok(&file_with("{db: {condition: service_healthy}}"));
     let [warning] = project.warnings.as_slice() else { panic!("{:?}", project.warnings) };
     assert!(warning.to_string().starts_with("f:4:34: services.s.depends_on.db.condition: \"db\" has no health check"));
 }
 
 #[test]
-fn a_new_revision_makes_new_ones_where_the_file_says_so() {
+fn restart_true_propagates_new_revision_to_dependents() {
     let project = |tag: u32, restart: bool| {
         let next = |name: &str, restart: bool| {
             format!("depends_on: {{{name}: {{condition: service_started, restart: {restart}}}}}")
         };
         let (b, c) = (next("b", restart), next("c", true));
-        good(&format!("services:\n  a: {{image: a, {b}}}\n  b: {{image: b, {c}}}\n  c: {{image: 'c:{tag}'}}\n"))
+        parse_ok(&format!("services:\n  a: {{image: a, {b}}}\n  b: {{image: b, {c}}}\n  c: {{image: 'c:{tag}'}}\n"))
     };
     let one = project(1, true);
     let revision = |name: &str| Some(RevisionId(hash64(&codec::encode(&of(&one, name).spec))));
@@ -160,9 +164,9 @@ fn a_new_revision_makes_new_ones_where_the_file_says_so() {
 }
 
 #[test]
-fn the_files_of_the_page_about_rollouts_are_good() {
+fn examples_in_rollout_howto_are_valid() {
     let page = include_str!("../../../../docs/src/howto/roll-out.md");
-    let files = page.split("```yaml\n").skip(1).map(|rest| good(rest.split("```").next().expect("its end")));
+    let files = page.split("```yaml\n").skip(1).map(|rest| parse_ok(rest.split("```").next().expect("its end")));
     let waits = files.filter(|file| file.services.values().any(|service| !service.spec.depends_on.is_empty()));
     assert_eq!(waits.count(), 1, "the one about migrations");
 }

@@ -1,9 +1,9 @@
-//! The file as a whole: keys that are refused or unknown, interpolation, anchors, order of problems.
+//! The file as a whole: refused and unknown keys, interpolation, anchors, and the order of errors.
 
 use super::*;
 
 #[test]
-fn every_refused_key_is_refused_by_name_and_place() {
+fn unsupported_key_is_refused_with_name_and_position() {
     let service = "models provider";
     for key in service.split_whitespace() {
         let text = wrap(&format!("image: i\n{key}: [a]"));
@@ -24,17 +24,17 @@ fn unknown_keys_get_a_suggestion() {
         assert_eq!(problems[0].remedy, format!("did you mean '{near}'?"));
     }
     assert_eq!(read("servces: {}").expect_err("typo")[0].remedy, "did you mean 'services'?");
-    good("x-anything: {volumes: 1}\nservices: {s: {image: i, x-mine: [1], deploy: {x-too: 1}}}\n");
+    parse_ok("x-anything: {volumes: 1}\nservices: {s: {image: i, x-mine: [1], deploy: {x-too: 1}}}\n");
     check_text(
         "x-dunlin: {wave: 1}\nservices: {s: {image: i}}",
-        &["1:12: x-dunlin.wave: 'x-dunlin' of a file has no key 'wave'"],
+        &["1:12: x-dunlin.wave: the top-level 'x-dunlin' has no key 'wave'"],
     );
-    check(&[("deploy: {x-dunlin: {}}", &["4:14: services.s.deploy.x-dunlin: 'x-dunlin' means nothing"])]);
-    assert_eq!(good(&wrap("image: i\nx-dulin: {}")).warnings[0].remedy, "did you mean 'x-dunlin'?");
+    check(&[("deploy: {x-dunlin: {}}", &["4:14: services.s.deploy.x-dunlin: 'x-dunlin' is not allowed"])]);
+    assert_eq!(parse_ok(&wrap("image: i\nx-dulin: {}")).warnings[0].remedy, "did you mean 'x-dunlin'?");
 }
 
 #[test]
-fn the_document() {
+fn malformed_document_or_name_is_refused() {
     check_text("", &["1:1: (document): the file is empty"]);
     check_text("# nothing\n", &["1:1: (document): the file is empty"]);
     check_text("- a\n", &["1:1: (document): expected a mapping, found a list"]);
@@ -45,21 +45,21 @@ fn the_document() {
     check_text("services:\n  s:\n    image: \"i\n", &["3:12: services.s.image: this is not valid YAML"]);
     check_text("services:\n  s:\n\timage: i\n", &["3:2: services.s: this is not valid YAML"]);
     check_text("services: *gone\n", &["1:11: services: this is not valid YAML"]);
-    check_text("? [a]\n: b\n", &["1:3: (document): a key must be a text"]);
+    check_text("? [a]\n: b\n", &["1:3: (document): a key must be a string"]);
     check_text(
         "services:\n  s:\n    image: a\n    image: b\n",
         &["4:5: services.s.image: the key 'image' is given twice, first at 3:5"],
     );
     let of = |name: &str| format!("services:\n  {name}: {{image: i}}\n");
     check_text(&of("a..b"), &["2:3: services.a..b: \"a..b\" cannot be a name in DNS"]);
-    check_text(&of("-a"), &["2:3: services.-a: \"-a\" is no name: "]);
+    check_text(&of("-a"), &["2:3: services.-a: \"-a\" is not a valid name: "]);
     check_text("services:\n  a: {image: i}\n  A: {image: i}\n", &["3:3: services.A: two services differ only in case"]);
     check_text("name: Node\nservices: {s: {image: i}}\n", &["1:7: name: \"node\" is reserved"]);
-    assert_eq!(good("name: ${NAME:-shop}\nservices: {s: {image: i}}\n").name.expect("a name").as_str(), "shop");
+    assert_eq!(parse_ok("name: ${NAME:-shop}\nservices: {s: {image: i}}\n").name.expect("a name").as_str(), "shop");
 }
 
 #[test]
-fn lines_in_brackets_and_quotes_begin_anywhere() {
+fn lines_in_brackets_and_quotes_may_have_any_indentation() {
     let cases: &[(&str, &[&str])] = &[
         ("command: [\n  \"a\", 'b'\n]", &["a", "b"]),
         ("command: [\"a\",\n\t\"b\" # it's [\n]", &["a", "b"]),
@@ -70,7 +70,7 @@ fn lines_in_brackets_and_quotes_begin_anywhere() {
     ];
     for (body, expect) in cases {
         for text in [wrap(body), wrap(body).replace('\n', "\r\n")] {
-            let services = good(&text).services;
+            let services = parse_ok(&text).services;
             assert_eq!(argv(services.values().next().expect("one service")), *expect, "{text}");
         }
     }
@@ -79,11 +79,11 @@ fn lines_in_brackets_and_quotes_begin_anywhere() {
         ("command: \"a\nrestart: \"x\"", &["4:14: services.s.command: this is not valid YAML"]),
     ]);
     let wide = format!("services:\n{}s: {{\n\"a\":{}}}", " ".repeat(1_000), "\n".repeat(10_000));
-    assert!(problems(&wide).contains("this is not valid YAML"), "there is a bound to what is moved");
+    assert!(problems(&wide).contains("this is not valid YAML"), "re-indenting is bounded");
 }
 
 #[test]
-fn all_problems_come_sorted() {
+fn all_errors_are_reported_sorted_by_position() {
     let text = "services:\n  b:\n    provider: []\n    image: 5\n  a:\n    restart: x\n    runtime: r\nmodels: {}\n";
     check_text(
         text,
@@ -99,53 +99,55 @@ fn all_problems_come_sorted() {
     let problem = &read(text).expect_err("refused")[1];
     assert_eq!(
         problem.to_string(),
-        "f:4:12: services.b.image: expected a text, found the number 5; put it in quotes: \"5\""
+        "f:4:12: services.b.image: expected a string, found the number 5; put it in quotes: \"5\""
     );
 }
 
 #[test]
-fn interpolation_has_a_place() {
+fn interpolation_problems_have_positions() {
     check_text(
         &wrap("image: ${NO}"),
-        &["3:12: services.s.image: \"\" is no reference of an image (the variable NO is not set and counts as empty)"],
+        &[
+            "3:12: services.s.image: \"\" is not a valid image reference (the variable NO is not set and counts as empty)",
+        ],
     );
     check(&[
         (
             "environment: {A: '${NO:?give it}'}",
             &["4:22: services.s.environment.A: the required variable NO is not set: give it"],
         ),
-        ("working_dir: ${A", &["4:18: services.s.working_dir: \"${A\" is no expression"]),
+        ("working_dir: ${A", &["4:18: services.s.working_dir: \"${A\" is not a valid variable expression"]),
     ]);
-    let project = good(&wrap("image: 'nginx:${TAG}${NO}'"));
+    let project = parse_ok(&wrap("image: 'nginx:${TAG}${NO}'"));
     assert_eq!(project.warnings.len(), 1);
     assert_eq!(project.warnings[0].what, "the variable NO is not set and counts as empty");
     let Workload::Docker(image) = &project.services.values().next().expect("one").spec.workload else { panic!() };
     assert_eq!(image.image, "nginx:1.29");
-    let project = good(&wrap("command: [sh, -c, 'a $(b) $1 $$2 ^$N$']"));
+    let project = parse_ok(&wrap("command: [sh, -c, 'a $(b) $1 $$2 ^$N$']"));
     assert_eq!(argv(project.services.values().next().expect("one")), ["sh", "-c", "a $(b) $1 $2 ^3$"]);
     assert_eq!(project.warnings, []);
 }
 
 #[test]
-fn anchors_and_merges() {
+fn anchors_and_merge_keys_are_resolved() {
     let text = "x-base: &base\n  image: i\n  restart: always\nx-env: &env {A: 1, B: 2}\nservices:\n  s:\n    <<: *base\n    \
         restart: 'no'\n    environment: {<<: *env, B: 3}\n  t:\n    <<: [*base, {image: j, command: c}]\n";
-    let project = good(text);
+    let project = parse_ok(text);
     let by_name: BTreeMap<&str, &Service> = project.services.iter().map(|(k, v)| (k.as_str(), v)).collect();
     assert_eq!(by_name["s"].spec.restart.condition, RestartCondition::None);
     assert_eq!((by_name["s"].spec.environment["A"].as_str(), by_name["s"].spec.environment["B"].as_str()), ("1", "3"));
     assert!(
         matches!(&by_name["t"].spec.workload, Workload::Docker(i) if i.image == "i" && argv(by_name["t"]) == ["c"])
     );
-    good("x-base: &base {image: i}\nservices:\n  s:\n    !!merge <<: *base\n");
+    parse_ok("x-base: &base {image: i}\nservices:\n  s:\n    !!merge <<: *base\n");
     let wrong = "x-b: &b\n  image: i\n  models: m\nservices:\n  s: *b\n  t: *b\n";
     check_text(wrong, &["3:3: services.s.models: models are not supported"]);
-    check_text("services:\n  s:\n    <<: 5\n    image: i\n", &["3:5: services.s: '<<' merges mappings"]);
+    check_text("services:\n  s:\n    <<: 5\n    image: i\n", &["3:5: services.s: '<<' can only merge mappings"]);
     check_text("services: &a\n  s: *a\n", &["2:6: services.s: an alias is used inside its own anchor"]);
 }
 
 #[test]
-fn bombs_are_refused_not_unfolded() {
+fn yaml_bombs_and_oversized_files_are_refused() {
     let mut laughs = String::from("a0: &a0 [lol, lol, lol, lol, lol, lol, lol, lol, lol, lol]\n");
     for i in 1..30 {
         let many = vec![format!("*a{}", i - 1); 10].join(", ");
@@ -153,7 +155,7 @@ fn bombs_are_refused_not_unfolded() {
     }
     assert!(problems(&laughs).contains("the file holds more than 100000 values"));
     let long = format!("a: &a {}\nb: [{}]\n", "x".repeat(900_000), vec!["*a"; 1_000].join(", "));
-    assert!(problems(&long).contains("the values of the file have more than"));
+    assert!(problems(&long).contains("the values of the file exceed"));
     let deep = format!("a: {}{}\n", "[".repeat(100), "]".repeat(100));
     assert!(problems(&deep).contains("values are nested more than 64 deep"));
     let deep_block = "- ".repeat(5_000) + "x\n";
@@ -161,21 +163,22 @@ fn bombs_are_refused_not_unfolded() {
     assert!(problems(&"#".repeat((1 << 20) + 1)).contains("the file has 1048577 bytes"));
     assert!(problems(&format!("{}: 1\n", "k".repeat(300))).contains("a key has more than 256 bytes"));
     let big = wrap(&format!("image: i\nenvironment: {{A: '{}'}}", "x".repeat(200_000)));
-    assert!(problems(&big).starts_with("2:3: services.s: the texts of this service have"));
+    assert!(problems(&big).starts_with("2:3: services.s: the service definition has"));
 }
 
 #[test]
-fn waves_say_how_many_nodes_act_first_and_for_how_long_all_stays_well() {
-    let of = |waves: &str| good(&format!("x-dunlin: {{waves: {{{waves}}}}}\nservices: {{s: {{image: i}}}}\n")).waves;
+fn waves_size_and_wait_are_parsed_or_refused() {
+    let of =
+        |waves: &str| parse_ok(&format!("x-dunlin: {{waves: {{{waves}}}}}\nservices: {{s: {{image: i}}}}\n")).waves;
     let seconds = Duration::from_secs;
-    assert_eq!(good("services: {s: {image: i}}").waves, None);
-    assert_eq!(of("first: 3"), Some(Waves { first: Share::Nodes(3), wait: seconds(30) }));
-    assert_eq!(of("first: 5%, wait: 2m"), Some(Waves { first: Share::Percent(5), wait: seconds(120) }));
+    assert_eq!(parse_ok("services: {s: {image: i}}").waves, None);
+    assert_eq!(of("first: 3"), Some(Waves { first: WaveSize::Nodes(3), wait: seconds(30) }));
+    assert_eq!(of("first: 5%, wait: 2m"), Some(Waves { first: WaveSize::Percent(5), wait: seconds(120) }));
     for (waves, problem) in [
-        ("wait: 30s", "1:19: x-dunlin.waves: waves without 'first'"),
-        ("first: 0", "1:27: x-dunlin.waves.first: expected a number of nodes or a share"),
-        ("first: 100%", "1:27: x-dunlin.waves.first: expected a number of nodes or a share"),
-        ("first: 257", "1:27: x-dunlin.waves.first: expected a number of nodes or a share"),
+        ("wait: 30s", "1:19: x-dunlin.waves: 'waves' has no 'first'"),
+        ("first: 0", "1:27: x-dunlin.waves.first: expected a number of nodes or a percentage"),
+        ("first: 100%", "1:27: x-dunlin.waves.first: expected a number of nodes or a percentage"),
+        ("first: 257", "1:27: x-dunlin.waves.first: expected a number of nodes or a percentage"),
         ("first: 1, wait: 30", "1:36: x-dunlin.waves.wait: expected a duration"),
         ("first: 1, wait: 25h", "1:36: x-dunlin.waves.wait: the wait is longer than a day"),
         ("first: 1, than: 1s", "1:30: x-dunlin.waves.than: 'waves' has no key 'than'"),

@@ -1,4 +1,4 @@
-//! Keys of a container for its resolver, its hooks, its control group and its devices.
+//! The container keys for DNS, hooks, control groups and devices.
 
 use dunlin_gossip::model::{BlockIo, ContainerOption, Content, CpuScheduling, EngineDevices, Hook, HostDevice};
 
@@ -13,7 +13,7 @@ fn texts<const N: usize>(texts: [&str; N]) -> Vec<String> {
 }
 
 fn warnings(body: &str) -> Vec<String> {
-    good(&wrap(&format!("image: i\n{body}"))).warnings.into_iter().map(|warning| warning.what).collect()
+    parse_ok(&wrap(&format!("image: i\n{body}"))).warnings.into_iter().map(|warning| warning.what).collect()
 }
 
 #[test]
@@ -51,7 +51,7 @@ fn each_key_becomes_its_option() {
 }
 
 #[test]
-fn default_values_make_no_revision() {
+fn default_values_do_not_change_revision() {
     let defaults = "dns: [127.0.0.11]\ndns_search: ''\ncpu_shares: 0\ncpu_quota: -1\nmemswap_limit: 0\nmem_swappiness: 0\n\
                     oom_kill_disable: false\npost_start: []\nblkio_config: {weight: 0}\nisolation: default\n\
                     volumes_from: []\nuse_api_socket: false";
@@ -136,7 +136,7 @@ fn cdi_names_among_devices_go_to_the_engine() {
 }
 
 #[test]
-fn seccomp_profile_is_read_beside_the_file_and_compacted() {
+fn seccomp_profile_is_read_relative_to_compose_file_and_compacted() {
     let reader =
         |path: &str| Ok((path == "x/p.json").then(|| "{\n  \"a b\": \"\\\" c\\\\\",\n  \"d\": 1\n}\n".to_owned()));
     let read = |path: &str| {
@@ -164,11 +164,11 @@ fn external_values_come_from_the_folder_of_dunlin_secret() {
     let files: Vec<_> = service.spec.workload.files().map(|file| (&*file.target, &*file.content.0)).collect();
     assert_eq!(files, [("/a", "configs/old"), ("/run/secrets/a", "secrets/a"), ("/run/secrets/b", "secrets/other")]);
 
-    let remedies: Vec<String> = good(text).warnings.into_iter().map(|warning| warning.remedy).collect();
+    let remedies: Vec<String> = parse_ok(text).warnings.into_iter().map(|warning| warning.remedy).collect();
     let commands = ["a", "other", "--config old"].map(|words| format!("run: dunlin secret create {words} FILE"));
     assert_eq!(remedies, commands);
     let outside = "services: {s: {image: i, secrets: [a]}}\nsecrets: {a: {external: true, name: ../key}}";
-    assert!(problems(outside).contains("\"../key\" cannot name a secret"), "{}", problems(outside));
+    assert!(problems(outside).contains("\"../key\" is not a valid secret name"), "{}", problems(outside));
 }
 
 #[test]
@@ -181,7 +181,7 @@ fn values_that_every_engine_would_refuse_are_refused() {
         ("cpu_period: 2s", &["4:17: services.s.cpu_period: the duration is out of range"]),
         ("mac_address: 02:42", &["4:18: services.s.mac_address: \"02:42\" is not a MAC address"]),
         ("cgroup: shared", &["4:13: services.s.cgroup: \"shared\" is not"]),
-        ("uts: host\nhostname: a", &["5:15: services.s.hostname: with 'uts: host'"]),
+        ("uts: host\nhostname: a", &["5:15: services.s.hostname: 'hostname' cannot be combined with 'uts: host'"]),
         ("post_start: [{user: a}]", &["4:18: services.s.post_start[0]: the hook has no command"]),
         (
             "gpus: [{count: 1, device_ids: ['0']}]",
@@ -191,15 +191,15 @@ fn values_that_every_engine_would_refuse_are_refused() {
     ]);
     check_process(&[
         ("gpus: all", &["4:11: services.s.gpus: a process can only reserve a number of GPUs"]),
-        ("dns: 1.1.1.1", &["4:5: services.s.dns: 'dns' is said of containers"]),
-        ("cpu_shares: 2", &["4:5: services.s.cpu_shares: 'cpu_shares' is said of containers"]),
+        ("dns: 1.1.1.1", &["4:5: services.s.dns: 'dns' is only for containers"]),
+        ("cpu_shares: 2", &["4:5: services.s.cpu_shares: 'cpu_shares' is only for containers"]),
     ]);
 }
 
 #[test]
-fn decimal_mode_of_a_secret_means_what_yaml_says_with_a_warning() {
+fn decimal_secret_mode_is_accepted_with_warning() {
     let project =
-        good("services: {s: {image: i, secrets: [{source: a, mode: 288}]}}\nsecrets: {a: {environment: TAG}}");
+        parse_ok("services: {s: {image: i, secrets: [{source: a, mode: 288}]}}\nsecrets: {a: {environment: TAG}}");
     assert_eq!(project.warnings[0].what, "288 is a decimal number, and means 0440");
     let modes: Vec<u32> =
         project.services.values().flat_map(|s| s.spec.workload.files()).map(|file| file.mode).collect();
@@ -208,7 +208,7 @@ fn decimal_mode_of_a_secret_means_what_yaml_says_with_a_warning() {
 
 #[test]
 fn variable_without_a_value_is_unset_in_a_container() {
-    let project = good(&wrap("image: i\nenvironment: [NOWHERE, LATER, LATER=1]"));
+    let project = parse_ok(&wrap("image: i\nenvironment: [NOWHERE, LATER, LATER=1]"));
     let service = project.services.into_values().next().expect("one service");
     assert_eq!(service.spec.workload.options(), [ContainerOption::UnsetVariables(vec!["NOWHERE".to_string()])]);
 }

@@ -1,17 +1,19 @@
-//! What a file takes from others. The expected values are those of Docker Compose 2.40, save that `environment` and `env_file` of an
-//! included application know its variables, as they do there where it has several files.
+//! Override files, `extends`, `include`, `env_file` and profiles.
+//!
+//! The expected values are those of Docker Compose 2.40, with one exception: `environment` and `env_file` of an
+//! included application always see its variables. In Docker Compose they do so only if it has several files.
 
 use super::*;
 use dunlin_gossip::model::{ContainerOption, MountSource};
 
-/// Reads the first of these files; the others are there to be named.
+/// Parses the first of these files, which may reference the others.
 fn read_with(files: &[(&str, &str)], given: &dyn Fn(&str) -> Option<String>) -> Result<Project, Vec<Problem>> {
     let (file, text) = files[0];
     let named = |path: &str| files.iter().find(|(name, _)| *name == path).map(|(_, text)| text.to_string());
     parse(Source { file, text }, given, &|path| Ok(named(path)))
 }
 
-fn read_among(files: &[(&str, &str)]) -> BTreeMap<String, Service> {
+fn read_services(files: &[(&str, &str)]) -> BTreeMap<String, Service> {
     let project = read_with(files, &variables).unwrap_or_else(|problems| panic!("{files:?}: {problems:?}"));
     project.services.into_iter().map(|(name, service)| (name.to_string(), service)).collect()
 }
@@ -20,8 +22,8 @@ fn environment(service: &Service) -> Vec<String> {
     service.spec.environment.iter().map(|(name, value)| format!("{name}={value}")).collect()
 }
 
-/// All that is wrong, one by one.
-fn refused(files: &[(&str, &str)], expect: &[&str]) {
+/// Asserts the start of each error, in order.
+fn assert_refused(files: &[(&str, &str)], expect: &[&str]) {
     let found: Vec<String> =
         read_with(files, &variables).err().unwrap_or_default().iter().map(ToString::to_string).collect();
     let same = found.len() == expect.len() && found.iter().zip(expect).all(|(line, expect)| line.starts_with(expect));
@@ -29,14 +31,14 @@ fn refused(files: &[(&str, &str)], expect: &[&str]) {
 }
 
 #[test]
-fn the_stacks_name_is_a_variable_wherever_it_comes_from() {
+fn compose_project_name_holds_stack_name_from_any_source() {
     let db = "services: {db: {image: 'db:${COMPOSE_PROJECT_NAME}'}}";
     let found = |name: &str, given: Option<&str>, folder: Option<&str>| {
         let web = "services: {web: {image: i, environment: [COMPOSE_PROJECT_NAME]}}";
         let source = Source { file: "f", text: &format!("{name}\ninclude: [db]\n{web}") };
         let given = |key: &str| given.filter(|_| key == "COMPOSE_PROJECT_NAME").map(String::from);
-        let beside = Beside { stack: folder, ..Beside::default() };
-        let project = parse_with(source, beside, &given, &|path| Ok((path == "db").then(|| db.to_string())));
+        let options = ParseOptions { stack: folder, ..ParseOptions::default() };
+        let project = parse_with(source, options, &given, &|path| Ok((path == "db").then(|| db.to_string())));
         let services = project.expect("both are good").services.into_values().collect::<Vec<_>>();
         let [db, web] = <[Service; 2]>::try_from(services).expect("two services");
         let Workload::Docker(image) = db.spec.workload else { panic!("it has an image") };
@@ -51,28 +53,29 @@ fn the_stacks_name_is_a_variable_wherever_it_comes_from() {
 }
 
 #[test]
-fn a_file_can_be_laid_over_the_whole() {
+fn override_file_merges_all_top_level_sections() {
     let text = "name: below\nx-dunlin: {waves: {first: 1, wait: 2m}}\nvolumes: {a: {name: a}}\nservices:\n  \
                 web: {image: 'web:${COMPOSE_PROJECT_NAME}', environment: [A=1, B=1], volumes: [a:/a]}\n";
     let over = "name: above\nx-dunlin: {waves: {first: 5}}\nvolumes: {a: {name: b}}\nservices:\n  \
                 web: {environment: {B: 2}}\n  db: {image: db}\n";
     let read = |over: &str| {
-        let (source, beside) = (Source { file: "x/f", text }, Beside { over: &["x/over".into()], ..Beside::default() });
-        parse_with(source, beside, &variables, &|path| Ok((path == "x/over").then(|| over.to_string())))
+        let (source, options) =
+            (Source { file: "x/f", text }, ParseOptions { overrides: &["x/over".into()], ..ParseOptions::default() });
+        parse_with(source, options, &variables, &|path| Ok((path == "x/over").then(|| over.to_string())))
     };
     let project = read(over).expect("both are good");
     assert_eq!(project.name.as_ref().map(|name| name.as_str()), Some("above"));
-    assert_eq!(project.waves, Some(Waves { first: Share::Nodes(5), wait: Duration::from_secs(120) }));
+    assert_eq!(project.waves, Some(Waves { first: WaveSize::Nodes(5), wait: Duration::from_secs(120) }));
     let services: Vec<Service> = project.services.into_values().collect();
     let [_, web] = services.as_slice() else { panic!("{services:?}") };
     let Workload::Docker(image) = &web.spec.workload else { panic!("it has an image") };
     assert_eq!((image.image.as_str(), environment(web)), ("web:above", vec!["A=1".to_string(), "B=2".to_string()]));
     let MountSource::Volume(volume) = &web.spec.workload.mounts()[0].source else { panic!("{image:?}") };
     assert_eq!(volume.name.as_deref(), Some("b"));
-    assert_eq!(read("").expect("nothing is laid over it").services.len(), 1);
+    assert_eq!(read("").expect("an empty override file is valid").services.len(), 1);
     for (over, problem) in [
         ("models: {a: }", "x/over:1:1: models: models are not supported"),
-        ("services:\n  web: {image: 5}", "x/over:2:16: services.web.image: expected a text"),
+        ("services:\n  web: {image: 5}", "x/over:2:16: services.web.image: expected a string"),
         ("a: b: c", "x/over:1:5: (document): this is not valid YAML"),
     ] {
         let found = read(over).expect_err(over);
@@ -81,43 +84,46 @@ fn a_file_can_be_laid_over_the_whole() {
 }
 
 #[test]
-fn env_files_stand_below_environment() {
+fn environment_overrides_env_file() {
     let text = "services:\n  s:\n    image: i\n    env_file: [a.env, {path: gone.env, required: false}, {path: ./raw, format: raw}]\n    \
                 environment: {SVC: svc, OPEN: , LEVEL: }\n  t: {image: i, env_file: a.env, environment: [A=t]}\n";
     let a = "A=a\nOPEN=a\nLEVEL=a\nexport REF=${A}-$SVC-$LEVEL # c\nTAG\nGONE\n";
-    let services = read_among(&[("x/compose.yaml", text), ("x/a.env", a), ("x/raw", "A=b\nRAW='$A' # c")]);
+    let services = read_services(&[("x/compose.yaml", text), ("x/a.env", a), ("x/raw", "A=b\nRAW='$A' # c")]);
     let expect = ["A=b", "LEVEL=debug", "RAW='$A' # c", "REF=a-svc-debug", "SVC=svc", "TAG=1.29"];
     assert_eq!(environment(&services["s"]), expect);
     assert_eq!(environment(&services["t"]), ["A=t", "LEVEL=a", "OPEN=a", "REF=t--debug", "TAG=1.29"]);
 }
 
 #[test]
-fn label_files_stand_below_labels() {
+fn labels_override_label_file() {
     let text = "services: {s: {image: i, label_file: [a, b], labels: [B=own]}}";
-    let services = read_among(&[("f", text), ("a", "A=a\nB=a\nTAG=$TAG$B"), ("b", "C=$A")]);
+    let services = read_services(&[("f", text), ("a", "A=a\nB=a\nTAG=$TAG$B"), ("b", "C=$A")]);
     let labels: Vec<String> = services["s"].spec.labels.iter().map(|(name, value)| format!("{name}={value}")).collect();
     assert_eq!(labels, ["A=a", "B=own", "C=a", "TAG=a"]);
 }
 
 #[test]
-fn what_is_wrong_in_another_file_has_its_place_there() {
+fn error_in_env_file_points_into_that_file() {
     let of = |keys: &str| format!("services:\n  s:\n    image: i\n    {keys}\n");
     for (keys, problem) in [
         ("env_file: a", "f:4:15: services.s.env_file: a: there is no such file"),
         ("label_file: [a]", "f:4:18: services.s.label_file[0]: a: there is no such file"),
-        ("env_file: {path: b, format: x}", "f:4:33: services.s.env_file.format: \"x\" is no format"),
+        ("env_file: {path: b, format: x}", "f:4:33: services.s.env_file.format: \"x\" is not a supported format"),
         ("env_file: [{required: false}]", "f:4:16: services.s.env_file[0]: 'path' is missing"),
-        ("env_file: b", "b:2:1: (document): this line does not begin with the name of a variable"),
+        ("env_file: b", "b:2:1: (document): this line does not start with a variable name"),
         ("env_file: c", "c:1:1: services.s.environment.DUNLIN_A: DUNLIN_A is set by the node"),
     ] {
-        refused(&[("f", &of(keys)), ("b", "A=1\nhunter2 hunter2"), ("c", "DUNLIN_A=hunter2")], &[problem]);
+        assert_refused(&[("f", &of(keys)), ("b", "A=1\nhunter2 hunter2"), ("c", "DUNLIN_A=hunter2")], &[problem]);
     }
     let process = "services: {s: {command: x, ports: ['80:80'], env_file: b}}";
-    refused(&[("f", process), ("b", "\nPORT=81")], &["b:2:1: services.s.environment.PORT: PORT tells a process"]);
+    assert_refused(
+        &[("f", process), ("b", "\nPORT=81")],
+        &["b:2:1: services.s.environment.PORT: PORT is set by the node to"],
+    );
 }
 
 #[test]
-fn a_service_is_laid_over_what_it_extends() {
+fn extends_merges_service_over_its_base() {
     let text = "services:\n  web:\n    extends: {file: sub/base.yaml, service: db}\n    env_file: own.env\n    command: [c]\n    \
                 ports: ['80:80', '82']\n    environment: [B=3, C=4]\n    labels: {m: 3}\n    stop_signal:\n    \
                 healthcheck: {interval: 5s}\n    deploy: {replicas: 3, placement: {constraints: [node.id != a]}}\n  \
@@ -129,7 +135,7 @@ fn a_service_is_laid_over_what_it_extends() {
     let deep = "services: {deep: {env_file: ../deep.env, working_dir: /deep}}";
     let files = [("compose.yaml", text), ("sub/base.yaml", base), ("sub/deep/deep.yaml", deep)];
     let envs = [("own.env", "OWN=1\nE=own"), ("sub/base.env", "BASE=1\nE=base"), ("sub/deep.env", "DEEP=1")];
-    let services = read_among(&[&files[..], &envs[..]].concat());
+    let services = read_services(&[&files[..], &envs[..]].concat());
     assert_eq!(services.keys().collect::<Vec<_>>(), ["two", "web"]);
     let (web, two) = (&services["web"], &services["two"]);
     assert_eq!(environment(web), ["A=1", "B=3", "BASE=1", "C=4", "DEEP=1", "E=own", "OWN=1"]);
@@ -147,12 +153,12 @@ fn a_service_is_laid_over_what_it_extends() {
 }
 
 #[test]
-fn hosts_keep_all_their_addresses_and_places_have_one_mount() {
+fn extends_keeps_all_host_addresses_and_one_mount_per_target() {
     let text = "services:\n  base:\n    image: i\n    extra_hosts: ['h:1.1.1.1', 'h:::1']\n    \
                 volumes: ['/y:/a/', {type: bind, source: /y, target: /b/}]\n  \
                 s: {extends: base, extra_hosts: ['h:::1', 'h:2.2.2.2'], volumes: ['/x:/a', '/x:/b']}\n  \
                 t: {extends: s, extra_hosts: {h: 3.3.3.3, k: [4.4.4.4, '::1']}}\n";
-    let services = read_among(&[("f", text)]);
+    let services = read_services(&[("f", text)]);
     let all = ["h:1.1.1.1", "h:::1", "h:2.2.2.2", "h:3.3.3.3", "k:4.4.4.4", "k:::1"].map(String::from);
     for (name, count) in [("base", 2), ("s", 3), ("t", 6)] {
         let Workload::Docker(image) = &services[name].spec.workload else { panic!("{name} has an image") };
@@ -164,26 +170,28 @@ fn hosts_keep_all_their_addresses_and_places_have_one_mount() {
 }
 
 #[test]
-fn options_of_a_log_driver_stay_with_it() {
+fn extends_drops_log_options_when_driver_changes() {
     let text = "services:\n  base: {image: i, logging: {driver: syslog, options: {a: 1, b: 1}}}\n  \
                 same: {extends: base, logging: {options: {b: 2}}}\n  \
                 other: {extends: base, logging: {driver: local, options: {c: 3}}}\n";
-    let services = read_among(&[("f", text)]);
+    let services = read_services(&[("f", text)]);
     for (name, driver, options) in [("same", "syslog", "a=1 b=2"), ("other", "local", "c=3")] {
         let Workload::Docker(image) = &services[name].spec.workload else { panic!("{name} has an image") };
-        let [ContainerOption::Logging(said)] = image.options.as_slice() else { panic!("{:?}", image.options) };
-        let told: Vec<String> = said.options.iter().map(|(key, value)| format!("{key}={value}")).collect();
-        assert_eq!((said.driver.as_deref(), told.join(" ").as_str()), (Some(driver), options), "{name}");
+        let [ContainerOption::Logging(logging_option)] = image.options.as_slice() else {
+            panic!("{:?}", image.options)
+        };
+        let pairs: Vec<String> = logging_option.options.iter().map(|(key, value)| format!("{key}={value}")).collect();
+        assert_eq!((logging_option.driver.as_deref(), pairs.join(" ").as_str()), (Some(driver), options), "{name}");
     }
 }
 
 #[test]
-fn what_goes_first_is_merged_by_name() {
+fn extends_merges_depends_on_by_name() {
     let text = "services:\n  base: {image: i, depends_on: [db, cache]}\n  \
                 s: {extends: base, depends_on: {db: {condition: service_healthy}, more: {condition: service_started}}}\n  \
                 t: {extends: s, depends_on: [db]}\n  db: {image: d, healthcheck: {test: x}}\n  cache: {image: c}\n  \
                 more: {image: m}\n";
-    let services = read_among(&[("f", text)]);
+    let services = read_services(&[("f", text)]);
     for (name, expect) in [
         ("base", "cache Started, db Started"),
         ("s", "cache Started, db Healthy, more Started"),
@@ -193,20 +201,20 @@ fn what_goes_first_is_merged_by_name() {
         let after: Vec<String> = after.map(|next| format!("{} {:?}", next.service, next.until)).collect();
         assert_eq!(after.join(", "), expect, "{name}");
     }
-    // What it names has to be where it is extended, as in Compose.
+    // As in Compose, the dependencies of the base must exist in the extending file.
     let of_base = "services: {s: {extends: {file: g, service: base}}}";
     let g = "services: {base: {image: i, depends_on: [db]}, db: {image: d}}";
-    refused(&[("f", of_base), ("g", g)], &["g:1:42: services.s.depends_on[0]: there is no service \"db\""]);
+    assert_refused(&[("f", of_base), ("g", g)], &["g:1:42: services.s.depends_on[0]: there is no service \"db\""]);
 }
 
 #[test]
-fn configs_and_secrets_are_read_where_they_are_declared() {
+fn configs_and_secrets_resolve_in_declaring_file() {
     let web = "include: [sub/db.yaml]\nsecrets: {q: {environment: TAG}, r: {environment: N}}\nservices:\n  \
                web: {image: i, secrets: [p, q]}\n  two: {extends: web, secrets: [{source: r, target: /run/secrets/p}]}\n";
     let db = "services: {db: {image: i, secrets: [p], configs: [c]}}\nsecrets: {p: {environment: OWN}}\n\
               configs: {c: {file: c.txt}}\n";
     let services =
-        read_among(&[("x/f", web), ("x/sub/db.yaml", db), ("x/sub/.env", "OWN=sub"), ("x/sub/c.txt", "here")]);
+        read_services(&[("x/f", web), ("x/sub/db.yaml", db), ("x/sub/.env", "OWN=sub"), ("x/sub/c.txt", "here")]);
     for (name, expect) in [("db", ["here", "sub"]), ("web", ["sub", "1.29"]), ("two", ["3", "1.29"])] {
         let texts: Vec<&str> = services[name].spec.workload.files().map(|file| file.content.0.as_str()).collect();
         assert_eq!(texts, expect, "{name}");
@@ -214,18 +222,18 @@ fn configs_and_secrets_are_read_where_they_are_declared() {
 }
 
 #[test]
-fn what_cannot_be_extended() {
+fn invalid_extends_is_refused() {
     let of = |extends: &str| {
         format!("services:\n  a:\n    extends: {extends}\n  b: {{image: i, extends: {{file: g, service: b}}}}\n")
     };
     let g = "services: {b: {image: i}, c: {extends: d}, d: {extends: c}}";
     for (extends, problem) in [
         ("nobody", "f:3:14: services.a.extends: there is no service \"nobody\" in f"),
-        ("a", "f:3:14: services.a.extends: services extend each other in a circle: a, a"),
+        ("a", "f:3:14: services.a.extends: 'extends' cycle: a -> a"),
         ("{file: g, service: a}", "f:3:33: services.a.extends.service: there is no service \"a\" in g"),
         ("{file: h, service: a}", "f:3:21: services.a.extends.file: h: there is no such file"),
         ("{file: 'oci://x/y', service: a}", "f:3:21: services.a.extends.file: remote files are not supported"),
-        ("{file: g, service: c}", "g:1:40: services.c.extends: services extend each other in a circle: c, d, c"),
+        ("{file: g, service: c}", "g:1:40: services.c.extends: 'extends' cycle: c -> d -> c"),
         ("{file: g}", "f:3:14: services.a.extends: 'extends' names no service"),
         ("{service: b, other: 1}", "f:3:27: services.a.extends.other: 'extends' has no key 'other'"),
     ] {
@@ -233,14 +241,14 @@ fn what_cannot_be_extended() {
         assert!(found[0].to_string().starts_with(problem), "{extends}: {found:?}");
     }
     let none = "services: {a: {extends: }}";
-    refused(&[("f", none)], &["f:1:12: services.a: the service has neither an image nor a command"]);
+    assert_refused(&[("f", none)], &["f:1:12: services.a: the service has neither an image nor a command"]);
     let row: String = (0..40).map(|i| format!("  s{i}: {{extends: s{}}}\n", i + 1)).collect();
     let found = read_with(&[("f", &format!("services:\n{row}  s40: {{image: i}}\n"))], &variables).expect_err("long");
     assert!(found[0].what.contains("more than 32 services extend"), "{found:?}");
 }
 
 #[test]
-fn copies_by_extends_are_counted_before_they_are_made() {
+fn extends_copies_count_against_size_budget() {
     let variables_of: String = (0..1_000).map(|i| format!("V{i}: 1, ")).collect();
     let many: String = (0..900).map(|i| format!("  s{i}: {{extends: base}}\n")).collect();
     let text = format!("services:\n  base: {{image: i, environment: {{{variables_of}}}}}\n{many}");
@@ -249,7 +257,7 @@ fn copies_by_extends_are_counted_before_they_are_made() {
 }
 
 #[test]
-fn an_included_application_has_its_own_folder_and_variables() {
+fn included_application_has_its_own_folder_and_variables() {
     let of =
         |include: &str| format!("name: shop\ninclude: [{include}]\nservices: {{web: {{image: 'w:${{OWN:-none}}'}}}}\n");
     let db = "name: other\nservices:\n  db: {image: 'd:$TAG-$OWN', env_file: db.env, environment: {OWN: , TAG: }}\n";
@@ -264,13 +272,13 @@ fn an_included_application_has_its_own_folder_and_variables() {
             ("x/db.env", "E=here"),
             ("x/more.yaml", "services: {db: {command: c, environment: [E=more]}}"),
         ];
-        let services = read_among(&files);
+        let services = read_services(&files);
         assert_eq!(services.keys().collect::<Vec<_>>(), ["db", "web"]);
         let image = |name: &str| match &services[name].spec.workload {
             Workload::Docker(image) => image.image.clone(),
             Workload::Exec(_) => panic!("{name} has an image"),
         };
-        assert_eq!(image("web"), "w:none", "what is included keeps its variables");
+        assert_eq!(image("web"), "w:none", "the variables of an included file do not leak out");
         format!("{} {} {}", image("db"), environment(&services["db"]).join(" "), argv(&services["db"]).join(" "))
     };
     assert_eq!(run("sub/db.yaml"), "d:1.29-sub E=sub OWN=sub TAG=1.29 ");
@@ -281,7 +289,7 @@ fn an_included_application_has_its_own_folder_and_variables() {
 }
 
 #[test]
-fn what_cannot_be_included() {
+fn invalid_include_is_refused() {
     let of = |include: &str| format!("include: [{include}]\nservices:\n  web: {{image: i}}\n");
     let web = "services: {web: {image: j}}";
     let more = "models: {m: }\nx-dunlin: {}\nservices: {db: {image: 5}}";
@@ -294,27 +302,27 @@ fn what_cannot_be_included() {
         ("empty", ""),
     ];
     let cases: &[(&str, &[&str])] = &[
-        ("web, other", &["f:1:16: include[1]: there are two services \"web\", at web:1:12 and at other:1:12"]),
+        ("web, other", &["f:1:16: include[1]: there are two services named \"web\", at web:1:12 and at other:1:12"]),
         ("gone", &["f:1:11: include[0]: gone: there is no such file"]),
         ("https://x/y.yaml", &["f:1:11: include[0]: remote files are not supported"]),
         ("{path: 'git@x:y.git'}", &["f:1:18: include[0].path: remote files are not supported"]),
-        ("f", &["f:1:11: include[0]: files include each other in a circle: f, f"]),
-        ("again", &["again:1:11: include[0]: files include each other in a circle: f, again, f"]),
+        ("f", &["f:1:11: include[0]: 'include' cycle: f -> f"]),
+        ("again", &["again:1:11: include[0]: 'include' cycle: f -> again -> f"]),
         ("none", &["none:1:11: include[0]: gone: there is no such file"]),
         ("empty", &["empty:1:1: (document): expected a mapping, found nothing"]),
         ("{env_file: web}", &["f:1:11: include[0]: 'path' is missing"]),
         ("{path: web, env_file: gone}", &["f:1:33: include[0].env_file: gone: there is no such file"]),
-        ("more", &["more:1:1: models: models are not supported", "more:3:24: services.db.image: expected a text"]),
+        ("more", &["more:1:1: models: models are not supported", "more:3:24: services.db.image: expected a string"]),
     ];
     for (include, problems) in cases {
-        refused(&[&[("f", of(include).as_str())][..], &files[..]].concat(), problems);
+        assert_refused(&[&[("f", of(include).as_str())][..], &files[..]].concat(), problems);
     }
-    refused(&[("f", "include: gone")], &["f:1:10: include: expected a list"]);
-    refused(&[("f", "include: [gone]")], &["f:1:11: include[0]: gone: there is no such file"]);
+    assert_refused(&[("f", "include: gone")], &["f:1:10: include: expected a list"]);
+    assert_refused(&[("f", "include: [gone]")], &["f:1:11: include[0]: gone: there is no such file"]);
 }
 
 #[test]
-fn profiles_choose_services() {
+fn profiles_select_active_services() {
     let text = "services:\n  a: {image: a}\n  b: {image: b, profiles: [x], env_file: gone, models: m}\n  \
                 c: {image: c, profiles: [y, z]}\n  d: {extends: c, image: d, profiles: [w]}\n";
     let names = |active: Option<&str>| {
@@ -330,20 +338,20 @@ fn profiles_choose_services() {
     assert_eq!(names(Some("x")), "services.b.env_file services.b.models ");
     assert_eq!(names(Some("*")), "services.b.env_file services.b.models ");
     let idle = "services:\n  a: {image: a, profiles: [x]}\n";
-    refused(&[("f", idle)], &["f:2:3: services: each service has profiles, and none of these is active"]);
+    assert_refused(&[("f", idle)], &["f:2:3: services: no service is active"]);
     for (profiles, problem) in [
-        ("x", "f:1:36: services.a.profiles: expected a list, found the text \"x\""),
-        ("['x,y']", "f:1:37: services.a.profiles[0]: \"x,y\" cannot name a profile"),
+        ("x", "f:1:36: services.a.profiles: expected a list, found the string \"x\""),
+        ("['x,y']", "f:1:37: services.a.profiles[0]: \"x,y\" is not a valid profile name"),
     ] {
-        refused(&[("f", &format!("services: {{a: {{image: a, profiles: {profiles}}}}}"))], &[problem]);
+        assert_refused(&[("f", &format!("services: {{a: {{image: a, profiles: {profiles}}}}}"))], &[problem]);
     }
 }
 
 #[test]
-fn reading_ends_whatever_is_named() {
+fn endless_file_references_hit_a_limit() {
     for (text, expect) in [
         ("include: [@x]", "more than 16 files include each other"),
-        ("include: [@x, @x, @x]", "files are named more than 4000 times"),
+        ("include: [@x, @x, @x]", "more than 4000 file references"),
         ("services: {a: {extends: {file: @x, service: a}}}", "more than 32 services extend each other"),
     ] {
         let named = |path: &str| text.replace('@', path);

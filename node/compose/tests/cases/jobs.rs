@@ -1,9 +1,9 @@
-//! What runs to completion, once or by the calendar, and how each key of it is refused.
+//! Jobs and schedules: their keys and their errors.
 
 use super::*;
 
 #[test]
-fn jobs() {
+fn job_keys_are_parsed_or_refused() {
     let job = |body: &str| image(body).mode;
     let plain = Job::default();
     assert_eq!(job("deploy: {mode: replicated-job}"), Mode::Job(plain));
@@ -27,14 +27,14 @@ fn jobs() {
     let restart = image("deploy: {mode: replicated-job, restart_policy: {max_attempts: 3}}").spec.restart;
     assert_eq!((restart.condition, restart.max_attempts), (RestartCondition::OnFailure, None));
     check(&[
-        ("x-dunlin: {job: {parallelism: 2}}", &["4:21: services.s.x-dunlin.job: 'job' means nothing"]),
+        ("x-dunlin: {job: {parallelism: 2}}", &["4:21: services.s.x-dunlin.job: 'job' is not allowed"]),
         (
             "deploy: {mode: global-job}\nx-dunlin: {job: {parallelism: 2}}",
-            &["5:35: services.s.x-dunlin.job.parallelism: the slots of a global job"],
+            &["5:35: services.s.x-dunlin.job.parallelism: a global job cannot have 'parallelism'"],
         ),
         (
             "deploy: {mode: replicated-job, restart_policy: {max_attempts: 3}}\nx-dunlin: {job: {backoff_limit: 2}}",
-            &["5:37: services.s.x-dunlin.job.backoff_limit: the restart policy says"],
+            &["5:37: services.s.x-dunlin.job.backoff_limit: the restart policy also sets"],
         ),
         (
             "deploy: {mode: replicated-job}\nx-dunlin: {job: {timeout: 0s, retries: 1}}",
@@ -47,13 +47,13 @@ fn jobs() {
 }
 
 #[test]
-fn schedules() {
+fn schedule_keys_are_parsed_or_refused() {
     let cron = |body: &str| *image(body).mode.cron().expect(body);
     let daily = cron("x-dunlin: {schedule: '@daily'}");
     assert_eq!((daily.calendar.to_string(), daily.zone), ("0 0 * * *".to_string(), ZoneName::UTC));
     assert_eq!(
         (daily.overlap, daily.missed, daily.deadline, daily.history),
-        (Overlap::Allow, Missed::RunOnce, None, 5)
+        (Overlap::Allow, MissedPolicy::RunOnce, None, 5)
     );
     assert_eq!((daily.job.completions, daily.job.backoff_limit), (1, 6));
     let all = cron(
@@ -61,7 +61,7 @@ fn schedules() {
          timezone: europe/berlin\n    overlap: forbid\n    missed: skip\n    deadline: 10m\n    history: 20",
     );
     assert_eq!((all.calendar.to_string().as_str(), all.zone.as_str()), ("30 3 * * 1-5", "Europe/Berlin"));
-    assert_eq!((all.overlap, all.missed, all.history), (Overlap::Forbid, Missed::Skip, 20));
+    assert_eq!((all.overlap, all.missed, all.history), (Overlap::Forbid, MissedPolicy::Skip, 20));
     assert_eq!((all.deadline, all.job.completions, all.job.parallelism), (Some(Duration::from_secs(600)), 3, 1));
     let restart = image("x-dunlin: {schedule: '@daily'}").spec.restart;
     assert_eq!(restart.condition, RestartCondition::OnFailure);
@@ -75,9 +75,9 @@ fn schedules() {
         ),
         (
             "x-dunlin: {schedule: '0 24 * * *'}",
-            &["4:26: services.s.x-dunlin.schedule: \"0 24 * * *\": hour: '24' is no hour"],
+            &["4:26: services.s.x-dunlin.schedule: \"0 24 * * *\": hour: '24' is not a valid hour"],
         ),
-        ("x-dunlin: {schedule: {timezone: UTC}}", &["4:26: services.s.x-dunlin.schedule: a schedule without 'cron'"]),
+        ("x-dunlin: {schedule: {timezone: UTC}}", &["4:26: services.s.x-dunlin.schedule: the schedule has no 'cron'"]),
         (
             "x-dunlin: {schedule: {cron: '@daily', timezone: Europe/Atlantis}}",
             &["4:53: services.s.x-dunlin.schedule.timezone: there is no time zone \"Europe/Atlantis\""],
@@ -85,18 +85,18 @@ fn schedules() {
         (
             "x-dunlin: {schedule: {cron: '@daily', overlap: queue, missed: all, history: 0}}",
             &[
-                "4:52: services.s.x-dunlin.schedule.overlap: \"queue\" is no choice for overlaps",
-                "4:67: services.s.x-dunlin.schedule.missed: \"all\" is no choice for missed runs",
+                "4:52: services.s.x-dunlin.schedule.overlap: \"queue\" is not a valid overlap policy",
+                "4:67: services.s.x-dunlin.schedule.missed: \"all\" is not a valid policy for missed runs",
                 "4:81: services.s.x-dunlin.schedule.history: ",
             ],
         ),
         (
             "deploy: {mode: global-job}\nx-dunlin: {schedule: '@daily'}",
-            &["4:20: services.s.deploy.mode: what is scheduled runs in so many slots"],
+            &["4:20: services.s.deploy.mode: a scheduled service cannot be a global job"],
         ),
         (
             "deploy: {mode: replicated}\nx-dunlin: {schedule: '@daily'}",
-            &["4:20: services.s.deploy.mode: what is scheduled ends, and \"replicated\" does not"],
+            &["4:20: services.s.deploy.mode: a scheduled service is a job, so its mode cannot be \"replicated\""],
         ),
         (
             "x-dunlin: {schedule: {cron: '@daily', suspend: true}}",

@@ -1,16 +1,16 @@
-//! What Docker Compose accepts and dunlin reads as something simpler: silently, or with one warning.
+//! Input that Docker Compose accepts and dunlin simplifies, either silently or with one warning.
 
 use super::*;
 
-/// The service of these lines, and its warnings.
+/// Parses a container service with these lines, and returns it with its warnings.
 fn read_service(body: &str) -> (Service, Vec<String>) {
-    let project = good(&wrap(&format!("image: i\n{body}")));
+    let project = parse_ok(&wrap(&format!("image: i\n{body}")));
     let warnings = project.warnings.into_iter().map(|warning| warning.what).collect();
     (project.services.into_values().next().expect("one service"), warnings)
 }
 
 #[test]
-fn other_spelling_means_the_same_without_warning() {
+fn equivalent_spelling_is_accepted_without_warning() {
     for (written, meant) in [
         ("expose: [3306, '53/udp', 3000-3001, '80:80']", ""),
         ("develop: {watch: [{path: ., action: rebuild}]}", ""),
@@ -39,7 +39,7 @@ fn other_spelling_means_the_same_without_warning() {
 }
 
 #[test]
-fn nearest_meaning_costs_one_warning() {
+fn unsupported_value_is_approximated_with_one_warning() {
     for (written, meant, warning) in [
         (
             "deploy: {placement: {constraints: [node.role == manager, node.role!=worker]}}",
@@ -54,15 +54,15 @@ fn nearest_meaning_costs_one_warning() {
         ("deploy: {mode: global, replicas: 1}", "deploy: {mode: global}", "a global service runs once"),
         ("deploy: {mode: replicated-job}\nrestart: always", "deploy: {mode: replicated-job}", "a job restarts only"),
         ("deploy: {mode: replicated-job, update_config: {}}", "deploy: {mode: replicated-job}", "'update_config' is"),
-        ("cpus: 1\ndeploy: {resources: {reservations: {cpus: 2}}}", "cpus: 1", "more cpus are reserved"),
+        ("cpus: 1\ndeploy: {resources: {reservations: {cpus: 2}}}", "cpus: 1", "the CPU reservation exceeds"),
         ("platform: wasi/wasm", "", "the platform \"wasi/wasm\" is ignored"),
         ("working_dir: app", "working_dir: /app", "a relative working_dir"),
         ("command: a b && c", "command: a b", "no shell runs this command"),
         ("command: !shell a", "command: a", "the YAML tag !shell is ignored"),
         ("healthcheck: {test: []}", "", "a health check without 'test'"),
         ("healthcheck: {interval: 5s}", "", "a health check without 'test'"),
-        ("ports: [{target: 80, app_protocol: a/b}]", "ports: [80]", "\"a/b\" is no application protocol"),
-        ("ports: [{target: 80, name: web ui}]", "ports: [80]", "\"web ui\" cannot name a port"),
+        ("ports: [{target: 80, app_protocol: a/b}]", "ports: [80]", "\"a/b\" is not a valid protocol name"),
+        ("ports: [{target: 80, name: web ui}]", "ports: [80]", "\"web ui\" is not a valid port name"),
     ] {
         let (service, warnings) = read_service(written);
         assert_eq!(service, image(meant), "{written}");
@@ -71,18 +71,19 @@ fn nearest_meaning_costs_one_warning() {
 }
 
 #[test]
-fn same_warning_of_several_services_comes_once_at_first_place() {
+fn repeated_warning_is_reported_once_at_first_position() {
     let warnings =
-        good("version: '3'\nservices:\n  b: {image: i, working_dir: b}\n  a: {image: j, working_dir: a}\n").warnings;
+        parse_ok("version: '3'\nservices:\n  b: {image: i, working_dir: b}\n  a: {image: j, working_dir: a}\n")
+            .warnings;
     assert_eq!(warnings.iter().map(|warning| warning.key.as_str()).collect::<Vec<_>>(), ["services.b.working_dir"]);
 }
 
 #[test]
-fn process_keeps_refusals_that_only_containers_can_do_without() {
+fn process_refuses_values_that_container_tolerates() {
     check_process(&[
-        ("user: ${EMPTY}", &["4:11: services.s.user: \"\" is no user"]),
+        ("user: ${EMPTY}", &["4:11: services.s.user: \"\" is not a valid user"]),
         ("working_dir: app", &["4:18: services.s.working_dir: \"app\" is relative"]),
-        ("entrypoint: a && b", &["4:17: services.s.entrypoint: '&' means something only to a shell"]),
+        ("entrypoint: a && b", &["4:17: services.s.entrypoint: '&' needs a shell"]),
         ("stop_signal: SIGRTMIN+3", &["4:18: services.s.stop_signal: only a container can be stopped"]),
     ]);
     assert_eq!(image("stop_signal: rtmin+3").spec.stop.signal, "SIGRTMIN+3");
@@ -95,20 +96,21 @@ fn global_service_with_zero_replicas_is_refused() {
 
 #[test]
 fn secret_with_labels_or_given_twice_is_mounted_once() {
-    let project = good("services: {s: {image: i, secrets: [a, a]}}\nsecrets: {a: {environment: TAG, labels: {b: c}}}");
+    let project =
+        parse_ok("services: {s: {image: i, secrets: [a, a]}}\nsecrets: {a: {environment: TAG, labels: {b: c}}}");
     assert_eq!(project.services.values().flat_map(|service| service.spec.workload.files()).count(), 1);
 }
 
 #[test]
 fn service_name_may_have_dots_or_be_reserved_word() {
     for name in ["laravel.test", "node", "17"] {
-        let project = good(&format!("services: {{{name}: {{image: i}}}}"));
+        let project = parse_ok(&format!("services: {{{name}: {{image: i}}}}"));
         assert_eq!(project.services.keys().map(|name| name.as_str()).collect::<Vec<_>>(), [name]);
     }
 }
 
 #[test]
 fn project_name_is_normalized() {
-    let project = good("name: My App.2\nservices: {s: {image: 'i:${COMPOSE_PROJECT_NAME}'}}");
+    let project = parse_ok("name: My App.2\nservices: {s: {image: 'i:${COMPOSE_PROJECT_NAME}'}}");
     assert_eq!(project.name.expect("a name").as_str(), "myapp2");
 }

@@ -1,35 +1,35 @@
-//! One line a fact: what a file must say, or be told, with the exact place.
+//! Table-driven tests of the parser: what each input means, or which error it gets at which position.
 
 mod build;
 mod containers;
 mod contents;
+mod contradictions;
 mod corpus;
 mod depends;
 mod document;
 mod engine;
 mod files;
 mod jobs;
+mod legacy;
 mod lenient;
 mod networks;
-mod never;
-mod older;
 mod peers;
-mod placing;
+mod placement;
 mod ports;
 mod projects;
 mod pulls;
 mod rollouts;
-mod running;
 mod volumes;
+mod workloads;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dunlin_compose::{Beside, Problem, Project, Source, parse, parse_with};
+use dunlin_compose::{ParseOptions, Problem, Project, Source, parse, parse_with};
 use dunlin_gossip::model::{
-    Affinity, Canary, Constraint, ConstraintOp, DeviceRequest, FailureAction, HealthCheck, Job, Missed, Mode, Overlap,
-    PortSpec, Preemptible, Prefer, Probe, Promotion, Protocol, Resources, RestartCondition, RolloutPolicy, Service,
-    Share, Strategy, UpdateOrder, UpdatePolicy, Waves, Workload, ZoneName,
+    Affinity, Canary, Constraint, ConstraintOp, DeviceRequest, FailureAction, HealthCheck, Job, MissedPolicy, Mode,
+    Overlap, PortSpec, Preemptible, Prefer, Probe, Promotion, Protocol, Resources, RestartCondition, RolloutPolicy,
+    Service, Strategy, UpdateOrder, UpdatePolicy, WaveSize, Waves, Workload, ZoneName,
 };
 
 fn variables(name: &str) -> Option<String> {
@@ -46,21 +46,21 @@ fn read(text: &str) -> Result<Project, Vec<Problem>> {
     parse(Source { file: "f", text }, &variables, &|_| Ok(None))
 }
 
-fn good(text: &str) -> Project {
+fn parse_ok(text: &str) -> Project {
     read(text).unwrap_or_else(|problems| {
         let lines: Vec<String> = problems.iter().map(ToString::to_string).collect();
         panic!("refused:\n{}\n{text}", lines.join("\n"))
     })
 }
 
-/// The service `s` with these lines below it, indented by four; the first of them is line 3.
+/// Builds a file whose service `s` has these lines. They are indented by four and start at line 3.
 fn wrap(body: &str) -> String {
     let lines: String = body.lines().map(|line| format!("    {line}\n")).collect();
     format!("services:\n  s:\n{lines}")
 }
 
 fn service(body: &str) -> Service {
-    good(&wrap(body)).services.into_values().next().expect("one service")
+    parse_ok(&wrap(body)).services.into_values().next().expect("one service")
 }
 
 fn image(body: &str) -> Service {
@@ -81,14 +81,16 @@ fn problems(text: &str) -> String {
     found.iter().map(line).collect::<Vec<_>>().join("\n")
 }
 
-/// Each case: the lines of a service that has an image (line 3), and the beginning of each problem in order.
+/// Checks the errors of containers. Each case has the lines after `image` (line 3), and the start of each expected
+/// error, in order.
 fn check(cases: &[(&str, &[&str])]) {
     for (body, expect) in cases {
         check_text(&wrap(&format!("image: i\n{body}")), expect);
     }
 }
 
-/// The same of a service without an image.
+/// Checks the errors of host processes. Each case has the lines after `command` (line 3), and the start of each
+/// expected error, in order.
 fn check_process(cases: &[(&str, &[&str])]) {
     for (body, expect) in cases {
         check_text(&wrap(&format!("command: i\n{body}")), expect);
@@ -110,8 +112,8 @@ fn argv(service: &Service) -> Vec<&str> {
 }
 
 #[test]
-fn a_whole_file() {
-    let project = good(include_str!("../good.compose.yaml"));
+fn complete_file_parses_to_expected_services() {
+    let project = parse_ok(include_str!("../good.compose.yaml"));
     assert_eq!(project.name.as_ref().map(|n| n.as_str()), Some("shop"));
     let names: Vec<&str> = project.services.keys().map(|n| n.as_str()).collect();
     assert_eq!(names, ["agent", "cache", "web", "worker"]);
@@ -150,7 +152,7 @@ fn a_whole_file() {
 }
 
 #[test]
-fn defaults() {
+fn omitted_keys_get_defaults() {
     let spec = image("").spec;
     assert_eq!(spec.reservation, Resources::DEFAULT_REQUEST);
     assert_eq!(spec.limits, Resources::default());

@@ -11,7 +11,7 @@ fn file(keys: &str, declared: &str) -> String {
 
 /// The networks of `s`, which must get no warning.
 fn networks(keys: &str, declared: &str) -> ServiceNetworks {
-    let mut project = good(&file(keys, declared));
+    let mut project = parse_ok(&file(keys, declared));
     assert!(project.warnings.is_empty(), "{:?}", project.warnings);
     project.services.remove(&ServiceName::new("s").unwrap()).unwrap().spec.networks
 }
@@ -67,7 +67,7 @@ fn aliases_and_host_name_are_names_in_lower_case() {
 }
 
 #[test]
-fn links_give_other_services_names() {
+fn links_give_other_services_aliases() {
     let found = networks("links: ['db:MySQL'], external_links: ['Old_DB_1:legacy', cache]", "");
     assert_eq!(found.links, [("mysql".to_owned(), ServiceName::new("db").unwrap())].into());
     assert_eq!(found.external_links, [("legacy".to_owned(), "old_db_1".to_owned())].into());
@@ -92,7 +92,7 @@ fn key_without_an_effect_gets_one_warning() {
         ),
         ("networks: {default: {interface_name: eth7}}", "", "'interface_name' has no effect"),
     ] {
-        let found = good(&file(keys, declared)).warnings;
+        let found = parse_ok(&file(keys, declared)).warnings;
         assert!(matches!(found.as_slice(), [one] if one.what.starts_with(what)), "{found:?}");
     }
 }

@@ -1,9 +1,9 @@
-//! What the keys of ports mean, and how each is refused.
+//! `ports`: the meaning of each form, default names, and errors.
 
 use super::*;
 
 #[test]
-fn ranges_of_ports_and_ports_of_one_host() {
+fn port_ranges_and_loopback_ports_are_parsed_or_refused() {
     let of = |body: &str| {
         let spec = image(body).spec;
         let ports: Vec<_> = spec.ports.iter().map(|p| (p.target.unwrap_or(0), p.published.unwrap_or(0))).collect();
@@ -26,32 +26,41 @@ fn ranges_of_ports_and_ports_of_one_host() {
     assert_eq!(
         (published, &*spec.local_ports),
         (vec![Some(80), Some(81), None], &[1, 2][..]),
-        "it listens there itself"
+        "a process binds the published port itself"
     );
     check(&[
-        ("ports: ['80-82:80-81']", &["4:13: services.s.ports[0]: 2 ports cannot be published as 3"]),
-        ("ports: [1-1000]", &["4:13: services.s.ports[0]: 1000 ports on one line"]),
-        ("ports: ['9-8:80']", &["4:13: services.s.ports[0]: \"9-8\" is no published port"]),
-        ("ports: ['localhost:80:80']", &["4:13: services.s.ports[0]: \"localhost\" is no IP address"]),
-        ("ports: ['80:80']\nx-dunlin: {ports: 5-9}", &["5:23: services.s.x-dunlin.ports: the service leaves no port"]),
-        ("ports: ['80']\nx-dunlin: {ports: some}", &["5:23: services.s.x-dunlin.ports: \"some\" is no range"]),
+        (
+            "ports: ['80-82:80-81']",
+            &["4:13: services.s.ports[0]: the ranges differ in length: 3 published ports for 2 targets"],
+        ),
+        ("ports: [1-1000]", &["4:13: services.s.ports[0]: 1000 ports in one item"]),
+        ("ports: ['9-8:80']", &["4:13: services.s.ports[0]: \"9-8\" is not a valid published port"]),
+        ("ports: ['localhost:80:80']", &["4:13: services.s.ports[0]: \"localhost\" is not an IP address"]),
+        ("ports: ['80:80']\nx-dunlin: {ports: 5-9}", &["5:23: services.s.x-dunlin.ports: no port uses this range"]),
+        ("ports: ['80']\nx-dunlin: {ports: some}", &["5:23: services.s.x-dunlin.ports: \"some\" is not a valid range"]),
         (
             "ports: ['80', '81']\nx-dunlin: {ports: 500-500}",
-            &["4:13: services.s.ports[0]: 2 ports of one replica from 500-500, which has 1"],
+            &["4:13: services.s.ports[0]: one replica needs 2 ports from 500-500, which has 1"],
         ),
     ]);
     check_process(&[
-        ("ports: ['500-509:80']", &["4:13: services.s.ports[0]: a process of the host listens on the chosen port"]),
-        ("ports: ['127.0.0.1:81:80']", &["4:13: services.s.ports[0]: a process of the host listens on the published"]),
+        (
+            "ports: ['500-509:80']",
+            &["4:13: services.s.ports[0]: a host process has no port mapping: it must listen on the chosen port"],
+        ),
+        (
+            "ports: ['127.0.0.1:81:80']",
+            &["4:13: services.s.ports[0]: a host process has no port mapping: it must listen on 81"],
+        ),
     ]);
 }
 
 #[test]
-fn with_its_host_s_network_a_container_has_the_ports_on_which_it_listens() {
+fn host_network_container_publishes_only_its_target_ports() {
     let of = |ports: &str| image(&format!("network_mode: host\nports: [{ports}]")).spec.ports;
     assert_eq!(of("8123"), image("ports: ['8123:8123']").spec.ports);
     assert_eq!(of("'8123:8123'"), of("8123"));
-    let fault = "5:13: services.s.ports[0]: with its host's network a container is reached at the port on which it";
+    let fault = "5:13: services.s.ports[0]: with 'network_mode: host' the published port must equal the target";
     check(&[
         ("network_mode: host\nports: ['8080:80']", &[fault]),
         ("network_mode: host\nports: ['8000-8010:80']", &[fault]),
@@ -60,25 +69,25 @@ fn with_its_host_s_network_a_container_has_the_ports_on_which_it_listens() {
 }
 
 #[test]
-fn a_port_told_by_the_node_is_not_said_otherwise() {
+fn process_cannot_override_port_variable_with_other_value() {
     check_process(&[
         (
             "environment: {PORT: 3000}\nports: [3000]",
-            &["4:19: services.s.environment.PORT: PORT tells a process the port that its node chose"],
+            &["4:19: services.s.environment.PORT: PORT is set by the node to the port that it chooses"],
         ),
         (
             "environment: [PORT=3000]\nports: ['8080:8080']",
-            &["4:19: services.s.environment[0]: PORT tells a process its published port, which is 8080"],
+            &["4:19: services.s.environment[0]: PORT is set by the node to the published port, 8080"],
         ),
         (
             "environment: {PORT_my_api: 1}\nports: [{name: my-api}]",
-            &["4:19: services.s.environment.PORT_my_api: PORT_my_api tells a process the port"],
+            &["4:19: services.s.environment.PORT_my_api: PORT_my_api is set by the node to the port"],
         ),
     ]);
     let port = |service: Service| service.spec.environment["PORT"].clone();
-    assert_eq!(port(process("environment: {PORT: 8080}\nports: ['8080:8080']")), "8080", "the same");
-    assert_eq!(port(process("environment: {PORT: 3000}")), "3000", "nothing is published, nothing is told");
-    assert_eq!(port(image("environment: {PORT: 3000}\nports: ['8080:3000']")), "3000", "a container's own");
+    assert_eq!(port(process("environment: {PORT: 8080}\nports: ['8080:8080']")), "8080", "an equal value is allowed");
+    assert_eq!(port(process("environment: {PORT: 3000}")), "3000", "without ports the node sets no PORT");
+    assert_eq!(port(image("environment: {PORT: 3000}\nports: ['8080:3000']")), "3000", "a container may set PORT");
 }
 
 fn port(text: &str) -> (String, Option<u16>, Option<u16>, Protocol) {
@@ -87,7 +96,7 @@ fn port(text: &str) -> (String, Option<u16>, Option<u16>, Protocol) {
 }
 
 #[test]
-fn ports() {
+fn short_and_long_ports_are_parsed_or_refused() {
     use Protocol::{Tcp, Udp};
     assert_eq!(port("\"8080:80\""), ("http".into(), Some(80), Some(8080), Tcp));
     assert_eq!(port("8080:80"), ("http".into(), Some(80), Some(8080), Tcp));
@@ -102,9 +111,9 @@ fn ports() {
     assert_eq!(names("ports: ['80:80', '8080:80']"), ["80", "80-8080"]);
     assert_eq!(names("ports: ['53:53', '53:53/udp', '54:53', '54:53/udp']"), ["53", "53-udp", "53-54", "53-54-udp"]);
     check(&[
-        ("ports: ['80/sctp']", &["4:13: services.s.ports[0]: \"sctp\" is no protocol"]),
-        ("ports: [70000]", &["4:13: services.s.ports[0]: \"70000\" is no port"]),
-        ("ports: [web]", &["4:13: services.s.ports[0]: \"web\" is no port"]),
+        ("ports: ['80/sctp']", &["4:13: services.s.ports[0]: \"sctp\" is not a supported protocol"]),
+        ("ports: [70000]", &["4:13: services.s.ports[0]: \"70000\" is not a valid port"]),
+        ("ports: [web]", &["4:13: services.s.ports[0]: \"web\" is not a valid port"]),
         ("ports: [[80]]", &["4:13: services.s.ports[0]: expected a port, found a list"]),
         ("ports: 80", &["4:12: services.s.ports: expected a list, found the number 80"]),
         ("ports:\n  - 80:80\n  - 80:81", &["6:9: services.s.ports[1]: port 80/tcp is published twice, first at 5:9"]),
@@ -112,28 +121,31 @@ fn ports() {
             "ports: [{name: a, target: 1}, {name: A, target: 2}]",
             &["4:35: services.s.ports[1]: the port name 'A' is given"],
         ),
-        ("ports:\n  - published: 80", &["5:9: services.s.ports[0]: a port without 'target'"]),
-        ("ports:\n  - target: 80\n    host_ip: eth0", &["6:18: services.s.ports[0].host_ip: \"eth0\" is no IP"]),
-        ("ports:\n  - target: 80\n    mode: vip", &["6:15: services.s.ports[0].mode: \"vip\" is no mode"]),
+        ("ports:\n  - published: 80", &["5:9: services.s.ports[0]: the port has no 'target'"]),
+        ("ports:\n  - target: 80\n    host_ip: eth0", &["6:18: services.s.ports[0].host_ip: \"eth0\" is not an IP"]),
+        (
+            "ports:\n  - target: 80\n    mode: vip",
+            &["6:15: services.s.ports[0].mode: \"vip\" is not a valid port mode"],
+        ),
         ("ports:\n  - target: 80\n    tagret: 80", &["6:9: services.s.ports[0].tagret: a port has no key 'tagret'"]),
     ]);
     let two = |a: &str, b: &str| {
         format!("services:\n  a: {{image: i, ports: ['80:1'], {a}}}\n  b: {{image: i, ports: ['80:2'], {b}}}\n")
     };
-    let warned = |text: String| good(&text).warnings.into_iter().map(|warning| warning.what).collect::<Vec<_>>();
+    let warned = |text: String| parse_ok(&text).warnings.into_iter().map(|warning| warning.what).collect::<Vec<_>>();
     let shared = ["port 80/tcp is also published by the service 'a', at 2:25"];
     assert_eq!(warned(two("", "")), shared);
     assert_eq!(warned(two("", "deploy: {replicas: 0}")), [""; 0]);
     let on = |v: &str| format!("deploy: {{placement: {{constraints: [node.labels.z == {v}]}}}}");
     assert_eq!(warned(two(&on("a"), &on("b"))), [""; 0]);
     assert_eq!(warned(two(&on("a"), &on("a"))), shared);
-    assert_eq!(good(&wrap("image: i\nports: [{target: 80, mode: ingress}]")).warnings.len(), 1);
+    assert_eq!(parse_ok(&wrap("image: i\nports: [{target: 80, mode: ingress}]")).warnings.len(), 1);
 }
 
 #[test]
-fn an_application_protocol_names_a_port_that_has_no_name() {
+fn app_protocol_is_default_port_name() {
     let names = |body: &str| {
-        let good = good(&wrap(&format!("image: i\nports: [{body}]")));
+        let good = parse_ok(&wrap(&format!("image: i\nports: [{body}]")));
         let service = good.services.into_values().next().expect("one service");
         (service.spec.ports.into_iter().map(|p| p.name).collect::<Vec<_>>(), good.warnings.len())
     };
@@ -143,19 +155,19 @@ fn an_application_protocol_names_a_port_that_has_no_name() {
     let two = "{target: 81, app_protocol: http}, {target: 82, app_protocol: http}, {target: 443, app_protocol: https}";
     assert_eq!(names(two), named(&["http", "82", "https"], 0), "the first has the name");
     assert_eq!(names("{target: 80, name: http, app_protocol: http}"), named(&["http"], 0));
-    assert_eq!(names("{target: 80, name: api, app_protocol: h2c}"), named(&["api"], 1), "the name counts");
+    assert_eq!(names("{target: 80, name: api, app_protocol: h2c}"), named(&["api"], 1), "the explicit name wins");
 }
 
 #[test]
-fn a_port_that_speaks_https_is_told_by_a_label_whatever_its_name() {
+fn https_port_with_other_name_gets_dns_https_label() {
     let label = |body: &str| image(body).spec.labels.get("dns-https").cloned();
     let secure = "{target: 443, name: secure, app_protocol: https}, {target: 80, name: http, app_protocol: http}";
-    assert_eq!(good(&wrap(&format!("image: i\nports: [{secure}]"))).warnings.len(), 0);
+    assert_eq!(parse_ok(&wrap(&format!("image: i\nports: [{secure}]"))).warnings.len(), 0);
     assert_eq!(label(&format!("ports: [{secure}]")).as_deref(), Some("secure"));
     assert_eq!(
         label(&format!("ports: [{secure}]\nlabels: {{dns-https: ''}}")).as_deref(),
         Some(""),
-        "as it is written"
+        "an explicit label wins"
     );
     let three =
         "{target: 1, app_protocol: https}, {target: 2, app_protocol: https}, {target: 3, name: b, app_protocol: https}";
@@ -164,7 +176,7 @@ fn a_port_that_speaks_https_is_told_by_a_label_whatever_its_name() {
 }
 
 #[test]
-fn ports_of_processes() {
+fn process_port_has_no_separate_target() {
     let port = |text: &str| {
         let spec = service(&format!("command: x\nports: [{text}]")).spec.ports.into_iter().next().expect("one port");
         (spec.name, spec.target, spec.published)
@@ -174,12 +186,15 @@ fn ports_of_processes() {
     assert_eq!(port("'8080:8080'"), ("http".into(), Some(8080), Some(8080)));
     assert_eq!(port("{name: api}"), ("api".into(), None, None));
     assert_eq!(port("{name: api, published: 99}"), ("api".into(), Some(99), Some(99)));
-    check_text(&wrap("command: x\nports: ['8080:80']"), &["4:13: services.s.ports[0]: a process of the host listens"]);
-    check_text(&wrap("command: x\nports: [{published: 1}]"), &["4:13: services.s.ports[0]: a port without 'target'"]);
+    check_text(
+        &wrap("command: x\nports: ['8080:80']"),
+        &["4:13: services.s.ports[0]: a host process has no port mapping"],
+    );
+    check_text(&wrap("command: x\nports: [{published: 1}]"), &["4:13: services.s.ports[0]: the port has no 'target'"]);
 }
 
 #[test]
-fn host_ip_names_the_addresses_of_a_port_and_binds_the_service_to_their_host() {
+fn host_ip_sets_port_addresses_and_constrains_node() {
     let of = |ports: &str| {
         let spec = image(&format!("ports: [{ports}]")).spec;
         assert_eq!(spec.ports.len(), 1, "{ports}");

@@ -9,7 +9,12 @@ fn read_project(text: &str, files: &[(&str, &[u8])], proxies: Option<&Proxies>) 
     let over: Vec<String> =
         files.iter().filter(|(name, _)| name.starts_with("over")).map(|(name, _)| name.to_string()).collect();
     let reader = |path: &str| Ok(files.iter().find(|(name, _)| *name == path).map(|(_, bytes)| *bytes));
-    parse_with(Source { file: "f", text }, Beside { over: &over, proxies, ..Beside::default() }, &variables, &reader)
+    parse_with(
+        Source { file: "f", text },
+        ParseOptions { overrides: &over, proxies, ..ParseOptions::default() },
+        &variables,
+        &reader,
+    )
 }
 
 fn only_service(text: &str, files: &[(&str, &[u8])]) -> Service {
@@ -75,7 +80,7 @@ fn compose_file_in_utf16_can_be_included() {
 #[test]
 fn env_file_in_other_encoding_is_refused_with_line_and_remedy() {
     for (bytes, what) in [
-        (utf16("A=1"), "e: the file is UTF-16 from line 1 on, and must be UTF-8"),
+        (utf16("A=1"), "e: the file is UTF-16, but must be UTF-8"),
         (b"A=1\r\nB=f\xfcr".to_vec(), "e: line 2 is not UTF-8, probably Latin-1 or Windows-1252"),
     ] {
         let problems = read_project(&wrap("image: i\nenv_file: e"), &[("e", &bytes)], None).expect_err(what);
@@ -90,7 +95,7 @@ fn non_breaking_space_is_named_as_cause_of_syntax_error() {
     assert_eq!(problems[0].remedy, "replace the non-breaking space (U+00A0) in line 1 with a plain one");
 }
 
-/// The environments of a container `web` with these variables and of a process `job`.
+/// Returns the environments of a container `web`, which sets these variables, and of a process `job`.
 fn with_proxies(except: &str, environment: &str) -> [Vec<String>; 2] {
     let (http, zone) = ("http://proxy".to_owned(), "dunlin.internal".to_owned());
     let proxies = Proxies { http, except: except.to_owned(), zone, ..Proxies::default() };
@@ -102,7 +107,7 @@ fn with_proxies(except: &str, environment: &str) -> [Vec<String>; 2] {
 }
 
 #[test]
-fn proxy_settings_reach_containers_and_spare_cluster_names() {
+fn proxy_settings_reach_containers_and_exclude_cluster_names() {
     let [web, job] = with_proxies(".corp,localhost", "");
     let except = ".corp,localhost,127.0.0.1,.dunlin.internal,job,web";
     let (upper, lower) = (format!("NO_PROXY={except}"), format!("no_proxy={except}"));

@@ -6,7 +6,7 @@ use super::*;
 
 /// The policy, whether nodes may pull, and the number of warnings.
 fn pulls(body: &str) -> (Option<PullPolicy>, bool, usize) {
-    let project = good(&wrap(&format!("image: i\n{body}")));
+    let project = parse_ok(&wrap(&format!("image: i\n{body}")));
     let service = project.services.values().next().expect("one service");
     let may_pull = matches!(&service.spec.workload, Workload::Docker(image) if image.may_pull());
     (project.pulls.into_values().next(), may_pull, project.warnings.len())
@@ -41,9 +41,9 @@ fn policy_that_allows_pulls_leaves_the_revision_alone() {
 #[test]
 fn unknown_policy_and_policy_of_a_process_are_refused() {
     check(&[
-        ("pull_policy: often", &["4:18: services.s.pull_policy: \"often\" is no pull policy"]),
-        ("pull_policy: every_day", &["4:18: services.s.pull_policy: \"every_day\" is no pull policy"]),
+        ("pull_policy: often", &["4:18: services.s.pull_policy: \"often\" is not a valid pull policy"]),
+        ("pull_policy: every_day", &["4:18: services.s.pull_policy: \"every_day\" is not a valid pull policy"]),
         ("pull_policy: refresh\npull_refresh_after: 5", &["5:25: services.s.pull_refresh_after: expected a duration"]),
     ]);
-    check_process(&[("pull_policy: always", &["4:5: services.s.pull_policy: 'pull_policy' is said of containers"])]);
+    check_process(&[("pull_policy: always", &["4:5: services.s.pull_policy: 'pull_policy' is only for containers"])]);
 }

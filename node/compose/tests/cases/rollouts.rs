@@ -1,14 +1,14 @@
-//! How a service goes over to a new revision, and what of that is refused.
+//! Rollout policies and canaries: their keys and their errors.
 
 use super::*;
 
 fn policy(keys: &str) -> RolloutPolicy {
-    let project = good(&wrap(&format!("image: x\ndeploy: {keys}")));
+    let project = parse_ok(&wrap(&format!("image: x\ndeploy: {keys}")));
     project.policies.values().next().copied().unwrap_or_default()
 }
 
 #[test]
-fn updates_are_as_careful_as_the_file_says() {
+fn update_and_rollback_config_are_parsed_or_refused() {
     assert_eq!(policy("{replicas: 2}"), RolloutPolicy::default());
     let swarm = policy("{update_config: {}}").update;
     assert_eq!((swarm.parallelism, swarm.on_failure), (1, FailureAction::Pause), "Swarm's defaults");
@@ -29,27 +29,27 @@ fn updates_are_as_careful_as_the_file_says() {
     check(&[
         (
             "deploy: {update_config: {order: both}}",
-            &["4:37: services.s.deploy.update_config.order: \"both\" is no order"],
+            &["4:37: services.s.deploy.update_config.order: \"both\" is not a valid order"],
         ),
         (
             "deploy: {update_config: {max_failure_ratio: 1.5}}",
-            &["4:49: services.s.deploy.update_config.max_failure_ratio: \"1.5\" is no ratio"],
+            &["4:49: services.s.deploy.update_config.max_failure_ratio: \"1.5\" is not a valid ratio"],
         ),
         (
             "ports: ['80:80']\ndeploy: {mode: global, update_config: {order: start-first}}",
-            &["5:51: services.s.deploy.update_config.order: a global service has its port once on each host"],
+            &["5:51: services.s.deploy.update_config.order: start-first is impossible for a global service"],
         ),
         (
             "deploy: {rollback_config: {failure_action: rollback}}",
-            &["4:48: services.s.deploy.rollback_config.failure_action: \"rollback\" is not what can be done"],
+            &["4:48: services.s.deploy.rollback_config.failure_action: \"rollback\" is not a valid failure action"],
         ),
     ]);
 }
 
 #[test]
-fn canaries_are_among_the_replicas() {
+fn canary_keys_are_parsed_or_refused() {
     let canary = |text: &str| {
-        let project = good(&wrap(&format!("image: x\ndeploy: {{replicas: 3}}\nx-dunlin: {{canary: {text}}}")));
+        let project = parse_ok(&wrap(&format!("image: x\ndeploy: {{replicas: 3}}\nx-dunlin: {{canary: {text}}}")));
         project.policies.values().next().and_then(|policy| policy.canary)
     };
     assert_eq!(canary("{count: 1}"), Some(Canary { count: 1, promotion: Promotion::ByHand }));
@@ -58,23 +58,23 @@ fn canaries_are_among_the_replicas() {
     check(&[
         (
             "deploy: {replicas: 2}\nx-dunlin: {canary: {count: 3}}",
-            &["5:32: services.s.x-dunlin.canary.count: 3 canaries of 2 replicas"],
+            &["5:32: services.s.x-dunlin.canary.count: 3 canaries but only 2 replicas"],
         ),
         (
             "deploy: {mode: global}\nx-dunlin: {canary: {count: 1}}",
-            &["5:24: services.s.x-dunlin.canary: a global service has no canaries"],
+            &["5:24: services.s.x-dunlin.canary: a global service cannot have canaries"],
         ),
-        ("x-dunlin: {canary: {promote: by-hand}}", &["4:24: services.s.x-dunlin.canary: a canary without 'count'"]),
+        ("x-dunlin: {canary: {promote: by-hand}}", &["4:24: services.s.x-dunlin.canary: the canary has no 'count'"]),
         (
             "x-dunlin: {canary: {count: 1, after: 5s}}",
-            &["4:42: services.s.x-dunlin.canary.after: 'after' means nothing for canaries"],
+            &["4:42: services.s.x-dunlin.canary.after: 'after' does not apply to canaries"],
         ),
     ]);
 }
 
 #[test]
-fn only_replicated_services_without_a_number_are_uncounted() {
-    let project = good(
+fn only_replicated_services_without_count_are_listed_as_such() {
+    let project = parse_ok(
         "services:
   plain: {image: i}
   one: {image: i, deploy: {replicas: 1}}
@@ -82,5 +82,5 @@ fn only_replicated_services_without_a_number_are_uncounted() {
   job: {image: i, deploy: {mode: replicated-job}}
   each: {image: i, deploy: {mode: global}}",
     );
-    assert_eq!(project.uncounted.iter().map(ToString::to_string).collect::<Vec<_>>(), ["plain"]);
+    assert_eq!(project.without_count.iter().map(ToString::to_string).collect::<Vec<_>>(), ["plain"]);
 }

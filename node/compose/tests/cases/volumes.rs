@@ -1,4 +1,4 @@
-//! Volumes: what is mounted, where its data has to be, and what is said of it.
+//! Volumes: mounts, the constraints on their data, and errors.
 
 use super::*;
 use dunlin_gossip::model::{HostPath, Mount, MountSource, Volume};
@@ -15,13 +15,13 @@ fn path(path: &str) -> MountSource {
     MountSource::Host(HostPath { path: path.to_string(), ..HostPath::default() })
 }
 
-/// A file with the service `s`, which mounts this, and these volumes.
+/// Builds a file whose service `s` has these mounts, with these top-level volumes.
 fn file(mounts: &str, volumes: &str) -> String {
     format!("services: {{s: {{image: i, volumes: {mounts}}}}}\nvolumes: {volumes}\n")
 }
 
 fn only(text: &str) -> Service {
-    good(text).services.into_values().next().expect("one service")
+    parse_ok(text).services.into_values().next().expect("one service")
 }
 
 fn mounts(text: &str) -> Vec<Mount> {
@@ -43,8 +43,8 @@ fn volumes_have_the_names_that_compose_gives_them() {
     assert_eq!(service.spec.workload.mounts(), expect);
     assert_eq!(
         service.spec.constraints,
-        ["_data", "mine", "old"].map(Constraint::on_data),
-        "what has no name has no home"
+        ["_data", "mine", "old"].map(Constraint::on_volume),
+        "an anonymous volume has no home"
     );
     let long = "[{type: volume, source: data, target: /a, read_only: true, volume: {nocopy: true}}, {type: volume, target: /b}]";
     let expect = [
@@ -55,7 +55,7 @@ fn volumes_have_the_names_that_compose_gives_them() {
 }
 
 #[test]
-fn data_that_every_node_finds_has_no_home() {
+fn shared_volume_adds_no_constraint() {
     let nfs = "{driver: local, driver_opts: {type: nfs, o: 'addr=10.0.0.1,rw', device: ':/srv'}, labels: [a=b]";
     for (volume, is_bound) in [
         (format!("{nfs}}}"), false),
@@ -107,7 +107,7 @@ fn host_paths_become_absolute() {
 }
 
 #[test]
-fn project_says_how_each_host_path_is_written() {
+fn project_records_how_each_host_path_is_written() {
     let mounts = "[./a/:/a, '~/b:/b', /c:/c, {type: bind, source: d, target: /d}, \
                   {type: bind, source: /e, target: /e, bind: {create_host_path: true}, x-dunlin: {shared: true}}]";
     let given = |name: &str| matches!(name, "PWD" | "HOME").then(|| "/p".to_string());
@@ -133,12 +133,12 @@ fn later_mount_at_the_same_target_wins() {
 
 #[test]
 fn options_that_docker_ignores_are_ignored() {
-    let project = good(&file("['data:/a:rslave,z,cached', '/b:/b:nocopy,delegated']", "{data: }"));
+    let project = parse_ok(&file("['data:/a:rslave,z,cached', '/b:/b:nocopy,delegated']", "{data: }"));
     assert_eq!(project.warnings, []);
     let expect = [mount("/a", MountSource::Volume(named("_data"))), mount("/b", path("/b"))];
     assert_eq!(project.services.into_values().next().unwrap().spec.workload.mounts(), expect);
-    let [warning] = &good(&file("['/b:/b:RO']", "{}")).warnings[..] else { panic!("one warning") };
-    assert!(warning.what.starts_with("\"RO\" is no option of a mount"), "{warning}");
+    let [warning] = &parse_ok(&file("['/b:/b:RO']", "{}")).warnings[..] else { panic!("one warning") };
+    assert!(warning.what.starts_with("\"RO\" is not a mount option"), "{warning}");
 }
 
 #[test]
@@ -157,7 +157,7 @@ fn external_volume_may_have_its_name_below_external() {
 }
 
 #[test]
-fn options_of_mounts() {
+fn mount_options_are_parsed_in_short_and_long_form() {
     let short = mounts(&file("['/a:/a:ro,z,rslave']", "{}"));
     let bind = "{propagation: rslave, selinux: z, create_host_path: true}";
     let long = mounts(&file(&format!("[{{type: bind, source: /a, target: /a, read_only: true, bind: {bind}}}]"), "{}"));
@@ -170,17 +170,17 @@ fn options_of_mounts() {
 }
 
 #[test]
-fn what_is_wrong_with_mounts() {
+fn invalid_mount_or_volume_is_refused() {
     let at = |mount: &str, what: &str| {
         let text = wrap(&format!("image: i\nvolumes:\n- {mount}")) + "volumes: {data: }\n";
         check_text(&text, &[&format!("5:7: services.s.volumes[0]{what}")]);
     };
     at("gone:/a", ": the file declares no volume \"gone\"");
-    at("data:a", ": \"a\" is no place in a container");
-    at("/", ": \"/\" is no place in a container");
-    at("{type: npipe, source: a, target: /a}", ": \"npipe\" is no type of a mount");
+    at("data:a", ": \"a\" is not a valid mount target");
+    at("/", ": \"/\" is not a valid mount target");
+    at("{type: npipe, source: a, target: /a}", ": \"npipe\" is not a supported mount type");
     at("{target: /a}", ": 'type' is missing");
-    at("{type: bind, target: /a}", ": 'source' names no path of the host");
+    at("{type: bind, target: /a}", ": 'source' is not a valid host path");
     check(&[
         ("volumes: a", &["4:14: services.s.volumes: expected a list"]),
         (
@@ -188,11 +188,11 @@ fn what_is_wrong_with_mounts() {
             &["4:15: services.s.volumes[0]: \"image\"", "4:41: services.s.volumes[0].image"],
         ),
     ]);
-    check_process(&[("volumes: [/a:/a]", &["4:5: services.s.volumes: volumes are for containers"])]);
+    check_process(&[("volumes: [/a:/a]", &["4:5: services.s.volumes: 'volumes' is only for containers"])]);
     for (volumes, problem) in [
         ("[a]", "2:10: volumes: expected a mapping"),
-        ("{a+: }", "2:11: volumes.a+: \"a+\" cannot name a volume"),
-        ("{a: {name: _b}}", "2:21: volumes.a.name: \"_b\" cannot name a volume"),
+        ("{a+: }", "2:11: volumes.a+: \"a+\" is not a valid volume name"),
+        ("{a: {name: _b}}", "2:21: volumes.a.name: \"_b\" is not a valid volume name"),
         ("{a: {external: true, driver: b}}", "2:39: volumes.a.driver: an external volume"),
         ("{a: {size: 1}}", "2:15: volumes.a.size: a volume has no key 'size'"),
     ] {

@@ -1,10 +1,9 @@
-//! What is measured: hosts with something on them, and flocks that run. For the program beside it, and for the benches, which
-//! measure some of the same. Never: a clock.
+//! Fixtures for the example `cost` and the benchmarks: loaded hosts and running clusters. This module measures no time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
-use dunlin_core::placement::{Candidate, Room, Scene, Waiting, heads, order_key, plan, rank};
+use dunlin_core::placement::{Candidate, PlanInput, Room, WaitingReplica, order_key, plan, planned_owners, rank};
 use dunlin_gossip::hash::{hash64, mix};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
@@ -12,10 +11,10 @@ use dunlin_gossip::model::{
     ServiceName, ServiceSpec, Slot, StackName, Workload,
 };
 
-use super::flock::Flock;
+use super::cluster::Cluster;
 
-/// Replicas of one service.
-const OF_A_SERVICE: u32 = 100;
+/// The number of replicas per service.
+const PER_SERVICE: u32 = 100;
 
 /// One host, and what it runs.
 pub(crate) struct Host {
@@ -25,7 +24,7 @@ pub(crate) struct Host {
     services: Vec<(ServiceKey, u32)>,
 }
 
-/// The host of this number, which runs so many replicas.
+/// Creates host number `n` with this many replicas on it.
 pub(crate) fn host(n: u32, replicas: u32) -> Host {
     let allocatable = Resources { cpu_milli: 16_000, memory_bytes: 64 << 30 };
     let header = NodeHeader {
@@ -65,8 +64,8 @@ fn candidates<'a>(hosts: &'a [Host], none: &'a BTreeSet<(Protocol, u16)>) -> Vec
         header: &host.header,
         room: Room { base: host.room, ..Room::default() },
         units: &[],
-        soon: (Room { base: host.room, ..Room::default() }, &[]),
-        yields: Resources::default(),
+        after_stops: (Room { base: host.room, ..Room::default() }, &[]),
+        learnt: Resources::default(),
         taken: none,
         services: &host.services,
         orders: dunlin_gossip::model::NodeOrders::none(),
@@ -76,72 +75,72 @@ fn candidates<'a>(hosts: &'a [Host], none: &'a BTreeSet<(Protocol, u16)>) -> Vec
     hosts.iter().map(candidate).collect()
 }
 
-/// A flock over three zones that runs so many replicas.
-pub(crate) fn running(nodes: u32, replicas: u32) -> Flock {
+/// Creates a cluster in three zones that runs this many replicas.
+pub(crate) fn running(nodes: u32, replicas: u32) -> Cluster {
     let zone = |n: u32| BTreeMap::from([("zone".to_owned(), ["a", "b", "c"][n as usize % 3].to_owned())]);
     let header = |n: u32| {
         let host = host(n, 0);
         (host.id, NodeHeader { labels: zone(n).into(), ..host.header })
     };
-    let mut flock = Flock::new((0..nodes).map(header).collect());
-    let each = OF_A_SERVICE.max(replicas / 1_000);
+    let mut cluster = Cluster::new((0..nodes).map(header).collect());
+    let each = PER_SERVICE.max(replicas / 1_000);
     let of = |_| Service { mode: Mode::Replicated(each), spec: spec() };
-    flock.deploy((0..replicas / each).map(|n| (service_name(n), of(n))).collect());
-    flock.settle();
-    flock
+    cluster.deploy((0..replicas / each).map(|n| (service_name(n), of(n))).collect());
+    cluster.settle();
+    cluster
 }
 
-/// So many nodes that run 50,000 replicas, and what they are to run: one more for each of them.
-pub(crate) fn before_a_deploy(nodes: u32) -> (Flock, BTreeMap<ServiceName, Service>) {
+/// Creates a cluster that runs 50,000 replicas, and the services of a deploy that adds one replica per node.
+pub(crate) fn before_deploy(nodes: u32) -> (Cluster, BTreeMap<ServiceName, Service>) {
     let header = |n: u32| (host(n, 0).id, host(n, 0).header);
-    let mut flock = Flock::new((0..nodes).map(header).collect());
-    let of = |n| (service_name(n), Service { mode: Mode::Replicated(OF_A_SERVICE), spec: spec() });
-    flock.deploy((100..600).map(of).collect());
-    flock.settle();
-    (flock, (100..600).chain(0..nodes / OF_A_SERVICE).map(of).collect())
+    let mut cluster = Cluster::new((0..nodes).map(header).collect());
+    let of = |n| (service_name(n), Service { mode: Mode::Replicated(PER_SERVICE), spec: spec() });
+    cluster.deploy((100..600).map(of).collect());
+    cluster.settle();
+    (cluster, (100..600).chain(0..nodes / PER_SERVICE).map(of).collect())
 }
 
 /// Replicas without an owner, and hosts that could take them.
-pub(crate) struct Open {
+pub(crate) struct Unplaced {
     hosts: Vec<Host>,
     specs: Vec<ServiceSpec>,
     replicas: Vec<ReplicaKey>,
 }
 
-impl Open {
-    /// So many replicas, for nodes that run so many each.
+impl Unplaced {
+    /// Creates `wanted` unowned replicas, and `nodes` hosts that run `before` replicas each.
     pub(crate) fn new(nodes: u32, before: u32, wanted: u32) -> Self {
-        let replica = |n: u32| ReplicaKey { service: service((n / OF_A_SERVICE) % 10_000), slot: Slot::Number(n) };
+        let replica = |n: u32| ReplicaKey { service: service((n / PER_SERVICE) % 10_000), slot: Slot::Number(n) };
         Self {
             hosts: (0..nodes).map(|n| host(n, before)).collect(),
-            specs: (0..u32::div_ceil(wanted, OF_A_SERVICE)).map(|_| spec()).collect(),
+            specs: (0..u32::div_ceil(wanted, PER_SERVICE)).map(|_| spec()).collect(),
             replicas: (0..wanted).map(replica).collect(),
         }
     }
 
-    pub(crate) fn waiting(&self) -> Vec<Waiting<'_>> {
-        let specs = self.specs.iter().flat_map(|spec| std::iter::repeat_n(spec, OF_A_SERVICE as usize));
-        let waiting = |(replica, spec)| Waiting { replica, spec, refused_by: &[] };
+    pub(crate) fn waiting(&self) -> Vec<WaitingReplica<'_>> {
+        let specs = self.specs.iter().flat_map(|spec| std::iter::repeat_n(spec, PER_SERVICE as usize));
+        let waiting = |(replica, spec)| WaitingReplica { replica, spec, refused_by: &[] };
         self.replicas.iter().zip(specs).map(waiting).collect()
     }
 
-    /// Decides as a node does, in their order. How many have a place.
-    pub(crate) fn decide(&self, mut waiting: Vec<Waiting<'_>>, by: Decide) -> usize {
+    /// Places the replicas in the order that a node uses. Returns how many were placed.
+    pub(crate) fn decide(&self, mut waiting: Vec<WaitingReplica<'_>>, by: Decide) -> usize {
         let none = BTreeSet::new();
         let nodes = candidates(&self.hosts, &none);
         waiting.sort_by_cached_key(order_key);
         match by {
-            Decide::Heads => heads(&waiting, Scene::of(&nodes)).into_iter().flatten().count(),
-            Decide::Plan => plan(self.hosts[0].id, &waiting, Scene::of(&nodes), |_| false).len(),
+            Decide::Heads => planned_owners(&waiting, PlanInput::of(&nodes)).into_iter().flatten().count(),
+            Decide::Plan => plan(self.hosts[0].id, &waiting, PlanInput::of(&nodes), |_| false).len(),
         }
     }
 }
 
-/// What is asked.
+/// The placement function to measure.
 #[derive(Clone, Copy)]
 pub(crate) enum Decide {
-    /// Who would own each.
+    /// The best node for each replica.
     Heads,
-    /// One node's place on each ladder.
+    /// One node's rank on each ladder.
     Plan,
 }

@@ -1,6 +1,6 @@
-//! What placement costs on one core: `cargo run --release -p dunlin-core --example cost`. Prints a table; decides nothing.
+//! Measures the CPU time of placement and prints a table: `cargo run --release -p dunlin-core --example cost`.
 
-mod flock;
+mod cluster;
 mod hosts;
 
 use std::collections::BTreeMap;
@@ -9,12 +9,12 @@ use std::time::Duration;
 use dunlin_core::query::ask::{Change, plan as ask, suppose};
 use dunlin_gossip::model::{Mode, Resources, Service, ServiceSpec, StackName};
 
-use flock::Flock;
-use hosts::{Decide, Open, before_a_deploy, host, running, service_name, spec};
+use cluster::Cluster;
+use hosts::{Decide, Unplaced, before_deploy, host, running, service_name, spec};
 
-/// Time that this thread has had a core: other work on the machine does not count. The system brings its count up to date when
-/// a thread gives its core away for a moment.
-fn on_core() -> Duration {
+/// The CPU time of this thread, which excludes other work on the machine. The kernel updates the counter when the
+/// thread yields.
+fn cpu_time() -> Duration {
     std::thread::yield_now();
     let text =
         std::fs::read_to_string("/proc/thread-self/schedstat").expect("a Linux kernel with scheduler statistics");
@@ -22,17 +22,17 @@ fn on_core() -> Duration {
     Duration::from_nanos(nanos.expect("nanoseconds come first"))
 }
 
-/// How long something takes that cannot be done twice.
-fn watch(work: &mut dyn FnMut()) -> Duration {
-    let before = on_core();
+/// Measures the CPU time of work that cannot be repeated.
+fn measure(work: &mut dyn FnMut()) -> Duration {
+    let before = cpu_time();
     work();
-    on_core() - before
+    cpu_time() - before
 }
 
-/// The best of several runs, since what else is in the caches is not this code's doing.
+/// Measures the best of several runs, to exclude cache effects from other work.
 fn timed<T>(mut work: impl FnMut() -> T) -> (T, Duration) {
     let mut done = None;
-    let mut once = || watch(&mut || done = Some(work()));
+    let mut once = || measure(&mut || done = Some(work()));
     let mut best = once();
     for _ in 0..if best > LONG { 2 } else { 20 } {
         best = best.min(once());
@@ -40,7 +40,7 @@ fn timed<T>(mut work: impl FnMut() -> T) -> (T, Duration) {
     (done.expect("it ran"), best)
 }
 
-/// What takes longer is not done as often.
+/// Work that takes longer than this is repeated less often.
 const LONG: Duration = Duration::from_millis(200);
 
 fn row(what: &str, nodes: u32, replicas: u32, took: Duration) {
@@ -48,19 +48,19 @@ fn row(what: &str, nodes: u32, replicas: u32, took: Duration) {
     println!("| {what} | {nodes} | {replicas} | {ms:.1} | {rate:.0} |");
 }
 
-/// A node's whole way from "that member is gone" to its own claims, and what it answers when it is asked.
-fn flocks() {
+/// Measures a node's work from a member's failure to its own claims, a `whatif` query, and rebalancing.
+fn clusters() {
     for (nodes, replicas) in [(1_000, 50_000), (1_000, 100_000), (10_000, 1_000_000)] {
-        let mut flock = running(nodes, replicas);
+        let mut cluster = running(nodes, replicas);
         let (mut took, mut claimed) = (Duration::MAX, 0);
-        let (base, victim) = (flock.base(), flock.victim());
+        let (base, victim) = (cluster.base(), cluster.victim());
         for _ in 0..if nodes > 1_000 { 3 } else { 10 } {
-            let (mut once, mut observer) = (Duration::ZERO, flock.observer(&base));
+            let (mut once, mut observer) = (Duration::ZERO, cluster.observer(&base));
             observer.react(&mut |work| work());
-            claimed = observer.lose(victim, &mut |work| once += watch(work));
+            claimed = observer.lose(victim, &mut |work| once += measure(work));
             took = took.min(once);
         }
-        let what = format!("a member goes, {replicas} replicas run: all that one node does, which claims {claimed}");
+        let what = format!("member fails, {replicas} replicas: work of one node, which claims {claimed}");
         let moved = base.view().nodes().get(&victim).map_or(0, |known| known.allocations.len());
         row(&what, nodes, u32::try_from(moved).unwrap_or(u32::MAX), took);
         let lose = [Change::Lose("zone=b".to_owned())];
@@ -68,45 +68,46 @@ fn flocks() {
         let moved = u32::try_from(supposed.moves + supposed.unplaceable).unwrap_or(u32::MAX);
         row(&format!("whatif --lose zone=b, {replicas} replicas run"), nodes, moved, took);
         let mut most = Duration::ZERO;
-        let taken = flock.take_share(&mut |work| most = most.max(watch(work)));
-        let what = format!("a node that came looks for its share, {replicas} replicas run: the longest call");
+        let taken = cluster.rebalance(&mut |work| most = most.max(measure(work)));
+        let what = format!("new node rebalances, {replicas} replicas: longest call");
         row(&what, nodes, u32::try_from(taken).unwrap_or(u32::MAX), most);
     }
 }
 
-/// A deploy of one replica for each node, asked about and then done.
+/// Measures the plan and the execution of a deploy with one replica per node.
 fn deploys() {
     let nodes = 1_000;
-    let (mut flock, wanted) = before_a_deploy(nodes);
+    let (mut cluster, wanted) = before_deploy(nodes);
     let stack = StackName::new("bench").expect("a name");
-    let base = flock.base();
+    let base = cluster.base();
     let (planned, took) = timed(|| ask(base.view(), &[], &stack, &wanted, &BTreeMap::new()).expect("a plan"));
     assert_eq!(planned.changes.len(), nodes as usize, "there is room for all");
     row("`plan` of a deploy, 50000 replicas run", nodes, nodes, took);
-    flock.deploy(wanted);
-    let (base, mut took, mut claimed) = (flock.base(), Duration::MAX, 0);
+    cluster.deploy(wanted);
+    let (base, mut took, mut claimed) = (cluster.base(), Duration::MAX, 0);
     for _ in 0..20 {
         let mut once = Duration::ZERO;
-        claimed = flock.observer(&base).react(&mut |work| once = watch(work));
+        claimed = cluster.observer(&base).react(&mut |work| once = measure(work));
         took = took.min(once);
     }
-    let what = format!("a deploy, 50000 replicas run: all that one node does, which claims {claimed}");
+    let what = format!("deploy, 50000 replicas: work of one node, which claims {claimed}");
     row(&what, nodes, nodes, took);
 }
 
-/// How many replicas move when one of 1,000 nodes goes, and when one comes: 50 on each, which take four fifths of it.
+/// Counts the replicas that move when one of 1,000 nodes leaves or joins. Each node runs 50, which fill four fifths of
+/// it.
 fn moves(sizes: [u64; 2], what: &str) {
     let (nodes, of_each, services) = (1_000, 100, 500);
     let header = |n: u32| (host(n, 0).id, host(n, 0).header);
-    let mut flock = Flock::new((0..nodes).map(header).collect());
+    let mut cluster = Cluster::new((0..nodes).map(header).collect());
     let of = |n: u32| {
         let cpu_milli = sizes[n as usize % 2];
         let reservation = Resources { cpu_milli, memory_bytes: cpu_milli << 22 };
         (service_name(n), Service { mode: Mode::Replicated(of_each), spec: ServiceSpec { reservation, ..spec() } })
     };
-    flock.deploy((0..services).map(of).collect());
-    flock.settle();
-    let base = flock.base();
+    cluster.deploy((0..services).map(of).collect());
+    cluster.settle();
+    let base = cluster.base();
     let asked = |changes: &[Change]| suppose(base.view(), &[], changes).expect("there are such nodes");
     let (mut left, mut least, mut taken, mut lost) = (0, 0, 0, 0);
     let trials = 10;
@@ -121,7 +122,7 @@ fn moves(sizes: [u64; 2], what: &str) {
     let mean = |sum: usize| sum as f64 / f64::from(trials);
     let share = f64::from(of_each * services) / f64::from(nodes + 1);
     println!(
-        "| {what}: one of {nodes} goes: moves, the minimum, without a place; one comes: moves, its share | {:.1} | {:.1} | {} | {:.1} | {share:.1} |",
+        "| {what}: one of {nodes} leaves: moves, minimum, unplaced; one joins: moves, fair share | {:.1} | {:.1} | {} | {:.1} | {share:.1} |",
         mean(left),
         mean(least),
         lost,
@@ -132,24 +133,24 @@ fn moves(sizes: [u64; 2], what: &str) {
 /// A million replicas over 6,000 hosts, and smaller plans.
 fn decisions() {
     let cases = [
-        ("a member goes: what it ran, placed by one node", 1_000, 100, 100),
-        ("a member goes: what it ran, placed by one node", 10_000, 100, 100),
-        ("a deploy: placed by one node", 1_000, 20, 1_000),
-        ("everything, placed by one node", 6_000, 0, 1_000_000),
+        ("member fails: one node places its replicas", 1_000, 100, 100),
+        ("member fails: one node places its replicas", 10_000, 100, 100),
+        ("deploy: one node places it", 1_000, 20, 1_000),
+        ("one node places all replicas", 6_000, 0, 1_000_000),
     ];
     for (what, nodes, before, wanted) in cases {
-        let open = Open::new(nodes, before, wanted);
-        let waiting = open.waiting();
+        let unplaced = Unplaced::new(nodes, before, wanted);
+        let waiting = unplaced.waiting();
         let by = if wanted > 100_000 { Decide::Heads } else { Decide::Plan };
-        let (placed, took) = timed(|| open.decide(waiting.clone(), by));
+        let (placed, took) = timed(|| unplaced.decide(waiting.clone(), by));
         assert_eq!(placed, wanted as usize, "there is room for all");
         row(what, nodes, wanted, took);
     }
-    println!("| the most memory until here: hosts, replicas and plan | | | {} MiB | |", most_resident() >> 20);
+    println!("| peak memory so far: hosts, replicas and plan | | | {} MiB | |", peak_memory() >> 20);
 }
 
-/// The most bytes that this process has held so far.
-fn most_resident() -> u64 {
+/// The peak resident memory of this process, in bytes.
+fn peak_memory() -> u64 {
     let text = std::fs::read_to_string("/proc/self/status").expect("a Linux kernel");
     let line = text.lines().find_map(|line| line.strip_prefix("VmHWM:"));
     let kib = line.and_then(|line| line.trim().strip_suffix(" kB")).and_then(|number| number.parse::<u64>().ok());
@@ -158,15 +159,15 @@ fn most_resident() -> u64 {
 
 fn moving() {
     moves([256, 256], "replicas of one size");
-    moves([128, 384], "of two sizes");
+    moves([128, 384], "replicas of two sizes");
 }
 
-/// All parts, or those that are named.
+/// Runs the parts that are named on the command line, or all of them.
 fn main() {
     let parts: [(&str, fn()); 4] =
-        [("decisions", decisions), ("deploys", deploys), ("flocks", flocks), ("moves", moving)];
+        [("decisions", decisions), ("deploys", deploys), ("clusters", clusters), ("moves", moving)];
     let named: Vec<String> = std::env::args().skip(1).collect();
-    println!("| what | nodes | replicas | milliseconds on a core | a second |");
+    println!("| what | nodes | replicas | CPU milliseconds | per second |");
     println!("|---|---|---|---|---|");
     for (name, part) in parts {
         if named.is_empty() || named.iter().any(|other| other == name) {

@@ -1,8 +1,8 @@
 //! Keeps published ports in step with the addresses of the host.
 //!
-//! A replica with a port for other nodes is not ready while its host lacks the node's address. It restarts if it listens
-//! at an address that the node has left, or on all addresses of a host that has since got a public one. Such a restart
-//! is no failure: neither the restart policy nor a rollout hears of it.
+//! A replica with a port for other nodes is not ready while its host lacks the node's address. It restarts if it
+//! listens at a former address of the node, or on all addresses of a host that has gained a public one. Such a restart
+//! is not a failure: it counts neither for the restart policy nor for a rollout.
 
 use alloc::string::ToString;
 use alloc::vec::Vec;
@@ -11,21 +11,21 @@ use core::net::{IpAddr, Ipv4Addr, SocketAddr};
 use dunlin_gossip::model::{AllocId, NodeHeader, Phase, Probe, PublishedPort, Reach, ServiceSpec};
 use dunlin_gossip::time::Instant;
 
-use super::state::Cue;
-use super::{AddressState, Own};
+use super::state::Trigger;
+use super::{AddressState, OwnAllocation};
 use crate::contract::{AddressReport, AllocationEvent, Outputs};
 use crate::engine::Node;
 
 /// Why a run has to restart.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Stale {
-    /// It may not listen at the node's address.
+    /// It may not be listening at the node's address.
     Moved,
     /// It listens on all addresses, which the node does not allow any more.
     TooOpen,
 }
 
-impl Own {
+impl OwnAllocation {
     fn cluster_ports(&self) -> impl Iterator<Item = &PublishedPort> {
         self.record.ports.iter().filter(|port| port.reach == Reach::Flock)
     }
@@ -46,7 +46,7 @@ impl Own {
             Probe::Command(_) => None,
         };
         if let Some(&address) = named.and_then(<[IpAddr]>::first) {
-            // The driver probes a port of `Reach::Node` at 127.0.0.1, whatever the address says.
+            // The driver always probes a port of `Reach::Node` at 127.0.0.1.
             ports.iter_mut().for_each(|port| port.reach = Reach::Flock);
             return (ports, address);
         }
@@ -56,7 +56,7 @@ impl Own {
 
     fn find_stale(&self, id: AllocId, spec: &ServiceSpec, report: &AddressReport) -> Option<Stale> {
         if spec.workload.is_on_host_network() {
-            // Nobody knows where a program binds, and its DUNLIN_ADDRESS is out of date.
+            // The addresses that the program has bound are unknown, and its DUNLIN_ADDRESS is stale.
             return (self.address == AddressState::Changed && !report.is_missing).then_some(Stale::Moved);
         }
         let bindings = report.bindings.get(&(id, self.attempt))?;
@@ -74,13 +74,14 @@ impl Own {
 }
 
 impl Node {
-    /// Takes in the host's addresses and checks every running replica against them.
+    /// Updates the host's addresses and checks every running replica against them.
     pub(super) fn on_addresses(&mut self, report: &AddressReport, now: Instant, out: &mut Outputs) {
         let mut header = self.config.header.clone();
         header.host_addresses = report.addresses.clone();
         self.on_host(header, now);
-        let is_running = |own: &Own| matches!(own.record.phase, Phase::Running | Phase::Healthy | Phase::Unhealthy);
-        let affected = |own: &Own| is_running(own) && !own.killing && own.cluster_ports().next().is_some();
+        let is_running =
+            |own: &OwnAllocation| matches!(own.record.phase, Phase::Running | Phase::Healthy | Phase::Unhealthy);
+        let affected = |own: &OwnAllocation| is_running(own) && !own.killing && own.cluster_ports().next().is_some();
         let ids: Vec<AllocId> = self.owned.map.iter().filter(|(_, own)| affected(own)).map(|(id, _)| *id).collect();
         for id in ids {
             self.check_address(id, report, now, out);
@@ -109,7 +110,7 @@ impl Node {
         if let Some(event) = event {
             self.log.replica(self.me, &own.record.replica, event);
         }
-        self.touched(id, now, true);
+        self.on_own_changed(id, now, true);
         if state == AddressState::Restarting {
             self.send_stop(id, now, out);
         }
@@ -119,12 +120,12 @@ impl Node {
     pub(super) fn start_rebound(&mut self, id: AllocId, now: Instant, out: &mut Outputs) {
         let Some(own) = self.owned.map.get_mut(&id) else { return };
         let detail = core::mem::take(&mut own.record.detail);
-        own.run_over(detail);
-        own.step(Cue::Again);
+        own.reset_run(detail);
+        own.step(Trigger::Restart);
         own.start_at = now;
         own.record.restarts = own.record.restarts.saturating_add(1);
         let service = own.record.replica.service.clone();
-        self.touched(id, now, true);
+        self.on_own_changed(id, now, true);
         self.owned.users_of(&service).for_each(|user| self.scheduler.mark(user.clone()));
         self.try_start(id, now, out);
     }

@@ -7,46 +7,53 @@ use dunlin_gossip::time::{Duration, Instant, Wall};
 
 use super::drive::shorten;
 use super::ending::describe_failed_checks;
-use super::probe::Opinion;
-use super::state::Cue;
-use crate::contract::{DriverCommand, EXEC_START_PATIENCE, Output, Outputs, ProbeOutcome, Trial};
+use super::probe::HealthChange;
+use super::state::Trigger;
+use crate::contract::{DriverCommand, EXEC_START_PATIENCE, Output, Outputs, ProbeOutcome, ProbeRequest};
 use crate::engine::Node;
 
 impl Node {
-    /// A health check has ended. One that was on its way when its run was told to end changes nothing any more.
-    pub(super) fn on_probed(&mut self, id: AllocId, token: u64, outcome: &ProbeOutcome, now: Instant, wall: Wall) {
+    /// Handles the result of a health check. A result is ignored if the run is already being stopped.
+    pub(super) fn on_health_result(
+        &mut self,
+        id: AllocId,
+        token: u64,
+        outcome: &ProbeOutcome,
+        now: Instant,
+        wall: Wall,
+    ) {
         let Some(own) = self.owned.map.get_mut(&id).filter(|own| !own.killing) else { return };
         let Some(check) = own.service.as_ref().and_then(|s| s.spec.health.as_ref()) else { return };
         let start_interval = own.spec().and_then(|spec| spec.workload.start_interval());
         let Some(health) = own.health.as_mut() else { return };
-        let opinion = health.answer(token, *outcome == ProbeOutcome::Passed, (check, start_interval), now);
+        let change = health.record_result(token, *outcome == ProbeOutcome::Passed, (check, start_interval), now);
         let retries = check.retries;
-        match opinion {
-            Opinion::Same => {}
-            Opinion::Healthy => {
-                if own.step(Cue::Pass) {
-                    own.ready(now);
+        match change {
+            HealthChange::Unchanged => {}
+            HealthChange::Healthy => {
+                if own.step(Trigger::Pass) {
+                    own.mark_ready(now);
                     own.unhealthy_since = None;
-                    self.touched(id, now, true);
+                    self.on_own_changed(id, now, true);
                 }
             }
-            Opinion::Unhealthy => {
-                if own.step(Cue::Fail) {
+            HealthChange::Unhealthy => {
+                if own.step(Trigger::Fail) {
                     own.record.ready = false;
                     if let ProbeOutcome::Failed(why) = outcome {
                         own.record.detail = shorten(&describe_failed_checks(retries, why));
                     }
                     own.unhealthy_since = Some(now);
                     let text = own.record.detail.clone();
-                    self.touched(id, now, true);
-                    self.hold_against_rollout(id, &text, now, wall);
+                    self.on_own_changed(id, now, true);
+                    self.count_rollout_failure(id, &text, now, wall);
                 }
             }
         }
     }
 
     /// Sends a health check if one is due.
-    pub(super) fn ask_health(&mut self, id: AllocId, now: Instant, out: &mut Outputs) {
+    pub(super) fn send_health_check(&mut self, id: AllocId, now: Instant, out: &mut Outputs) {
         let Some(own) = self.owned.map.get_mut(&id) else { return };
         if own.killing || !matches!(own.record.phase, Phase::Running | Phase::Healthy | Phase::Unhealthy) {
             return;
@@ -58,13 +65,13 @@ impl Node {
             check.timeout.saturating_add(if is_run_by_engine { EXEC_START_PATIENCE } else { Duration::ZERO });
         let Some(health) = own.health.as_mut() else { return };
         let token = self.owned.tokens;
-        if !health.ask(token, patience, now) {
+        if !health.begin_probe(token, patience, now) {
             return;
         }
         self.owned.tokens += 1;
         let (ports, address) = own.probe_target(&check.probe, &self.config.header);
         let (probe, timeout) = (check.probe.clone(), check.timeout);
-        let trial = Box::new(Trial { probe, ports, address, timeout });
+        let trial = Box::new(ProbeRequest { probe, ports, address, timeout });
         out.push(Output::Driver(DriverCommand::Probe { alloc: id, token, trial }));
     }
 
@@ -72,8 +79,8 @@ impl Node {
     pub(super) fn check_uptime(&mut self, id: AllocId, now: Instant) {
         let Some(own) = self.owned.map.get_mut(&id) else { return };
         if own.uptime.take_due(now) && own.record.phase == Phase::Running && !own.killing {
-            own.ready(now);
-            self.touched(id, now, true);
+            own.mark_ready(now);
+            self.on_own_changed(id, now, true);
         }
     }
 }

@@ -1,7 +1,7 @@
-//! Own allocations step by step: driver events and timers in, phases, records and driver commands out.
+//! Drives this node's allocations: turns driver events and timers into phases, records and driver commands.
 //!
-//! Every step goes through the table in [`state`](super::state). What others must know at once (ready or not, a claim given
-//! up) is published with this call's batch; what only people read follows within a second.
+//! Every transition goes through the table in [`state`](super::state). Changes that other nodes act on (readiness, a
+//! released claim) are published in the same call. Purely informational changes follow within a second.
 
 use alloc::boxed::Box;
 use alloc::string::{String, ToString};
@@ -15,8 +15,8 @@ use dunlin_gossip::wire::RecordId;
 
 use super::env::{default_variables, device_numbers, environment};
 use super::restart::Verdict;
-use super::state::{Cue, Next, next};
-use super::{AddressState, Claimed, Health, LAZY, Own};
+use super::state::{Next, Trigger, next};
+use super::{AddressState, Durability, Health, LAZY_DELAY, OwnAllocation};
 use crate::contract::{
     AllocationEvent, ClaimEvent, DriverCommand, DriverEvent, Exit, Output, Outputs, ProbeOutcome, StartFailure,
     StartSpec,
@@ -26,15 +26,15 @@ use crate::snapshot::snapshot;
 use crate::storage::homes;
 use crate::view::{held, offered};
 
-/// A command that is not answered is repeated after this time (beyond a stop's grace).
+/// An unanswered command is repeated after this time. For a stop, the grace period is added.
 pub(super) const RESEND: Duration = Duration::from_secs(30);
-/// A start that is not answered after so many repetitions has failed.
+/// A start fails if it is still unanswered after this many repetitions.
 pub(super) const MAX_RESENDS: u32 = 10;
-/// Longest text that a record carries for people.
+/// The most characters of detail text in a record.
 const MAX_DETAIL: usize = 200;
 
 impl Node {
-    /// The driver says something.
+    /// Handles an event from the driver.
     pub(crate) fn on_driver(&mut self, event: DriverEvent, now: Instant, wall: Wall, out: &mut Outputs) {
         match event {
             DriverEvent::Started { alloc, attempt, instance } => self.on_started(alloc, attempt, instance, now, out),
@@ -46,7 +46,7 @@ impl Node {
                 self.on_attached((alloc, attempt, address), outcome, now, wall, out);
             }
             DriverEvent::Exited { alloc, attempt, exit } => self.on_exited(alloc, attempt, exit, now, wall, out),
-            DriverEvent::Probed { alloc, token, outcome } => self.on_tried(alloc, token, &outcome, now, wall),
+            DriverEvent::Probed { alloc, token, outcome } => self.on_probe_result(alloc, token, &outcome, now, wall),
             DriverEvent::Used { alloc, used } => self.on_used(alloc, used, now),
             DriverEvent::Adopted(found) => self.on_adopted(found, now, wall, out),
             DriverEvent::Drivers(drivers) => {
@@ -67,25 +67,25 @@ impl Node {
     ) {
         self.homes.on_started(snapshot!(self), id);
         let Some(own) = self.owned.map.get_mut(&id) else { return self.stop_stray(id, now, out) };
-        if attempt != own.attempt || own.record.phase != Phase::Starting || !own.step(Cue::Started) {
+        if attempt != own.attempt || own.record.phase != Phase::Starting || !own.step(Trigger::Started) {
             return;
         }
         own.started = now;
-        own.time_job(now, Duration::ZERO);
+        own.start_job_timer(now, Duration::ZERO);
         (own.resend, own.resends) = (None, 0);
         if own.engine_lost_at.take().is_some() {
             own.record.detail = "the container engine was away".to_string();
         }
-        own.runs_at(instance, &self.config.header, now);
+        own.set_endpoint(instance, &self.config.header, now);
         if own.spec().is_some_and(|s| s.health.is_some()) {
             own.health = Some(Health::begin(now, false));
-            self.touched(id, now, false);
+            self.on_own_changed(id, now, false);
         } else {
             own.begin_unchecked(now);
-            self.touched(id, now, true);
+            self.on_own_changed(id, now, true);
         }
-        self.starts_after_all(id, now);
-        self.ask_health(id, now, out);
+        self.lift_refusals_after_start(id, now);
+        self.send_health_check(id, now, out);
     }
 
     fn on_start_failed(
@@ -99,7 +99,7 @@ impl Node {
     ) {
         let Some(own) = self.owned.map.get_mut(&id) else { return };
         if own.record.phase == Phase::Stopping {
-            self.over(id, now, out);
+            self.remove_allocation(id, now, out);
             return;
         }
         if attempt != own.attempt || own.record.phase != Phase::Starting {
@@ -112,10 +112,10 @@ impl Node {
             StartFailure::NoDriver => self.refuse(id, RefusalReason::NoDriver, now, wall),
             StartFailure::Other(text) => self.refuse(id, RefusalReason::StartFailed(shorten(&text)), now, wall),
         }
-        self.over(id, now, out);
+        self.remove_allocation(id, now, out);
     }
 
-    /// A run has ended: it is over, or it is started again, or given up.
+    /// Handles the exit of a run: the allocation ends, restarts, or is given up.
     pub(crate) fn on_exited(
         &mut self,
         id: AllocId,
@@ -126,12 +126,12 @@ impl Node {
         out: &mut Outputs,
     ) {
         let Some(own) = self.owned.map.get_mut(&id) else {
-            self.stray_over(id);
+            self.on_stray_exited(id);
             out.push(Output::Driver(DriverCommand::Forget { alloc: id }));
             return;
         };
         if own.record.phase == Phase::Stopping {
-            self.over(id, now, out);
+            self.remove_allocation(id, now, out);
             return;
         }
         if attempt != own.attempt || !own.may_run() || planted(Bug::ExitIgnored) {
@@ -140,43 +140,44 @@ impl Node {
         if own.address == AddressState::Restarting {
             return self.start_rebound(id, now, out);
         }
-        // What was told to end was not done, however orderly it went: it counts as ended by SIGTERM.
+        // A run that this node stopped has not finished its work. Even a clean exit counts as SIGTERM.
         let exit = if own.killing && exit.is_success() { Exit::Signal(15) } else { exit };
         own.uptime.end(now);
         let (ran, well) = (now.since(own.started), own.well);
         let policy = own.service.as_ref().map(|s| s.spec.restart.clone());
-        let verdict = policy.map_or(Verdict::Exhausted, |policy| own.restarts.ended(&policy, exit, ran, well));
+        let verdict = policy.map_or(Verdict::Exhausted, |policy| own.restarts.on_exit(&policy, exit, ran, well));
         let verdict = own.job_verdict(verdict, exit);
-        // That it was unhealthy was held against it then, perhaps in an earlier attempt. What starts next is judged anew.
-        let is_restarted = own.killing && matches!(verdict, Verdict::Again(_));
-        // Who has it next is to know that it was ready once.
+        // The rollout counted the failed health check when it happened, perhaps in an earlier attempt. Do not count the
+        // restart too.
+        let is_restarted = own.killing && matches!(verdict, Verdict::Restart(_));
+        // The refusal lets the next owner know whether the replica was ever ready.
         let never_ready = !own.record.ready_once && !own.was_ready;
-        own.run_over(own.describe_end(exit));
+        own.reset_run(own.describe_end(exit));
         let detail = own.record.detail.clone();
         let replica = own.record.replica.clone();
         if verdict != Verdict::Final(true) && !is_restarted {
-            self.hold_against_rollout(id, &detail, now, wall);
+            self.count_rollout_failure(id, &detail, now, wall);
         }
         let Some(own) = self.owned.map.get_mut(&id) else { return };
         match verdict {
-            Verdict::Again(delay) => {
-                own.step(Cue::Again);
+            Verdict::Restart(delay) => {
+                own.step(Trigger::Restart);
                 own.start_at = now + if planted(Bug::RestartTimerLost) { Duration::MAX } else { delay };
                 own.record.restarts = own.record.restarts.saturating_add(1);
-                self.touched(id, now, true);
+                self.on_own_changed(id, now, true);
             }
             Verdict::Final(well) => {
-                own.step(if well { Cue::EndWell } else { Cue::EndBadly });
-                own.claimed = Claimed::Staged;
-                self.touched(id, now, true);
+                own.step(if well { Trigger::ExitOk } else { Trigger::ExitFailed });
+                own.durability = Durability::Staged;
+                self.on_own_changed(id, now, true);
                 self.scheduler.sweep(now);
-                self.jobs.look(now);
-                self.start_after(id, now, out);
+                self.jobs.schedule_check(now);
+                self.start_waiting_for(id, now, out);
             }
             Verdict::Exhausted => {
                 let reason = if never_ready { RefusalReason::NeverReady } else { RefusalReason::RestartsExhausted };
                 self.refuse(id, reason, now, wall);
-                self.over(id, now, out);
+                self.remove_allocation(id, now, out);
             }
         }
         let event =
@@ -186,38 +187,38 @@ impl Node {
         self.try_start(id, now, out);
     }
 
-    /// What is due of our allocations.
-    pub(crate) fn own_timers(&mut self, now: Instant, wall: Wall, out: &mut Outputs) {
+    /// Runs the due timers of this node's allocations.
+    pub(crate) fn run_own_timers(&mut self, now: Instant, wall: Wall, out: &mut Outputs) {
         let due = self.owned.map.iter().filter(|(_, own)| own.deadline().is_some_and(|at| at <= now));
         let due: Vec<AllocId> = due.map(|(id, _)| *id).collect();
         for id in due {
             out.cost += 1;
-            self.own_timer(id, now, wall, out);
+            self.run_own_timer(id, now, wall, out);
         }
-        self.stray_timers(now, out);
-        self.refusal_upkeep(now);
+        self.run_stray_timers(now, out);
+        self.expire_refusals(now);
     }
 
-    fn own_timer(&mut self, id: AllocId, now: Instant, wall: Wall, out: &mut Outputs) {
+    fn run_own_timer(&mut self, id: AllocId, now: Instant, wall: Wall, out: &mut Outputs) {
         let Some(own) = self.owned.map.get_mut(&id) else { return };
         if own.publish.is_some_and(|at| at <= now) {
             self.stage_own(id);
         }
-        self.job_overdue(id, now, out);
-        self.fetch_timer(id, now, wall);
+        self.enforce_job_timeout(id, now, out);
+        self.expire_fetch(id, now, wall);
         self.check_uptime(id, now);
         self.try_start(id, now, out);
         let Some(own) = self.owned.map.get_mut(&id) else { return };
         if let Some(token) = own.health.as_ref().and_then(|h| h.overdue(now)) {
             let late = ProbeOutcome::Failed("the probe was not answered in time".to_string());
-            self.on_probed(id, token, &late, now, wall);
+            self.on_health_result(id, token, &late, now, wall);
         }
-        self.ask_health(id, now, out);
-        self.ask_ports(id, now, out);
+        self.send_health_check(id, now, out);
+        self.send_port_probe(id, now, out);
         let Some(own) = self.owned.map.get_mut(&id) else { return };
         if own.record.phase == Phase::Unhealthy
             && !own.killing
-            && own.unhealthy_since.is_some_and(|at| at + own.patience() <= now)
+            && own.unhealthy_since.is_some_and(|at| at + own.unhealthy_timeout() <= now)
         {
             own.killing = true;
             self.send_stop(id, now, out);
@@ -230,7 +231,7 @@ impl Node {
         let Some(own) = self.owned.map.get_mut(&id) else { return };
         own.resends = own.resends.saturating_add(1);
         if own.record.phase != Phase::Starting {
-            self.stop_again(id, now, wall, out);
+            self.repeat_stop(id, now, wall, out);
         } else if own.resends < MAX_RESENDS {
             self.send_start(id, now, out);
         } else {
@@ -240,29 +241,29 @@ impl Node {
         }
     }
 
-    /// Claims up to this persist request are on disk: what they claim may start. What has ended is over for its driver
-    /// too: before that the next agent would begin it again.
-    pub(crate) fn claims_durable(&mut self, upto: PersistSeq, now: Instant, out: &mut Outputs) {
+    /// Starts the claims that are durable up to this persist request, and lets the driver clear durable exits. If an
+    /// exit were cleared earlier, the next agent would start the workload again.
+    pub(crate) fn on_claims_durable(&mut self, upto: PersistSeq, now: Instant, out: &mut Outputs) {
         let mut durable = Vec::new();
         for (id, own) in &mut self.owned.map {
-            if matches!(own.claimed, Claimed::Asked(seq) if seq <= upto) {
-                own.claimed = Claimed::Durable;
+            if matches!(own.durability, Durability::Requested(seq) if seq <= upto) {
+                own.durability = Durability::Durable;
                 durable.push(*id);
             }
         }
         for id in durable {
-            if self.owned.map.get(&id).is_some_and(|own| !own.record.holds_room()) {
+            if self.owned.map.get(&id).is_some_and(|own| !own.record.holds_resources()) {
                 out.push(Output::Driver(DriverCommand::Clear { alloc: id }));
             }
             self.try_start(id, now, out);
         }
     }
 
-    /// Starts an allocation if its claim is durable, its turn has come, and it fits next to what runs.
+    /// Starts an allocation if its claim is durable, its wait is over, and it fits beside the running allocations.
     pub(crate) fn try_start(&mut self, id: AllocId, now: Instant, out: &mut Outputs) {
         let Some(own) = self.owned.map.get(&id) else { return };
-        let ready = own.record.phase == Phase::Pending && own.claimed == Claimed::Durable && own.start_at <= now;
-        if !ready || !own.after.is_empty() || self.failed || !self.start.is_adopted() {
+        let ready = own.record.phase == Phase::Pending && own.durability == Durability::Durable && own.start_at <= now;
+        if !ready || !own.after.is_empty() || self.failed || !self.startup.is_adopted() {
             return;
         }
         if own.service.is_none() {
@@ -271,25 +272,27 @@ impl Node {
         }
         let has_room = || {
             let sum = self.owned.running().plus(&held(&own.record));
-            self.owned.strays.is_empty() && self.owned.leaves_free(id) && offered(&self.config.header).holds(&sum)
+            self.owned.strays.is_empty()
+                && self.owned.has_free_ports_and_devices(id)
+                && offered(&self.config.header).holds(&sum)
         };
-        let may_start = (!own.is_leased() || self.lease_of(id, now).is_some()) && has_room();
+        let may_start = (!own.is_leased() || self.lease_to_start(id, now).is_some()) && has_room();
         let peers = self.owned.select_peers(own).filter(|_| may_start);
         if peers.is_none() && self.owned.lost_peer(own).is_some() {
             self.scheduler.mark(own.record.replica.clone());
         }
         let Some(own) = self.owned.map.get_mut(&id) else { return };
         let Some(peers) = peers else {
-            own.start_at = now + LAZY;
+            own.start_at = now + LAZY_DELAY;
             return;
         };
         own.joined = peers;
         let has_address = self.assign_address(id, now);
         let Some(own) = self.owned.map.get_mut(&id).filter(|_| has_address) else { return };
-        own.step(Cue::Start);
+        own.step(Trigger::Start);
         own.attempt = own.attempt.saturating_add(1);
         own.resends = 0;
-        self.touched(id, now, false);
+        self.on_own_changed(id, now, false);
         self.send_start(id, now, out);
     }
 
@@ -333,15 +336,15 @@ impl Node {
         out.push(Output::Driver(DriverCommand::Stop { alloc: id, stop }));
     }
 
-    /// Gives an allocation up for good. What runs counts against our room until the driver confirms its end. It leaves the
-    /// names at once, and is told to end when nobody should still have an answer with it.
+    /// Gives an allocation up permanently. It leaves DNS at once, and gets its stop command when cached answers have
+    /// expired. Its resources stay reserved until the driver confirms the exit.
     pub(crate) fn stop(&mut self, id: AllocId, why: &str, now: Instant, out: &mut Outputs) {
         let Some(own) = self.owned.map.get(&id) else { return };
         let linger = if own.record.ready { self.linger(own) } else { Duration::ZERO };
         self.stop_after(id, why, linger, now, out);
     }
 
-    /// As [`stop`](Self::stop), where each moment that it runs on may be one too many.
+    /// Like [`stop`](Self::stop), but does not wait for cached DNS answers. Use it where running any longer is unsafe.
     pub(crate) fn stop_at_once(&mut self, id: AllocId, why: &str, now: Instant, out: &mut Outputs) {
         self.stop_after(id, why, Duration::ZERO, now, out);
     }
@@ -349,9 +352,9 @@ impl Node {
     fn stop_after(&mut self, id: AllocId, why: &str, linger: Duration, now: Instant, out: &mut Outputs) {
         let Some(own) = self.owned.map.get_mut(&id) else { return };
         let replica = own.record.replica.clone();
-        match next(own.record.phase, Cue::Stop) {
+        match next(own.record.phase, Trigger::Stop) {
             Next::Ignored => return,
-            Next::Over => self.over(id, now, out),
+            Next::Removed => self.remove_allocation(id, now, out),
             Next::Phase(phase) => {
                 if own.record.phase == phase {
                     return;
@@ -360,20 +363,20 @@ impl Node {
                 own.record.ready = false;
                 own.record.detail = String::from(why);
                 (own.health, own.resends) = (None, 0);
-                self.touched(id, now, true);
-                self.end_after(id, linger, now, out);
+                self.on_own_changed(id, now, true);
+                self.send_stop_after(id, linger, now, out);
             }
         }
         self.log.replica(self.me, &replica, ClaimEvent::GivenUp { detail: why.into() });
     }
 
-    /// Nothing of an allocation is left: its record goes, and what waited for its room may start.
-    pub(crate) fn over(&mut self, id: AllocId, now: Instant, out: &mut Outputs) {
+    /// Removes an allocation that no longer runs: deletes its record and starts the allocations that waited for it.
+    pub(crate) fn remove_allocation(&mut self, id: AllocId, now: Instant, out: &mut Outputs) {
         let Some(own) = self.owned.map.remove(&id) else { return };
-        debug_assert_eq!(next(own.record.phase, Cue::Gone), Next::Over);
+        debug_assert_eq!(next(own.record.phase, Trigger::Gone), Next::Removed);
         self.past.record(self.me, &own.record);
         let before = self.view.set_allocation(self.me, id, None);
-        self.names.allocation(self.me, before.as_deref(), None);
+        self.names.on_allocation(self.me, before.as_deref(), None);
         if !planted(Bug::ClaimLeftBehind) {
             self.owned.staged.insert(RecordId::allocation(self.me, id), None);
         }
@@ -381,48 +384,48 @@ impl Node {
             out.push(Output::Driver(DriverCommand::Forget { alloc: id }));
         }
         self.scheduler.mark_draining(&self.view, &own.record.replica.service, now);
-        self.release_followers(Some(&own.record.replica.service));
+        self.release_dependents(Some(&own.record.replica.service));
         self.owned.users_of(&own.record.replica.service).for_each(|user| self.scheduler.mark(user.clone()));
-        self.lease_over(&own.record.replica);
+        self.release_lease_if_unused(&own.record.replica);
         self.scheduler.mark(own.record.replica);
         self.scheduler.sweep(now);
-        self.start_after(id, now, out);
+        self.start_waiting_for(id, now, out);
     }
 
-    /// What waited for this allocation's end may start.
-    fn start_after(&mut self, id: AllocId, now: Instant, out: &mut Outputs) {
+    /// Starts the allocations that waited for this one to end.
+    fn start_waiting_for(&mut self, id: AllocId, now: Instant, out: &mut Outputs) {
         let waiting = self.owned.map.iter_mut().filter(|_| !planted(Bug::SuccessorForgotten));
         let next: Vec<AllocId> = waiting.filter_map(|(next, own)| own.after.remove(&id).then_some(*next)).collect();
         next.into_iter().for_each(|id| self.try_start(id, now, out));
     }
 }
 
-impl Own {
-    /// Goes where a cue leads; false if it means nothing now.
-    pub(crate) fn step(&mut self, cue: Cue) -> bool {
-        match next(self.record.phase, cue) {
+impl OwnAllocation {
+    /// Applies a trigger. Returns false if the table gives no next phase for it.
+    pub(crate) fn step(&mut self, trigger: Trigger) -> bool {
+        match next(self.record.phase, trigger) {
             Next::Phase(phase) => {
                 self.record.phase = phase;
                 true
             }
-            Next::Over | Next::Ignored => false,
+            Next::Removed | Next::Ignored => false,
         }
     }
 
-    pub(super) fn ready(&mut self, now: Instant) {
+    pub(super) fn mark_ready(&mut self, now: Instant) {
         self.ready_at.get_or_insert(now);
         self.record.ready = self.address == AddressState::Usable;
         self.record.ready_once = true;
         if self.record.ready {
-            // How the run before ended.
+            // The detail describes how the previous run ended.
             self.record.detail.clear();
         }
         self.well = true;
-        self.listening.iter_mut().for_each(|listening| listening.hasten(now));
+        self.port_scan.iter_mut().for_each(|port_scan| port_scan.scan_now(now));
     }
 
-    /// What a run leaves behind when it ends.
-    pub(super) fn run_over(&mut self, detail: String) {
+    /// Resets the state of a run that has ended.
+    pub(super) fn reset_run(&mut self, detail: String) {
         self.record.ready = false;
         self.record.detail = detail;
         (self.health, self.unhealthy_since, self.resend) = (None, None, None);

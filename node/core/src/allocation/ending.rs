@@ -1,15 +1,15 @@
-//! Tells people why a run ended.
+//! Describes why a run ended.
 
 use alloc::format;
 use alloc::string::{String, ToString};
 
 use dunlin_gossip::model::Phase;
 
-use super::Own;
+use super::OwnAllocation;
 use crate::contract::Exit;
 use crate::text::bytes;
 
-impl Own {
+impl OwnAllocation {
     /// Why the current run ended. If this node stopped it for its health, the cause replaces the signal.
     pub(super) fn describe_end(&self, exit: Exit) -> String {
         if self.killing && !self.overdue && self.record.phase == Phase::Unhealthy {
@@ -22,7 +22,7 @@ impl Own {
             (Exit::OutOfMemory, 0) => "out of memory (no limit of its own)".to_string(),
             (Exit::OutOfMemory, limit) => format!("out of memory (limit {})", bytes(limit)),
         };
-        self.late_text() + &how
+        self.timeout_prefix() + &how
     }
 }
 

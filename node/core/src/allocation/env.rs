@@ -1,4 +1,4 @@
-//! The environment that dunlin gives to a workload, above what its author wrote.
+//! The environment variables that dunlin adds to those of a workload's specification.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
@@ -6,8 +6,8 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::model::{AllocId, Allocation, NodeHeader, PortSpec, ServiceSpec, Workload};
 
-/// All of it: the author's variables, then ours, which win. Only the ports of a container are the author's to name: they
-/// are its own behind the published ones, and its image may expect other words for them.
+/// The complete environment. dunlin's variables override those of the specification, except for a container's port
+/// variables: those name its inner ports, and its image may expect other values in them.
 pub(crate) fn environment(
     id: AllocId,
     record: &Allocation,
@@ -52,8 +52,8 @@ pub(crate) fn environment(
         let upper = kind.chars().map(|c| if c.is_ascii_alphanumeric() { c.to_ascii_uppercase() } else { '_' });
         env.insert("DUNLIN_DEVICE_".chars().chain(upper).collect(), numbers.clone());
         if kind == "gpu" {
-            // What NVIDIA's container runtime reads, and what CUDA and ROCm do in a process that sees all of the host's; in
-            // a container there are only those that it got, numbered anew. An author who sets them knows better.
+            // NVIDIA's container runtime reads the first variable. CUDA and ROCm read the others, which only a process
+            // needs: a container sees just its own GPUs, renumbered. Values in the specification take precedence.
             env.entry("NVIDIA_VISIBLE_DEVICES".to_string()).or_insert_with(|| numbers.clone());
             if matches!(spec.workload, Workload::Exec(_)) {
                 env.entry("CUDA_DEVICE_ORDER".to_string()).or_insert_with(|| "PCI_BUS_ID".to_string());
@@ -66,14 +66,14 @@ pub(crate) fn environment(
     env
 }
 
-/// The variables for ports that the author has not set. An image that has its own keeps it, as under Docker Compose.
+/// The port variables that the specification does not set. An image's own value overrides these, as in Docker Compose.
 pub(super) fn default_variables(record: &Allocation, spec: &ServiceSpec) -> BTreeSet<String> {
     let first = record.ports.first().map(|_| "PORT".to_string());
     let all = first.into_iter().chain(record.ports.iter().map(|port| PortSpec::variable(&port.name)));
     all.filter(|name| !spec.environment.contains_key(name)).collect()
 }
 
-/// The devices that a claim holds: the kind, and the number among those of its kind on the node, from 0.
+/// The devices that a claim holds, each as its kind and its zero-based index among the node's devices of that kind.
 pub(super) fn device_numbers(record: &Allocation, header: &NodeHeader) -> Vec<(String, u32)> {
     let mut counts: BTreeMap<&str, u32> = BTreeMap::new();
     let holds = record.held.as_ref().map(|held| held.devices.as_slice()).unwrap_or_default();

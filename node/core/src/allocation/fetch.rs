@@ -1,8 +1,8 @@
-//! What runs here goes on until the image of the revision that is to follow it has come: a pull takes minutes, and an
-//! image with a slip in its name never comes.
+//! Keeps an allocation running until the image of its next revision has arrived. A pull can take minutes, and an image
+//! with a mistyped name never arrives.
 //!
-//! Only its owner knows of that wait, and an agent that starts anew asks anew. An image that does not come is a refusal
-//! of the revision, as if that had been started in vain.
+//! The wait is not replicated, and a restarted agent requests the image again. If the fetch fails, the node refuses the
+//! revision as it does after a failed start.
 
 use alloc::boxed::Box;
 use alloc::string::ToString;
@@ -12,14 +12,14 @@ use dunlin_gossip::model::{AllocId, RefusalReason, RevisionId, ServiceKey, Workl
 use dunlin_gossip::time::{Duration, Instant, Wall};
 
 use super::drive::{MAX_RESENDS, RESEND, shorten};
-use super::publish::fault;
-use super::{Fetch, LAZY, Own};
+use super::publish::revision_fault;
+use super::{Fetch, LAZY_DELAY, OwnAllocation};
 use crate::contract::{DriverCommand, FETCH_PATIENCE, FetchOutcome, Output, Outputs, StartFailure};
 use crate::engine::Node;
 use crate::view::{InForce, View};
 
-/// What came so long ago may have been cleared away, since nothing used it. A guess.
-const KEPT: Duration = Duration::from_secs(600);
+/// After this time, a fetched but unused image may have been pruned. A guess.
+const IMAGE_FRESH_FOR: Duration = Duration::from_secs(600);
 const _: () = assert!(FETCH_PATIENCE.as_millis() < RESEND.as_millis());
 
 /// The revision in force, and the attempt of its rollout.
@@ -27,7 +27,7 @@ fn target(view: &View, service: &ServiceKey, force: &InForce) -> (RevisionId, Op
     (force.revision, view.rollout(service).map(|(_, rollout)| rollout.attempt))
 }
 
-impl Own {
+impl OwnAllocation {
     /// Whether the image of the next revision is on this node. None if the driver has to be asked.
     pub(crate) fn has_image(&self, view: &View, force: &InForce) -> Option<bool> {
         let fetch =
@@ -35,7 +35,7 @@ impl Own {
         fetch.until.map(|_| fetch.is_here)
     }
 
-    /// When to look at the image that it waits for.
+    /// When the state of the fetch expires.
     pub(super) fn fetch_due(&self) -> Option<Instant> {
         self.fetch.as_ref().and_then(|fetch| fetch.until)
     }
@@ -48,63 +48,63 @@ impl Node {
             return;
         };
         let of = target(&self.view, &own.record.replica.service, force);
-        let asked = own.fetch.as_ref().filter(|fetch| fetch.of == of).map_or(0, |fetch| fetch.asked) + 1;
+        let requests = own.fetch.as_ref().filter(|fetch| fetch.of == of).map_or(0, |fetch| fetch.requests) + 1;
         let (image, may_pull) = (image.image.clone(), image.may_pull());
         own.fetch =
-            Some(Box::new(Fetch { of, image: image.clone(), is_here: false, asked, until: Some(now + RESEND) }));
+            Some(Box::new(Fetch { of, image: image.clone(), is_here: false, requests, until: Some(now + RESEND) }));
         out.push(Output::Driver(DriverCommand::Fetch { alloc: id, image, may_pull }));
     }
 
-    /// The driver says how far an image is.
+    /// Handles the driver's report on a fetch.
     pub(super) fn on_fetched(&mut self, id: AllocId, image: &str, outcome: FetchOutcome, now: Instant, wall: Wall) {
         let Some(own) = self.owned.map.get_mut(&id) else { return };
-        let Some(fetch) = own.fetch.as_mut().filter(|fetch| fetch.asked > 0 && fetch.image == image) else { return };
-        fetch.asked = 0;
+        let Some(fetch) = own.fetch.as_mut().filter(|fetch| fetch.requests > 0 && fetch.image == image) else { return };
+        fetch.requests = 0;
         let reason = match outcome {
             FetchOutcome::Here => {
-                (fetch.is_here, fetch.until) = (true, Some(now + KEPT));
+                (fetch.is_here, fetch.until) = (true, Some(now + IMAGE_FRESH_FOR));
                 return self.scheduler.mark(own.record.replica.clone());
             }
             FetchOutcome::Coming => {
-                fetch.until = Some(now + LAZY);
+                fetch.until = Some(now + LAZY_DELAY);
                 return;
             }
             FetchOutcome::Failed(StartFailure::NoDriver) => RefusalReason::NoDriver,
             FetchOutcome::Failed(StartFailure::PortTaken(port, _)) => RefusalReason::PortTaken(port),
             FetchOutcome::Failed(StartFailure::Other(text)) => RefusalReason::StartFailed(shorten(&text)),
         };
-        self.lacks_image(id, reason, now, wall);
+        self.refuse_missing_image(id, reason, now, wall);
     }
 
-    /// What is known of an image has had its time.
-    pub(super) fn fetch_timer(&mut self, id: AllocId, now: Instant, wall: Wall) {
+    /// Expires the state of a fetch, so that it is repeated. Gives up after too many unanswered requests.
+    pub(super) fn expire_fetch(&mut self, id: AllocId, now: Instant, wall: Wall) {
         let Some(own) = self.owned.map.get_mut(&id) else { return };
         let Some(fetch) = own.fetch.as_mut().filter(|fetch| fetch.until.is_some_and(|at| at <= now)) else { return };
         fetch.until = None;
-        if fetch.asked < MAX_RESENDS {
+        if fetch.requests < MAX_RESENDS {
             self.scheduler.mark(own.record.replica.clone());
         } else {
-            fetch.asked = 0;
+            fetch.requests = 0;
             let text = "the driver did not answer".to_string();
-            self.lacks_image(id, RefusalReason::StartFailed(text), now, wall);
+            self.refuse_missing_image(id, RefusalReason::StartFailed(text), now, wall);
         }
     }
 
-    /// An image does not come: what runs goes on, and it is tried again later.
-    fn lacks_image(&mut self, id: AllocId, reason: RefusalReason, now: Instant, wall: Wall) {
+    /// Refuses a revision whose image cannot be fetched. The current run continues, and the fetch is retried later.
+    fn refuse_missing_image(&mut self, id: AllocId, reason: RefusalReason, now: Instant, wall: Wall) {
         let Some(own) = self.owned.map.get(&id).filter(|own| own.record.phase.is_live()) else { return };
         let Some((revision, _)) = own.fetch.as_ref().map(|fetch| fetch.of) else { return };
         let replica = own.record.replica.clone();
-        // It may have been undone meanwhile.
+        // The rollout may have been undone in the meantime.
         if self.view.wanted(&replica).is_none_or(|force| force.revision != revision) {
             return;
         }
-        let why = fault(&reason);
+        let why = revision_fault(&reason);
         let rest = self.refuse_revision(replica.clone(), revision, (reason, None), now, wall);
         if let Some(fetch) = self.owned.map.get_mut(&id).and_then(|own| own.fetch.as_mut()) {
             fetch.until = Some(now + rest);
         }
-        self.release_followers(Some(&replica.service));
+        self.release_dependents(Some(&replica.service));
         if let Some(why) = why {
             self.fail_rollout(replica, revision, &why, now, wall);
         }

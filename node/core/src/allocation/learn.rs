@@ -1,8 +1,8 @@
-//! What a replica reserves whose author states nothing, learnt from what it uses.
+//! Learns a reservation from measured usage, for replicas whose specification states none.
 //!
-//! Its node alone sees the use and alone changes the reservation of its claim, which everybody sees. What *fits* stays the
-//! default's business: a learnt reservation is kept as far as there is room, and makes way for a replica that fits nowhere
-//! else. So it makes nothing wait, moves nothing, restarts nothing, and never promises what the node does not give.
+//! Only the owning node sees the usage. It changes the reservation in its claim, which all nodes see. Placement still
+//! fits replicas by the default request. A learnt reservation grows only into free capacity, and is released for a
+//! replica that fits nowhere else. So it never delays, moves or restarts a replica, and never overcommits the node.
 
 mod handlers;
 
@@ -11,17 +11,17 @@ use alloc::collections::VecDeque;
 use dunlin_gossip::model::{Resources, ServiceKey, ServiceSpec};
 use dunlin_gossip::time::{Duration, Instant};
 
-use super::Own;
+use super::OwnAllocation;
 use crate::view::View;
 
-/// Use is judged in spans of this length: a peak of a moment is none.
+/// Usage is evaluated in spans of this length, so that the reservation does not follow every spike.
 const SPAN: Duration = Duration::from_secs(300);
-/// So many spans are remembered; less is reserved only after as many that show it.
+/// The number of spans to remember. A reservation shrinks only if all of them show lower usage.
 const SPANS: usize = 6;
-/// Learnt amounts are multiples of these, so that they change seldom.
+/// Learnt amounts are multiples of these steps, so that they rarely change.
 const STEP: Resources = Resources { cpu_milli: 50, memory_bytes: 32 << 20 };
 
-/// Which amounts of a specification are the default's, and can be learnt.
+/// Whether CPU and memory have their default values and can therefore be learnt.
 fn learnable(spec: &ServiceSpec) -> (bool, bool) {
     let default = Resources::DEFAULT_REQUEST;
     let stated = &spec.reservation;
@@ -31,24 +31,24 @@ fn learnable(spec: &ServiceSpec) -> (bool, bool) {
     )
 }
 
-/// True if some amount of a specification can be learnt.
+/// True if the CPU or memory reservation of a specification can be learnt.
 #[must_use]
-pub(crate) fn learns(spec: &ServiceSpec) -> bool {
+pub(crate) fn is_learnable(spec: &ServiceSpec) -> bool {
     learnable(spec) != (false, false)
 }
 
-/// What was seen of one allocation's use.
+/// The observed usage of one allocation.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Learning {
     begun: Option<Instant>,
     peak: Resources,
-    /// The peaks of the last whole spans.
+    /// The peaks of the most recent complete spans.
     spans: VecDeque<Resources>,
 }
 
 impl Learning {
-    /// Takes a look at its use; true at the end of a span.
-    fn saw(&mut self, used: Resources, now: Instant) -> bool {
+    /// Records a usage sample. Returns true at the end of a span.
+    fn record_usage(&mut self, used: Resources, now: Instant) -> bool {
         let begun = *self.begun.get_or_insert(now);
         self.peak = self.peak.max_each(&used);
         if now < begun + SPAN {
@@ -62,9 +62,9 @@ impl Learning {
         true
     }
 
-    /// What should be reserved, given what is: a quarter more than the peak, less than now only where every span of a long
-    /// time would do with three quarters of it.
-    fn wish(&self, now: Resources) -> Resources {
+    /// The reservation to aim for: the peak plus a quarter. It is lower than the current one (`now`) only if the
+    /// history is complete and three quarters of the current one are enough.
+    fn target(&self, now: Resources) -> Resources {
         let peak = self.spans.iter().fold(Resources::default(), |most, span| most.max_each(span));
         let is_long = self.spans.len() >= SPANS;
         let amount = |peak: u64, now: u64, step: u64| {
@@ -79,8 +79,8 @@ impl Learning {
     }
 }
 
-/// Of what is wished for, what can be learnt and has room beside what is reserved now.
-fn granted(spec: &ServiceSpec, now: Resources, wish: Resources, left: Resources) -> Resources {
+/// Limits a wanted reservation to the amounts that can be learnt and to the capacity that is `left`.
+fn limit_to_free(spec: &ServiceSpec, now: Resources, wish: Resources, left: Resources) -> Resources {
     let (cpu, memory) = learnable(spec);
     let amount = |may: bool, now: u64, wish: u64, left: u64| match (may, wish.checked_sub(now)) {
         (false, _) => now,
@@ -93,19 +93,19 @@ fn granted(spec: &ServiceSpec, now: Resources, wish: Resources, left: Resources)
     }
 }
 
-/// What a new claim reserves: the default, or the most that other claims of its service have come to, as far as there is
-/// room for that beside the default.
-pub(crate) fn first(view: &View, service: &ServiceKey, spec: &ServiceSpec, left: Resources) -> Resources {
-    if !learns(spec) {
+/// The reservation of a new claim: the largest among the other claims of its service, or else the default. Anything
+/// above the default is limited to the free capacity.
+pub(crate) fn initial_reservation(view: &View, service: &ServiceKey, spec: &ServiceSpec, left: Resources) -> Resources {
+    if !is_learnable(spec) {
         return spec.reservation;
     }
-    let claims = view.of_service(service).filter(|(.., alloc)| alloc.holds_room());
+    let claims = view.of_service(service).filter(|(.., alloc)| alloc.holds_resources());
     let known = claims.map(|(.., alloc)| alloc.reservation).reduce(|a, b| a.max_each(&b)).unwrap_or(spec.reservation);
-    granted(spec, spec.reservation, known, left.minus(&spec.reservation))
+    limit_to_free(spec, spec.reservation, known, left.minus(&spec.reservation))
 }
 
-impl Own {
-    /// Reserves so much, and says how much of that is only learnt; false if it was so before.
+impl OwnAllocation {
+    /// Sets the reservation and records how much of it is learnt. Returns true if that changes the record.
     pub(crate) fn reserve(&mut self, amount: Resources) -> bool {
         let stated = self.spec().map_or(amount, |spec| spec.reservation);
         let before = (self.record.reservation, self.record.learnt);
@@ -124,26 +124,26 @@ mod tests {
         Resources { cpu_milli, memory_bytes: mib * MIB }
     }
 
-    /// What would be reserved after so many spans of such use.
+    /// The reservation after this many spans of constant usage.
     fn after(spans: usize, used: Resources, mut reserved: Resources) -> Resources {
         let mut learning = Learning::default();
         let mut now = Instant::ZERO;
         for _ in 0..spans {
-            assert!(!learning.saw(used, now + Duration::from_secs(1)));
+            assert!(!learning.record_usage(used, now + Duration::from_secs(1)));
             now = now + SPAN + Duration::from_secs(2);
-            assert!(learning.saw(used, now));
-            reserved = learning.wish(reserved);
+            assert!(learning.record_usage(used, now));
+            reserved = learning.target(reserved);
         }
         reserved
     }
 
     #[test]
-    fn more_is_wished_for_soon_and_less_only_after_long() {
+    fn reservation_grows_after_one_span_and_shrinks_after_six() {
         let default = Resources::DEFAULT_REQUEST;
         assert_eq!(after(1, amounts(400, 300), default), amounts(500, 384));
         assert_eq!(after(5, amounts(1, 1), default), default);
         assert_eq!(after(6, amounts(1, 1), default), amounts(50, 32));
-        assert_eq!(after(6, amounts(70, 45), default), default, "what is nearly used stays");
-        assert_eq!(after(9, amounts(0, 0), default), amounts(50, 32), "never nothing");
+        assert_eq!(after(6, amounts(70, 45), default), default, "a mostly used reservation does not shrink");
+        assert_eq!(after(9, amounts(0, 0), default), amounts(50, 32), "a reservation is at least one step");
     }
 }

@@ -9,15 +9,15 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, Phase, Workload};
 use dunlin_gossip::time::Instant;
 
-use super::Own;
+use super::OwnAllocation;
 use super::uptime::MIN_UPTIME;
 use crate::contract::Outputs;
 use crate::engine::Node;
 use crate::storage::homes::keeps_data;
 use crate::text::node_name;
 
-impl Own {
-    /// True for a container that has only just started, has served nobody, and writes no lasting data.
+impl OwnAllocation {
+    /// True for a container that has just started, was never ready, and writes no persistent data.
     fn has_nothing_to_save(&self, now: Instant) -> bool {
         let Some(spec) = self.spec().filter(|spec| matches!(spec.workload, Workload::Docker(_))) else { return false };
         let is_young = self.record.phase == Phase::Starting || now.since(self.started) < MIN_UPTIME;

@@ -1,7 +1,7 @@
-//! Own allocations: the claims of this node and what runs under them.
+//! This node's allocations: its claims and the workloads that run under them.
 //!
-//! An [`Own`] is the one authority on an allocation of this node; the world's view of it and its record follow. `drive` turns
-//! driver events and timers into steps of the table in `state`.
+//! An [`OwnAllocation`] is the source of truth for an allocation of this node. The view and the replicated record are
+//! copies. `drive` turns driver events and timers into transitions of the table in `state`.
 
 mod address;
 mod checks;
@@ -16,9 +16,9 @@ mod outage;
 pub(crate) mod past;
 mod peers;
 mod port;
+mod port_scan;
 mod probe;
 mod publish;
-mod reach;
 mod restart;
 mod shed;
 pub(crate) mod state;
@@ -36,7 +36,7 @@ use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::contract::PersistSeq;
 use dunlin_gossip::model::{
     AllocId, Allocation, DeviceHold, Phase, PublishedPort, Refusal, ReplicaKey, RevisionId, Service, ServiceSpec, Slot,
-    StopPolicy, WHOLE,
+    StopPolicy, WHOLE_DEVICE,
 };
 use dunlin_gossip::time::{Duration, Instant};
 use dunlin_gossip::wire::RecordId;
@@ -48,22 +48,22 @@ use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 pub(crate) use learn::Learning;
 use peers::Joined;
+pub(crate) use port_scan::PortScan;
 pub(crate) use probe::Health;
-pub(crate) use reach::Listening;
 pub(crate) use restart::{Restarts, Verdict};
 use uptime::Uptime;
 
-/// Changes that nobody waits for are published together after this time.
-pub(crate) const LAZY: Duration = Duration::from_secs(1);
+/// Changes that are not urgent are published together after this delay.
+pub(crate) const LAZY_DELAY: Duration = Duration::from_secs(1);
 
-/// How far a claim, or its end for good, is on its way to disk. Nothing is started before it is there, and its driver
-/// keeps how it ended until then.
+/// Whether a claim, or its final exit, has reached the disk. A workload starts only once its claim is durable. The
+/// driver keeps a workload's exit status until the exit is durable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Claimed {
-    /// In the batch that is being put together.
+pub(crate) enum Durability {
+    /// In the next batch.
     Staged,
     /// In this persist request.
-    Asked(PersistSeq),
+    Requested(PersistSeq),
     /// On disk.
     Durable,
 }
@@ -73,75 +73,75 @@ pub(crate) enum Claimed {
 pub(crate) struct Relieves {
     pub(crate) node: NodeId,
     pub(crate) alloc: AllocId,
-    /// The own allocation must be ready by then.
+    /// The deadline by which the own allocation must be ready.
     pub(crate) until: Instant,
 }
 
 /// One allocation of this node.
 #[derive(Clone, Debug)]
-pub(crate) struct Own {
+pub(crate) struct OwnAllocation {
     pub(crate) record: Allocation,
-    /// What it runs; none if it was adopted and its revision is no longer known here.
+    /// Its service. None if the allocation was adopted and this node no longer knows its revision.
     pub(crate) service: Option<Arc<Service>>,
-    pub(crate) claimed: Claimed,
-    /// The allocations that must be gone before this one starts: what it replaces, or what makes way for it.
+    pub(crate) durability: Durability,
+    /// The allocations that must be gone before this one starts: those that it replaces or preempts.
     pub(crate) after: BTreeSet<AllocId>,
-    /// Whose claim it is to relieve, and does not give way to until it was ready.
+    /// The claim that it takes over. It does not yield to that claim before it has been ready.
     pub(crate) relieves: Option<Relieves>,
-    /// Runs begun so far.
+    /// The number of runs started so far.
     pub(crate) attempt: u32,
     pub(crate) start_at: Instant,
     pub(crate) started: Instant,
     uptime: Uptime,
     /// True if this run has passed its health check, or has none.
     pub(crate) well: bool,
-    /// When this agent saw it ready first.
+    /// When this agent first saw it ready.
     pub(crate) ready_at: Option<Instant>,
-    /// Its replica was ready at its revision before this agent had it, here or on another node.
+    /// True if its replica was ready at this revision before this agent had it, on any node.
     pub(crate) was_ready: bool,
     pub(crate) restarts: Restarts,
     pub(crate) health: Option<Health>,
-    /// At which of its node's addresses it listens, where that has to be found out.
-    pub(crate) listening: Option<Box<Listening>>,
+    /// The scan for the node addresses at which it listens, if one is needed.
+    pub(crate) port_scan: Option<Box<PortScan>>,
     /// Whether other nodes reach this run at its node's address.
     address: AddressState,
     pub(crate) unhealthy_since: Option<Instant>,
-    /// Being stopped only to be started again, as it was unhealthy for long or listens at the wrong addresses.
+    /// True while it is being stopped for a restart: it stayed unhealthy, or listens at the wrong addresses.
     pub(crate) killing: bool,
     /// When a start first found no container engine, since the last run began.
     engine_lost_at: Option<Instant>,
     /// When to repeat an unanswered command.
     pub(crate) resend: Option<Instant>,
     pub(crate) resends: u32,
-    /// What is to be here before it makes way for its next revision.
+    /// The image that must arrive before this allocation is replaced by the next revision.
     pub(crate) fetch: Option<Box<Fetch>>,
-    /// Given up, but not told to end yet: it runs on for those who still have its address.
+    /// True if it is given up but keeps running for clients that still have its address cached.
     pub(crate) lingers: bool,
-    /// Another node has its lease: it is left no time to end by itself.
+    /// True if another node holds its lease. It is then killed without a grace period.
     pub(crate) overtaken: bool,
     /// It lost its claim right after its start, and gets [`SHORT_GRACE`] at most.
     has_short_grace: bool,
     pub(crate) publish: Option<Instant>,
-    /// Of a job: when its time is over.
+    /// When the timeout of its job expires.
     pub(crate) expires: Option<Instant>,
-    /// Its time was over before it was done.
+    /// True if the timeout of its job expired before it finished.
     pub(crate) overdue: bool,
-    /// The exit code of its last run, as far as it is known.
+    /// The exit code of its last run, if known.
     pub(crate) code: Option<i32>,
-    /// Dynamic ports that strangers were found to hold.
+    /// Dynamic ports that turned out to be held by processes outside dunlin.
     pub(crate) avoid: BTreeSet<u16>,
     /// The runs of peers that its current run has joined.
     pub(crate) joined: Joined,
-    /// What was seen of its use.
+    /// Its observed resource usage.
     pub(crate) learning: Learning,
 }
 
-impl Own {
-    pub(crate) fn new(record: Allocation, service: Option<Arc<Service>>, claimed: Claimed, now: Instant) -> Self {
+impl OwnAllocation {
+    pub(crate) fn new(record: Allocation, service: Option<Arc<Service>>, durability: Durability, now: Instant) -> Self {
         Self {
             record,
             service,
-            claimed,
+            durability,
             after: BTreeSet::new(),
             relieves: None,
             attempt: 0,
@@ -153,7 +153,7 @@ impl Own {
             was_ready: false,
             restarts: Restarts::default(),
             health: None,
-            listening: None,
+            port_scan: None,
             address: AddressState::Usable,
             unhealthy_since: None,
             killing: false,
@@ -199,7 +199,7 @@ impl Own {
         if self.has_short_grace { StopPolicy { grace: stop.grace.min(SHORT_GRACE), ..stop } } else { stop }
     }
 
-    /// How to stop what is not known here.
+    /// The stop policy for a workload whose service is unknown.
     pub(crate) fn default_stop() -> StopPolicy {
         StopPolicy { signal: "SIGTERM".into(), grace: Duration::from_secs(10) }
     }
@@ -217,19 +217,20 @@ impl Own {
         self.record.ports.iter().any(has)
     }
 
-    /// True if it is a claim on this replica. Slots are compared first: they nearly always tell, and sooner than names.
+    /// True if it is a claim on this replica. Slots are compared first, because they are cheaper than names and usually
+    /// differ.
     pub(crate) fn is_of(&self, replica: &ReplicaKey) -> bool {
         let own = &self.record.replica;
         own.slot == replica.slot && own.service == replica.service
     }
 
-    /// True if its replica can be on no other node: its slot is this one, or it has its data here.
+    /// True if its replica cannot run on another node: its slot names this node, or its data is here.
     pub(crate) fn is_bound(&self) -> bool {
-        let has_data = |spec| placement::data(&self.record.replica, spec).next().is_some();
+        let has_data = |spec| placement::required_volumes(&self.record.replica, spec).next().is_some();
         matches!(self.record.replica.slot, Slot::Node(_)) || self.spec().is_some_and(has_data)
     }
 
-    /// True while the driver may have something of it running.
+    /// True while its workload may be running.
     pub(crate) fn may_run(&self) -> bool {
         match self.record.phase {
             Phase::Stopping if planted(Bug::StoppingNotCounted) => false,
@@ -238,14 +239,14 @@ impl Own {
         }
     }
 
-    /// When it next needs attention without anything happening.
+    /// When its next timer is due.
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        let listening = self.listening.as_ref().map(|listening| listening.due());
-        let looks = earliest(self.health.as_ref().map(Health::due), listening).filter(|_| !self.killing);
+        let port_scan = self.port_scan.as_ref().map(|port_scan| port_scan.due());
+        let looks = earliest(self.health.as_ref().map(Health::due), port_scan).filter(|_| !self.killing);
         let expires = self.expires.filter(|_| !self.overdue && !self.killing);
         let work = match self.record.phase {
             Phase::Pending => {
-                let start = (self.claimed == Claimed::Durable && self.after.is_empty()).then_some(self.start_at);
+                let start = (self.durability == Durability::Durable && self.after.is_empty()).then_some(self.start_at);
                 earliest(start, self.expires.filter(|_| !self.overdue && self.attempt > 0))
             }
             Phase::Starting | Phase::Stopping => self.resend,
@@ -253,7 +254,7 @@ impl Own {
                 earliest(earliest(looks, self.resend), earliest(expires, self.uptime.due()))
             }
             Phase::Unhealthy => {
-                let restart = self.unhealthy_since.map(|at| at + self.patience()).filter(|_| !self.killing);
+                let restart = self.unhealthy_since.map(|at| at + self.unhealthy_timeout()).filter(|_| !self.killing);
                 earliest(earliest(looks, restart), earliest(self.resend, expires))
             }
             Phase::Exited | Phase::Failed => None,
@@ -261,8 +262,8 @@ impl Own {
         earliest(earliest(work, self.publish), self.fetch_due())
     }
 
-    /// How long an unhealthy replica may stay so before it is started again.
-    pub(crate) fn patience(&self) -> Duration {
+    /// How long a replica may stay unhealthy before it is restarted.
+    pub(crate) fn unhealthy_timeout(&self) -> Duration {
         let interval = self.spec().and_then(|s| s.health.as_ref()).map_or(Duration::ZERO, |h| h.interval);
         let patience = interval.saturating_mul(3).max(Duration::from_secs(10));
         if planted(Bug::HungLeftAlone) { Duration::MAX } else { patience }
@@ -276,37 +277,38 @@ pub(crate) fn earliest(a: Option<Instant>, b: Option<Instant>) -> Option<Instant
     }
 }
 
-/// All allocations of this node, and what of them waits to be published.
+/// All allocations of this node, and the records that wait to be published.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Owned {
-    pub(crate) map: BTreeMap<AllocId, Own>,
+pub(crate) struct OwnAllocations {
+    pub(crate) map: BTreeMap<AllocId, OwnAllocation>,
     pub(crate) refusals: BTreeMap<ReplicaKey, Refusal>,
-    /// One batch: later statements about one register replace earlier ones.
+    /// The next batch. A later write to a register replaces an earlier one.
     pub(crate) staged: BTreeMap<RecordId, Option<Vec<u8>>>,
     pub(crate) tokens: u64,
-    /// What runs here without a claim. Nobody knows what it takes: nothing is started beside it.
+    /// Workloads that run here without a claim. Their resource needs are unknown, so nothing starts while one exists.
     pub(crate) strays: BTreeMap<AllocId, Stray>,
 }
 
-impl Owned {
-    /// The sum of what may be running now.
+impl OwnAllocations {
+    /// The total reservation of all allocations that may be running.
     pub(crate) fn running(&self) -> Room {
         let running = self.map.values().filter(|own| own.may_run()).skip(usize::from(planted(Bug::RoomOffByOne)));
         running.fold(Room::default(), |sum, own| sum.plus(&held(&own.record)))
     }
 
-    /// True if what may be running now leaves a claim its ports and devices.
-    pub(crate) fn leaves_free(&self, id: AllocId) -> bool {
+    /// True if no running allocation holds the ports or devices that this claim needs.
+    pub(crate) fn has_free_ports_and_devices(&self, id: AllocId) -> bool {
         let Some(own) = self.map.get(&id).filter(|_| !planted(Bug::ReplacedForgotten)) else { return true };
         let running = || self.map.iter().filter(|(other, own)| **other != id && own.may_run()).map(|(_, own)| own);
-        let devices = |own: &Own| own.record.held.as_ref().map(|held| held.devices.clone()).unwrap_or_default();
+        let devices =
+            |own: &OwnAllocation| own.record.held.as_ref().map(|held| held.devices.clone()).unwrap_or_default();
         let taken: Vec<DeviceHold> = match devices(own) {
             none if none.is_empty() => none,
             _ => running().flat_map(devices).collect(),
         };
         let is_given = |hold: &DeviceHold| {
             let others = taken.iter().filter(|other| other.unit == hold.unit).map(|other| other.milli);
-            hold.milli + others.sum::<u32>() > WHOLE
+            hold.milli + others.sum::<u32>() > WHOLE_DEVICE
         };
         !running().any(|other| own.shares_a_port(other)) && !devices(own).iter().any(is_given)
     }
@@ -320,7 +322,7 @@ impl Owned {
 
     pub(crate) fn deadline(&self) -> Option<Instant> {
         let strays = self.strays.values().map(|stray| stray.again);
-        self.map.values().filter_map(Own::deadline).chain(strays).min()
+        self.map.values().filter_map(OwnAllocation::deadline).chain(strays).min()
     }
 }
 
@@ -330,34 +332,34 @@ const SHORT_GRACE: Duration = Duration::from_secs(1);
 /// Whether other nodes reach a run at its node's address. Only a `Usable` run can be ready.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum AddressState {
-    /// Nothing speaks against it.
+    /// No problem is known.
     Usable,
     /// The run started while the node had another address. The next report decides.
     Changed,
     /// The host lacks the node's address.
     Missing,
-    /// The run was told to stop, and the next one will listen at the right addresses.
+    /// The run is being stopped, so that the next one listens at the right addresses.
     Restarting,
 }
 
-/// Something that runs here without a claim, and was told to end.
+/// A workload that runs here without a claim and was sent a stop.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Stray {
-    /// When it is told again.
+    /// When to repeat the stop.
     again: Instant,
-    /// It was told before, and has not ended: it may never.
+    /// True if it has survived an earlier stop. It may never exit.
     stays: bool,
 }
 
-/// An image that is to come before an own allocation makes way.
+/// The fetch of an image that must finish before an own allocation is replaced.
 #[derive(Clone, Debug)]
 pub(crate) struct Fetch {
-    /// For which revision, and which attempt at it: a new one is not kept waiting by what went before.
+    /// The revision and the rollout attempt. A new attempt does not inherit the backoff of an earlier one.
     of: (RevisionId, Option<Hlc>),
     image: String,
     is_here: bool,
-    /// How often it was asked for since its driver last said something.
-    asked: u32,
-    /// Until when this holds. Then it is asked for again, if anything still waits for it.
+    /// The number of requests since the driver last replied.
+    requests: u32,
+    /// When this state expires. The image is then requested again if it is still needed.
     until: Option<Instant>,
 }

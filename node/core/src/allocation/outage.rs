@@ -7,14 +7,14 @@ use alloc::string::ToString;
 use dunlin_gossip::model::AllocId;
 use dunlin_gossip::time::{Duration, Instant};
 
-use super::state::Cue;
+use super::state::Trigger;
 use crate::contract::AllocationEvent;
 use crate::engine::Node;
 
-/// How long a replica waits for its engine. A guess: an engine needs 10 s to stop stubborn containers, and some
-/// seconds to start.
+/// How long a replica waits for its engine. A guess: an engine needs 10 s to stop containers that ignore the signal,
+/// and a few seconds to start.
 const ENGINE_PATIENCE: Duration = Duration::from_secs(30);
-/// The pause between two starts meanwhile.
+/// The pause between start attempts during that wait.
 const RETRY: Duration = Duration::from_secs(1);
 
 impl Node {
@@ -23,7 +23,7 @@ impl Node {
     pub(super) fn wait_for_engine(&mut self, id: AllocId, now: Instant) -> bool {
         let Some(own) = self.owned.map.get_mut(&id).filter(|own| own.record.endpoint.is_some()) else { return false };
         let is_first = own.engine_lost_at.is_none();
-        if now.since(*own.engine_lost_at.get_or_insert(now)) >= ENGINE_PATIENCE || !own.step(Cue::Again) {
+        if now.since(*own.engine_lost_at.get_or_insert(now)) >= ENGINE_PATIENCE || !own.step(Trigger::Restart) {
             return false;
         }
         (own.start_at, own.resend) = (now + RETRY, None);
@@ -32,7 +32,7 @@ impl Node {
             own.record.detail = event.to_string();
             self.log.replica(self.me, &own.record.replica, event);
         }
-        self.touched(id, now, is_first);
+        self.on_own_changed(id, now, is_first);
         true
     }
 }

@@ -10,7 +10,7 @@ use dunlin_gossip::model::{AllocId, Allocation, Epoch, ReplicaKey, RevisionId};
 /// How many allocations are remembered. Each node keeps the logs of 64.
 const CAPACITY: usize = 512;
 
-/// An allocation whose claim is over.
+/// An allocation whose claim has ended.
 #[derive(Clone, Debug)]
 pub(crate) struct PastAllocation {
     pub(crate) id: AllocId,

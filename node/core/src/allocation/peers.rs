@@ -6,9 +6,9 @@
 
 use alloc::collections::BTreeMap;
 
-use dunlin_gossip::model::{AllocId, Phase, ReplicaKey, ServiceKey, ServiceName, Shared};
+use dunlin_gossip::model::{AllocId, Phase, ReplicaKey, ServiceKey, ServiceName, SharedPart};
 
-use super::{Own, Owned};
+use super::{OwnAllocation, OwnAllocations};
 
 /// The run of a peer that an allocation has joined.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -20,36 +20,40 @@ pub(crate) struct PeerRun {
 /// The joined runs, by the peer's service.
 pub(crate) type Joined = BTreeMap<ServiceName, PeerRun>;
 
-impl Own {
-    fn peers(&self) -> impl Iterator<Item = (&ServiceName, Shared)> {
+impl OwnAllocation {
+    fn peers(&self) -> impl Iterator<Item = (&ServiceName, SharedPart)> {
         self.spec().into_iter().flat_map(|spec| spec.workload.peers())
     }
 
     /// True if another container can start using this part of the allocation now.
-    fn offers(&self, shared: Shared) -> bool {
+    fn offers(&self, shared: SharedPart) -> bool {
         match (self.record.phase, shared) {
-            (Phase::Running | Phase::Healthy | Phase::Unhealthy, Shared::Namespace) => !self.killing,
-            (Phase::Running | Phase::Healthy | Phase::Unhealthy, Shared::Volumes) => true,
+            (Phase::Running | Phase::Healthy | Phase::Unhealthy, SharedPart::Namespace) => !self.killing,
+            (Phase::Running | Phase::Healthy | Phase::Unhealthy, SharedPart::Volumes) => true,
             // The container of the last run keeps the volumes until the next run takes them over.
-            (Phase::Pending | Phase::Exited | Phase::Failed, Shared::Volumes) => self.record.endpoint.is_some(),
-            (Phase::Pending | Phase::Exited | Phase::Failed, Shared::Namespace)
-            | (Phase::Starting | Phase::Stopping, Shared::Namespace | Shared::Volumes) => false,
+            (Phase::Pending | Phase::Exited | Phase::Failed, SharedPart::Volumes) => self.record.endpoint.is_some(),
+            (Phase::Pending | Phase::Exited | Phase::Failed, SharedPart::Namespace)
+            | (Phase::Starting | Phase::Stopping, SharedPart::Namespace | SharedPart::Volumes) => false,
         }
     }
 
     /// True if a container that uses this part of the allocation can go on. A peer that is stopping still counts: the
     /// ports that it publishes may be served by that container.
-    fn still_offers(&self, shared: Shared) -> bool {
+    fn still_offers(&self, shared: SharedPart) -> bool {
         match shared {
-            Shared::Namespace => self.may_run() && self.record.phase != Phase::Starting,
-            Shared::Volumes => true,
+            SharedPart::Namespace => self.may_run() && self.record.phase != Phase::Starting,
+            SharedPart::Volumes => true,
         }
     }
 }
 
-impl Owned {
+impl OwnAllocations {
     /// This node's allocations of a service in the same stack as `own`.
-    fn of_peer<'a>(&'a self, own: &'a Own, peer: &'a ServiceName) -> impl Iterator<Item = (AllocId, &'a Own)> {
+    fn of_peer<'a>(
+        &'a self,
+        own: &'a OwnAllocation,
+        peer: &'a ServiceName,
+    ) -> impl Iterator<Item = (AllocId, &'a OwnAllocation)> {
         let stack = &own.record.replica.service.stack;
         let is_peer = move |key: &ServiceKey| key.service == *peer && key.stack == *stack;
         self.map.iter().filter(move |(_, other)| is_peer(&other.record.replica.service)).map(|(id, other)| (*id, other))
@@ -57,19 +61,20 @@ impl Owned {
 
     /// The own replicas that use a service as their peer.
     pub(super) fn users_of<'a>(&'a self, peer: &'a ServiceKey) -> impl Iterator<Item = &'a ReplicaKey> {
-        let is_user = |own: &&Own| {
+        let is_user = |own: &&OwnAllocation| {
             own.peers().any(|(name, _)| *name == peer.service) && own.record.replica.service.stack == peer.stack
         };
         self.map.values().filter(is_user).map(|own| &own.record.replica)
     }
 
     /// Selects the runs that an allocation joins if it starts now. None while one of its peers cannot be joined.
-    pub(crate) fn select_peers(&self, own: &Own) -> Option<Joined> {
-        let select = |(peer, _): (&ServiceName, Shared)| {
+    pub(crate) fn select_peers(&self, own: &OwnAllocation) -> Option<Joined> {
+        let select = |(peer, _): (&ServiceName, SharedPart)| {
             let uses = || own.peers().filter(|(name, _)| *name == peer).map(|(_, shared)| shared);
             let usable = self.of_peer(own, peer).filter(|(_, other)| uses().all(|shared| other.offers(shared)));
             // Replicas with the same number pair up. During an update the newer claim is the one that stays.
-            let rank = |other: &Own| (other.record.replica.slot == own.record.replica.slot, other.record.epoch);
+            let rank =
+                |other: &OwnAllocation| (other.record.replica.slot == own.record.replica.slot, other.record.epoch);
             let (alloc, other) = usable.max_by_key(|(_, other)| rank(other))?;
             Some((peer.clone(), PeerRun { alloc, attempt: other.attempt }))
         };
@@ -77,7 +82,11 @@ impl Owned {
     }
 
     /// The allocation of `peer` in whose network namespace `own` runs.
-    pub(crate) fn namespace_owner<'a>(&'a self, own: &'a Own, peer: &'a ServiceName) -> Option<&'a Own> {
+    pub(crate) fn namespace_owner<'a>(
+        &'a self,
+        own: &'a OwnAllocation,
+        peer: &'a ServiceName,
+    ) -> Option<&'a OwnAllocation> {
         if let Some(run) = own.joined.get(peer) {
             return self.map.get(&run.alloc);
         }
@@ -87,15 +96,15 @@ impl Owned {
             .max_by_key(|other| (other.record.address == ours.address, other.record.replica.slot == ours.replica.slot))
     }
 
-    /// The first peer that a running allocation has lost, or that a pending one waits for in vain.
-    pub(crate) fn lost_peer<'a>(&'a self, own: &'a Own) -> Option<&'a ServiceName> {
-        let is_there = |peer: &ServiceName, shared: Shared| {
+    /// The first peer that a running allocation has lost, or that a pending one waits for although it is gone.
+    pub(crate) fn lost_peer<'a>(&'a self, own: &'a OwnAllocation) -> Option<&'a ServiceName> {
+        let is_there = |peer: &ServiceName, shared: SharedPart| {
             let mut others = self.of_peer(own, peer);
             match own.record.phase {
                 Phase::Exited | Phase::Failed | Phase::Stopping => true,
                 Phase::Pending => others.any(|(_, other)| other.record.phase.is_live() || other.offers(shared)),
                 Phase::Starting | Phase::Running | Phase::Healthy | Phase::Unhealthy => others.any(|(id, other)| {
-                    let is_same_run = |run: &PeerRun| run.attempt == other.attempt || shared == Shared::Volumes;
+                    let is_same_run = |run: &PeerRun| run.attempt == other.attempt || shared == SharedPart::Volumes;
                     // After an agent restart it is unknown which run an allocation has joined.
                     let is_joined = own.joined.get(peer).is_none_or(|run| run.alloc == id && is_same_run(run));
                     is_joined && other.still_offers(shared)

@@ -3,16 +3,16 @@
 use dunlin_gossip::model::{AllocId, ServiceSpec};
 use dunlin_gossip::time::Instant;
 
-use super::state::Cue;
+use super::state::Trigger;
 use crate::engine::Node;
 
 use crate::claims::ports::choose;
 
-/// How often another dynamic port is tried.
+/// The most dynamic ports to retry with.
 const MAX_PORT_TRIES: usize = 16;
 
 impl Node {
-    /// Starts again with other dynamic ports after one was found taken. False if that port is fixed, or none is left.
+    /// Retries a start with other dynamic ports after one was taken. False if that port is fixed, or none is left.
     pub(super) fn try_other_ports(&mut self, id: AllocId, taken: u16, now: Instant) -> bool {
         let Some(own) = self.owned.map.get_mut(&id) else { return false };
         own.avoid.insert(taken);
@@ -26,12 +26,12 @@ impl Node {
             return false;
         };
         let Some(own) = self.owned.map.get_mut(&id) else { return false };
-        if !own.step(Cue::Again) {
+        if !own.step(Trigger::Restart) {
             return false;
         }
         own.record.ports = ports;
         (own.start_at, own.resend) = (now, None);
-        self.touched(id, now, true);
+        self.on_own_changed(id, now, true);
         true
     }
 }

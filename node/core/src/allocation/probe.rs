@@ -1,26 +1,28 @@
-//! From probe results to healthy or not. The first probe is immediate; until the first pass they come quickly, so that a
-//! service with a long interval is not unready for long; only failures an interval apart count.
+//! Derives a run's health from probe results.
+//!
+//! The first probe is immediate. Until the first pass, probes follow quickly, so that a service with a long interval
+//! becomes ready soon. Only failures that are a full interval apart count.
 
 use dunlin_gossip::model::HealthCheck;
 use dunlin_gossip::time::{Duration, Instant};
 
-/// First pause between probes while a run has not passed yet; doubles up to the interval.
-const QUICK: Duration = Duration::from_millis(50);
-/// An answer may be late by this much beyond its time-out before it counts as a failure.
+/// The first pause between probes before a run has passed one. It doubles up to the interval.
+const FIRST_PAUSE: Duration = Duration::from_millis(50);
+/// A result may arrive this long after its timeout before the probe counts as failed.
 const SLACK: Duration = Duration::from_millis(500);
-/// Passes in a row that make an unhealthy replica healthy again: leaving ready is immediate, return is damped.
+/// The consecutive passes that make an unhealthy replica healthy again. More than one, to damp flapping.
 const PASSES: u32 = 2;
-/// Shortest interval: a zero from a foreign record must not spin.
+/// The shortest interval. A zero in another node's record must not cause a busy loop.
 const MIN_INTERVAL: Duration = Duration::from_millis(50);
 
-/// What a result changes.
+/// The effect of a probe result.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Opinion {
-    /// Nothing.
-    Same,
-    /// It is well now.
+pub(crate) enum HealthChange {
+    /// The health is unchanged.
+    Unchanged,
+    /// The run has become healthy.
     Healthy,
-    /// It is not well now.
+    /// The run has become unhealthy.
     Unhealthy,
 }
 
@@ -29,7 +31,7 @@ pub(crate) enum Opinion {
 pub(crate) struct Health {
     started: Instant,
     next: Instant,
-    asked: Option<(u64, Instant)>,
+    pending: Option<(u64, Instant)>,
     pause: Duration,
     well: Option<bool>,
     failures: u32,
@@ -38,43 +40,53 @@ pub(crate) struct Health {
 }
 
 impl Health {
-    /// A run begins; `well` if it is adopted and was healthy.
+    /// Starts tracking a run. `well` is true for an adopted run that was healthy.
     pub(crate) const fn begin(now: Instant, well: bool) -> Self {
         let known = if well { Some(true) } else { None };
-        Self { started: now, next: now, asked: None, pause: QUICK, well: known, failures: 0, passes: 0, counted: now }
+        Self {
+            started: now,
+            next: now,
+            pending: None,
+            pause: FIRST_PAUSE,
+            well: known,
+            failures: 0,
+            passes: 0,
+            counted: now,
+        }
     }
 
-    /// When to look again.
+    /// When the next probe, or the timeout of the pending one, is due.
     pub(crate) fn due(&self) -> Instant {
-        self.asked.map_or(self.next, |(_, deadline)| deadline)
+        self.pending.map_or(self.next, |(_, deadline)| deadline)
     }
 
-    /// True if a probe should be sent now; it is noted under the token. Its answer is due within `patience`.
-    pub(crate) fn ask(&mut self, token: u64, patience: Duration, now: Instant) -> bool {
-        if self.asked.is_some() || now < self.next {
+    /// Returns true if a probe is due, and records it as pending under `token`. Its result must arrive within
+    /// `patience`.
+    pub(crate) fn begin_probe(&mut self, token: u64, patience: Duration, now: Instant) -> bool {
+        if self.pending.is_some() || now < self.next {
             return false;
         }
-        self.asked = Some((token, now + patience + SLACK));
+        self.pending = Some((token, now + patience + SLACK));
         true
     }
 
-    /// The token of a probe that was never answered in time.
+    /// The token of the pending probe, if it has timed out.
     pub(crate) fn overdue(&self, now: Instant) -> Option<u64> {
-        self.asked.filter(|(_, deadline)| now >= *deadline).map(|(token, _)| token)
+        self.pending.filter(|(_, deadline)| now >= *deadline).map(|(token, _)| token)
     }
 
-    /// A result came. During the start period, `start_interval` is the longest pause before the next probe.
-    pub(crate) fn answer(
+    /// Records a probe result. During the start period, `start_interval` is the longest pause before the next probe.
+    pub(crate) fn record_result(
         &mut self,
         token: u64,
         passed: bool,
         (check, start_interval): (&HealthCheck, Option<Duration>),
         now: Instant,
-    ) -> Opinion {
-        if self.asked.is_none_or(|(asked, _)| asked != token) {
-            return Opinion::Same;
+    ) -> HealthChange {
+        if self.pending.is_none_or(|(pending, _)| pending != token) {
+            return HealthChange::Unchanged;
         }
-        self.asked = None;
+        self.pending = None;
         let interval = check.interval.max(MIN_INTERVAL);
         let quick = self.well != Some(true);
         let longest = start_interval.filter(|_| self.is_starting(check, now)).unwrap_or(interval).max(MIN_INTERVAL);
@@ -88,33 +100,33 @@ impl Health {
         self.well.is_none() && now.since(self.started) < check.start_period
     }
 
-    fn pass(&mut self, next: Instant) -> Opinion {
+    fn pass(&mut self, next: Instant) -> HealthChange {
         self.failures = 0;
         self.passes = self.passes.saturating_add(1);
         match self.well {
-            Some(true) => Opinion::Same,
-            Some(false) if self.passes < PASSES => Opinion::Same,
+            Some(true) => HealthChange::Unchanged,
+            Some(false) if self.passes < PASSES => HealthChange::Unchanged,
             Some(false) | None => {
                 (self.well, self.next) = (Some(true), next);
-                Opinion::Healthy
+                HealthChange::Healthy
             }
         }
     }
 
-    fn fail(&mut self, check: &HealthCheck, interval: Duration, now: Instant) -> Opinion {
+    fn fail(&mut self, check: &HealthCheck, interval: Duration, now: Instant) -> HealthChange {
         self.passes = 0;
         let starting = self.is_starting(check, now);
         let counts = self.well == Some(true) || now.since(self.counted) >= interval;
         if starting || !counts {
-            return Opinion::Same;
+            return HealthChange::Unchanged;
         }
         (self.failures, self.counted) = (self.failures.saturating_add(1), now);
         if self.failures < check.retries.max(1) || self.well == Some(false) {
-            return Opinion::Same;
+            return HealthChange::Unchanged;
         }
         (self.well, self.pause) = (Some(false), interval.min(Duration::from_secs(1)));
         self.next = now + self.pause;
-        Opinion::Unhealthy
+        HealthChange::Unhealthy
     }
 }
 
@@ -134,17 +146,17 @@ mod tests {
         }
     }
 
-    fn probe(health: &mut Health, passed: bool) -> (Opinion, Instant) {
+    fn probe(health: &mut Health, passed: bool) -> (HealthChange, Instant) {
         let at = health.due();
-        assert!(health.ask(at.as_nanos(), check().timeout, at));
-        (health.answer(at.as_nanos(), passed, (&check(), None), at), at)
+        assert!(health.begin_probe(at.as_nanos(), check().timeout, at));
+        (health.record_result(at.as_nanos(), passed, (&check(), None), at), at)
     }
 
     #[test]
-    fn the_first_probe_is_immediate_and_the_next_ones_come_quickly() {
+    fn first_probe_is_immediate_and_retried_quickly() {
         let mut health = Health::begin(Instant::ZERO, false);
-        assert_eq!(probe(&mut health, false), (Opinion::Same, Instant::ZERO));
-        assert_eq!(probe(&mut health, true), (Opinion::Healthy, Instant::from_millis(50)));
+        assert_eq!(probe(&mut health, false), (HealthChange::Unchanged, Instant::ZERO));
+        assert_eq!(probe(&mut health, true), (HealthChange::Healthy, Instant::from_millis(50)));
         assert_eq!(health.due(), Instant::from_millis(10_050));
     }
 
@@ -153,8 +165,8 @@ mod tests {
         let check = HealthCheck { start_period: Duration::from_secs(60), ..check() };
         let mut health = Health::begin(Instant::ZERO, false);
         let mut pause_after_failure = |at: Instant| {
-            assert!(health.ask(1, check.timeout, at));
-            health.answer(1, false, (&check, Some(Duration::from_secs(1))), at);
+            assert!(health.begin_probe(1, check.timeout, at));
+            health.record_result(1, false, (&check, Some(Duration::from_secs(1))), at);
             health.due().since(at)
         };
         let longest = (0..60).map(|second| pause_after_failure(Instant::from_millis(second * 1_000))).max();
@@ -166,7 +178,7 @@ mod tests {
     fn quick_failures_do_not_use_up_the_retries() {
         let mut health = Health::begin(Instant::ZERO, false);
         let at = loop {
-            if let (Opinion::Unhealthy, at) = probe(&mut health, false) {
+            if let (HealthChange::Unhealthy, at) = probe(&mut health, false) {
                 break at;
             }
         };
@@ -174,19 +186,19 @@ mod tests {
     }
 
     #[test]
-    fn leaving_is_immediate_after_the_retries_and_return_is_damped() {
+    fn run_is_unhealthy_after_its_retries_and_healthy_after_two_passes() {
         let mut health = Health::begin(Instant::ZERO, true);
-        assert_eq!(probe(&mut health, false).0, Opinion::Same);
-        assert_eq!(probe(&mut health, false).0, Opinion::Unhealthy);
-        assert_eq!(probe(&mut health, true).0, Opinion::Same);
-        assert_eq!(probe(&mut health, true).0, Opinion::Healthy);
+        assert_eq!(probe(&mut health, false).0, HealthChange::Unchanged);
+        assert_eq!(probe(&mut health, false).0, HealthChange::Unhealthy);
+        assert_eq!(probe(&mut health, true).0, HealthChange::Unchanged);
+        assert_eq!(probe(&mut health, true).0, HealthChange::Healthy);
     }
 
     #[test]
-    fn an_answer_to_another_question_is_ignored() {
+    fn result_with_another_token_is_ignored() {
         let mut health = Health::begin(Instant::ZERO, false);
-        assert!(health.ask(1, check().timeout, Instant::ZERO));
-        assert_eq!(health.answer(2, true, (&check(), None), Instant::ZERO), Opinion::Same);
+        assert!(health.begin_probe(1, check().timeout, Instant::ZERO));
+        assert_eq!(health.record_result(2, true, (&check(), None), Instant::ZERO), HealthChange::Unchanged);
         assert_eq!(health.overdue(Instant::from_millis(1_500)), Some(1));
     }
 }

@@ -1,7 +1,7 @@
-//! What others learn of own allocations: records and refusals, gathered into one batch a call.
+//! Publishes this node's allocations and refusals, in one batch per call.
 //!
-//! The world of this node changes at once, the record with the batch: now if others must act on it, within a second if only
-//! people read it.
+//! The local view changes at once. The record is published in the same call if other nodes must act on it, and within a
+//! second if it is only informational.
 
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
@@ -14,26 +14,27 @@ use dunlin_gossip::model::{
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Kind, RecordId, codec};
 
-use super::{Claimed, LAZY, Own, Owned, earliest};
+use super::{Durability, LAZY_DELAY, OwnAllocation, OwnAllocations, earliest};
 use crate::claims::rules;
 use crate::contract::{AllocationEvent, Outputs, RefusalEvent};
 use crate::engine::Node;
 use crate::snapshot::snapshot;
 use crate::view::RefusalView;
 
-/// What we have just ended is on its way to the disk for no longer than this.
-const OWN_PAUSE: Duration = Duration::from_secs(5);
+/// The longest time that the deletion of an own record takes to reach the disk.
+const OWN_CHECK_DELAY: Duration = Duration::from_secs(5);
 
 impl Node {
-    /// An own allocation changed: the world, names, and sooner or later its record follow.
-    pub(crate) fn touched(&mut self, id: AllocId, now: Instant, urgent: bool) {
+    /// Propagates a change of an own allocation to the view and DNS, and to its record: at once if `urgent`, or else
+    /// soon.
+    pub(crate) fn on_own_changed(&mut self, id: AllocId, now: Instant, urgent: bool) {
         let Some(own) = self.owned.map.get_mut(&id) else { return };
         let view = Arc::new(own.record.clone());
         let replica = view.replica.clone();
-        own.publish = earliest(own.publish, Some(now + LAZY));
+        own.publish = earliest(own.publish, Some(now + LAZY_DELAY));
         let before = self.view.set_allocation(self.me, id, Some(view));
         let after = self.view.allocation(self.me, id);
-        self.names.allocation(self.me, before.as_deref(), after);
+        self.names.on_allocation(self.me, before.as_deref(), after);
         let phase = after.map(|a| a.phase);
         if let Some(phase) = phase.filter(|_| before.as_ref().map(|b| b.phase) != phase) {
             self.log.replica(self.me, &replica, AllocationEvent::PhaseChanged { phase });
@@ -41,7 +42,7 @@ impl Node {
         self.scheduler.mark(replica.clone());
         self.scheduler.mark_outdated(snapshot!(self), &replica.service);
         self.scheduler.mark_draining(&self.view, &replica.service, now);
-        self.release_followers(Some(&replica.service));
+        self.release_dependents(Some(&replica.service));
         if urgent {
             self.stage_own(id);
         }
@@ -54,26 +55,26 @@ impl Node {
         self.owned.staged.insert(RecordId::allocation(self.me, id), Some(codec::encode(&own.record)));
     }
 
-    /// Publishes the batch that this call put together.
+    /// Publishes the batch that this call has staged.
     pub(crate) fn flush_staged(&mut self, now: Instant, wall: Wall) {
-        if self.owned.staged.is_empty() || !self.start.is_adopted() || self.failed || self.left {
+        if self.owned.staged.is_empty() || !self.startup.is_adopted() || self.failed || self.left {
             return;
         }
         let batch = core::mem::take(&mut self.owned.staged).into_iter().collect();
-        let seq = self.gossip.publish(now, wall, batch, &mut self.gouts);
-        self.majority.published(seq);
-        for own in self.owned.map.values_mut().filter(|own| own.claimed == Claimed::Staged) {
-            own.claimed = Claimed::Asked(seq);
+        let seq = self.gossip.publish(now, wall, batch, &mut self.gossip_out);
+        self.majority.record_publish(seq);
+        for own in self.owned.map.values_mut().filter(|own| own.durability == Durability::Staged) {
+            own.durability = Durability::Requested(seq);
         }
     }
 
     /// Takes this node out of a replica's candidates for a while.
     pub(super) fn refuse(&mut self, id: AllocId, reason: RefusalReason, now: Instant, wall: Wall) {
         let Some(own) = self.owned.map.get(&id) else { return };
-        let (replica, revision, why) = (own.record.replica.clone(), own.record.revision, fault(&reason));
+        let (replica, revision, why) = (own.record.replica.clone(), own.record.revision, revision_fault(&reason));
         self.refuse_revision(replica, revision, (reason, None), now, wall);
         if let Some(why) = why {
-            self.hold_against_rollout(id, &why, now, wall);
+            self.count_rollout_failure(id, &why, now, wall);
         }
     }
 
@@ -93,7 +94,7 @@ impl Node {
         now: Instant,
         wall: Wall,
     ) -> Duration {
-        // What does not start here starts for no replica of its service.
+        // A failed start counts towards the backoff of every replica of the service.
         let counts = |other: &ReplicaKey, refusal: &Refusal| {
             let is_start = |reason: &RefusalReason| matches!(reason, RefusalReason::StartFailed(_));
             refusal.revision == revision && (*other == replica || (is_start(&reason) && is_start(&refusal.reason)))
@@ -101,7 +102,7 @@ impl Node {
         let first = ReplicaKey { service: replica.service.clone(), slot: Slot::Number(0) };
         let of_service = self.owned.refusals.range(first..).take_while(|(other, _)| other.service == replica.service);
         let before = of_service.filter(|(other, refusal)| counts(other, refusal)).map(|(_, refusal)| refusal);
-        // What was tried at the same time has failed once.
+        // Starts that were attempted together count as one failure.
         let count = before.map(|r| r.count.saturating_add(u32::from(r.until <= wall))).max().unwrap_or(1);
         let rest = rules::refusal_backoff(count);
         let view = RefusalView { revision, reason: reason.clone(), holder: holder.clone(), until: now + rest };
@@ -115,8 +116,16 @@ impl Node {
         rest
     }
 
-    /// Ends an allocation for the sake of a more important replica, and says so where people look why it waits.
-    pub(crate) fn give_way(&mut self, id: AllocId, by: &ReplicaKey, now: Instant, wall: Wall, out: &mut Outputs) {
+    /// Stops an allocation in favour of a replica with a higher priority. Publishes a refusal that explains why it
+    /// waits.
+    pub(crate) fn preempt_allocation(
+        &mut self,
+        id: AllocId,
+        by: &ReplicaKey,
+        now: Instant,
+        wall: Wall,
+        out: &mut Outputs,
+    ) {
         let Some(own) = self.owned.map.get(&id) else { return };
         let (replica, revision, reason) =
             (own.record.replica.clone(), own.record.revision, RefusalReason::Preempted(by.clone()));
@@ -133,11 +142,11 @@ impl Node {
         self.stop(id, &alloc::format!("pre-empted by {by}"), now, out);
     }
 
-    /// A refusal of the boot before stands until its time is over: a restart is no reason to try again what failed.
-    pub(crate) fn take_back_refusal(&mut self, refusal: Refusal, now: Instant, wall: Wall) {
+    /// Restores a refusal of the previous boot until it expires. An agent restart is no reason to retry a failure.
+    pub(crate) fn restore_refusal(&mut self, refusal: Refusal, now: Instant, wall: Wall) {
         let replica = refusal.replica.clone();
         let rest = Duration::from_millis(refusal.until.0.saturating_sub(wall.0));
-        if rest == Duration::ZERO || !self.may_be_due(&replica, refusal.revision) {
+        if rest == Duration::ZERO || !self.may_be_placed(&replica, refusal.revision) {
             self.view.set_refusal(self.me, &replica, None);
             return;
         }
@@ -148,28 +157,28 @@ impl Node {
         self.owned.refusals.insert(replica, refusal);
     }
 
-    /// Refusals of what nobody would place any more, or that ended long ago, go.
-    pub(super) fn refusal_upkeep(&mut self, now: Instant) {
+    /// Deletes the refusals that expired long ago, or whose revision would no longer be placed.
+    pub(super) fn expire_refusals(&mut self, now: Instant) {
         if self.owned.refusals.is_empty() {
             return;
         }
         let over = |(replica, refusal): &(&ReplicaKey, &Refusal)| {
             let mine = self.view.refusals(replica).find(|(node, _)| *node == self.me);
             let is_old = mine.is_none_or(|(_, view)| view.until + rules::REFUSAL_LAST <= now);
-            is_old || !self.may_be_due(replica, refusal.revision)
+            is_old || !self.may_be_placed(replica, refusal.revision)
         };
         let gone = self.owned.refusals.iter().filter(over).map(|(replica, _)| replica.clone()).collect();
         self.lift(gone);
     }
 
-    /// What starts for one replica starts for the others of its service: that it did not is over.
-    pub(super) fn starts_after_all(&mut self, id: AllocId, now: Instant) {
+    /// Lifts the failed-start refusals of a service's revision, because one of its replicas has started here.
+    pub(super) fn lift_refusals_after_start(&mut self, id: AllocId, now: Instant) {
         let Some(own) = self.owned.map.get(&id).filter(|_| !self.owned.refusals.is_empty()) else { return };
         let (service, revision) = (own.record.replica.service.clone(), own.record.revision);
         self.lift_failed_starts(now, |replica, refusal| refusal.revision == revision && replica.service == service);
     }
 
-    /// Of these replicas it means nothing any more that they did not start here.
+    /// Lifts the failed-start refusals that `is_meant` selects.
     pub(crate) fn lift_failed_starts(&mut self, now: Instant, is_meant: impl Fn(&ReplicaKey, &Refusal) -> bool) {
         let is_over = |(replica, refusal): &(&ReplicaKey, &Refusal)| {
             matches!(refusal.reason, RefusalReason::StartFailed(_)) && is_meant(replica, refusal)
@@ -190,17 +199,19 @@ impl Node {
         }
     }
 
-    /// Something of ours changed in the state: it may have come from somebody who missed its end.
-    pub(crate) fn look_after_own(&mut self, now: Instant) {
-        self.own_at = self.own_at.or(Some(now + OWN_PAUSE));
+    /// Schedules a check after an own record changed in the state. A peer that missed its deletion may have sent it
+    /// back.
+    pub(crate) fn schedule_own_record_check(&mut self, now: Instant) {
+        self.own_check_at = self.own_check_at.or(Some(now + OWN_CHECK_DELAY));
     }
 
-    /// Ends once more what the state says of us and is over: the end may be forgotten where the record came back.
-    pub(crate) fn end_what_came_back(&mut self, now: Instant) {
-        if self.own_at.is_none_or(|at| at > now) || !self.start.is_adopted() {
+    /// Deletes this node's records of allocations that no longer exist. Such a record can return once its tombstone is
+    /// gone.
+    pub(crate) fn delete_resurrected_records(&mut self, now: Instant) {
+        if self.own_check_at.is_none_or(|at| at > now) || !self.startup.is_adopted() {
             return;
         }
-        self.own_at = None;
+        self.own_check_at = None;
         let own = self.gossip.state().of_writer(self.me, Kind::ALLOCATION);
         let is_kept = planted(Bug::ClaimLeftBehind);
         let is_over =
@@ -209,27 +220,28 @@ impl Node {
         self.owned.staged.extend(over.into_iter().map(|id| (id, None)));
     }
 
-    /// True if a replica without an owner may be placed at a revision: the one in force, or, until its turn in a
-    /// rollout has come, the one before.
-    fn may_be_due(&self, replica: &ReplicaKey, revision: RevisionId) -> bool {
-        let is_before = || self.view.before_of(replica).is_some_and(|before| before.revision == revision);
+    /// True if an unowned replica may be placed at this revision: the one in force, or the previous one until the
+    /// replica's turn in a rollout has come.
+    fn may_be_placed(&self, replica: &ReplicaKey, revision: RevisionId) -> bool {
+        let is_before = || self.view.previous_version(replica).is_some_and(|before| before.revision == revision);
         self.view.wanted(replica).is_some_and(|force| force.revision == revision || is_before())
     }
 }
 
-/// What of a refusal speaks against the revision itself: nothing where a node is merely full, or has no driver now.
-pub(super) fn fault(reason: &RefusalReason) -> Option<String> {
+/// The text of a refusal that blames the revision. None if the node merely lacks room, a port or a driver.
+pub(super) fn revision_fault(reason: &RefusalReason) -> Option<String> {
     let is_full = matches!(reason, RefusalReason::NoRoom | RefusalReason::PortTaken(_) | RefusalReason::NoDriver);
     (!is_full).then(|| reason.to_string())
 }
 
-impl Owned {
-    /// True while one replica of a service tries whether that starts here by now, which it did not: the others wait for it.
-    pub(crate) fn is_on_trial(&self, service: &ServiceKey, revision: RevisionId) -> bool {
+impl OwnAllocations {
+    /// True while one replica retries a revision that failed to start here. The service's other replicas wait for the
+    /// result.
+    pub(crate) fn is_retrying_start(&self, service: &ServiceKey, revision: RevisionId) -> bool {
         let first = ReplicaKey { service: service.clone(), slot: Slot::Number(0) };
         let mut refusals = self.refusals.range(first..).take_while(|(replica, _)| replica.service == *service);
         let is_start = |refusal: &Refusal| matches!(refusal.reason, RefusalReason::StartFailed(_));
-        let tries = |own: &Own| {
+        let tries = |own: &OwnAllocation| {
             let is_begun = matches!(own.record.phase, Phase::Pending | Phase::Starting);
             is_begun && own.record.revision == revision && own.record.replica.service == *service
         };

@@ -1,35 +1,35 @@
-//! When an ended run is started again, and when enough is enough.
+//! Applies the restart policy: whether an ended run restarts, and after what delay.
 
 use dunlin_gossip::model::{RestartCondition, RestartPolicy};
 use dunlin_gossip::time::Duration;
 
 use crate::contract::Exit;
 
-/// Longest wait between two runs, whatever the doubling says.
+/// The cap of the exponential backoff between two runs.
 const MAX_DELAY: Duration = Duration::from_secs(60);
-/// Shortest wait before a second restart in a row: a crash loop must not eat a core.
+/// The shortest delay before a second consecutive restart, so that a crash loop does not occupy a CPU.
 const MIN_DELAY: Duration = Duration::from_millis(100);
 
-/// What to do after a run.
+/// The decision after a run has ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Verdict {
-    /// Start again after this time (zero: at once).
-    Again(Duration),
-    /// It stays ended; true if it ended well.
+    /// Restart after this delay, which may be zero.
+    Restart(Duration),
+    /// Do not restart. True if the run succeeded.
     Final(bool),
-    /// It ended more often than its policy allows: withdraw and refuse.
+    /// The policy allows no more restarts: withdraw the claim and refuse the replica.
     Exhausted,
 }
 
-/// Restarts in a row.
+/// Counts consecutive restarts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Restarts {
     row: u32,
 }
 
 impl Restarts {
-    /// A run has ended after `ran`; `well` if it was ready in that run.
-    pub(crate) fn ended(&mut self, policy: &RestartPolicy, exit: Exit, ran: Duration, well: bool) -> Verdict {
+    /// Decides what follows a run that ended after `ran`. `well` is true if that run was ready.
+    pub(crate) fn on_exit(&mut self, policy: &RestartPolicy, exit: Exit, ran: Duration, well: bool) -> Verdict {
         match policy.condition {
             RestartCondition::None => return Verdict::Final(exit.is_success()),
             RestartCondition::OnFailure if exit.is_success() => return Verdict::Final(true),
@@ -48,7 +48,7 @@ impl Restarts {
             policy.delay.max(MIN_DELAY).saturating_mul(1 << doublings).min(MAX_DELAY.max(policy.delay))
         };
         self.row = self.row.saturating_add(1);
-        Verdict::Again(delay)
+        Verdict::Restart(delay)
     }
 }
 
@@ -61,33 +61,36 @@ mod tests {
     }
 
     #[test]
-    fn the_first_restart_is_immediate_and_later_ones_double() {
+    fn first_restart_is_immediate_and_later_delays_double() {
         let (mut restarts, policy) = (Restarts::default(), policy(RestartCondition::Any, None));
-        let mut fall = || restarts.ended(&policy, Exit::Code(1), Duration::from_secs(2), true);
-        assert_eq!(fall(), Verdict::Again(Duration::ZERO));
-        assert_eq!(fall(), Verdict::Again(Duration::from_secs(1)));
-        assert_eq!(fall(), Verdict::Again(Duration::from_secs(2)));
-        assert_eq!(fall(), Verdict::Again(Duration::from_secs(4)));
-        assert_eq!(restarts.ended(&policy, Exit::Lost, Duration::from_secs(30), true), Verdict::Again(Duration::ZERO));
+        let mut crash = || restarts.on_exit(&policy, Exit::Code(1), Duration::from_secs(2), true);
+        assert_eq!(crash(), Verdict::Restart(Duration::ZERO));
+        assert_eq!(crash(), Verdict::Restart(Duration::from_secs(1)));
+        assert_eq!(crash(), Verdict::Restart(Duration::from_secs(2)));
+        assert_eq!(crash(), Verdict::Restart(Duration::from_secs(4)));
+        assert_eq!(
+            restarts.on_exit(&policy, Exit::Lost, Duration::from_secs(30), true),
+            Verdict::Restart(Duration::ZERO)
+        );
     }
 
     #[test]
-    fn attempts_run_out() {
+    fn restarts_are_exhausted_after_max_attempts() {
         let (mut restarts, policy) = (Restarts::default(), policy(RestartCondition::Any, Some(2)));
-        let mut fall = || restarts.ended(&policy, Exit::Code(1), Duration::ZERO, false);
-        assert_eq!(fall(), Verdict::Again(Duration::from_secs(1)));
-        assert_eq!(fall(), Verdict::Again(Duration::from_secs(1)));
-        assert_eq!(fall(), Verdict::Exhausted);
+        let mut crash = || restarts.on_exit(&policy, Exit::Code(1), Duration::ZERO, false);
+        assert_eq!(crash(), Verdict::Restart(Duration::from_secs(1)));
+        assert_eq!(crash(), Verdict::Restart(Duration::from_secs(1)));
+        assert_eq!(crash(), Verdict::Exhausted);
     }
 
     #[test]
-    fn an_end_can_be_final() {
+    fn restart_condition_decides_whether_an_exit_is_final() {
         let none = policy(RestartCondition::None, None);
         let on_failure = policy(RestartCondition::OnFailure, None);
-        let end = |policy, code| Restarts::default().ended(policy, Exit::Code(code), Duration::ZERO, true);
+        let end = |policy, code| Restarts::default().on_exit(policy, Exit::Code(code), Duration::ZERO, true);
         assert_eq!(end(&none, 0), Verdict::Final(true));
         assert_eq!(end(&none, 3), Verdict::Final(false));
         assert_eq!(end(&on_failure, 0), Verdict::Final(true));
-        assert_eq!(end(&on_failure, 3), Verdict::Again(Duration::ZERO));
+        assert_eq!(end(&on_failure, 3), Verdict::Restart(Duration::ZERO));
     }
 }

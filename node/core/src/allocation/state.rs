@@ -1,84 +1,88 @@
-//! The life of an allocation: one table of phases and cues, exhaustive, without a wildcard.
+//! The state machine of an allocation: an exhaustive table of phases and triggers, without wildcards.
 //!
-//! What follows from a step (commands, records, names) is decided elsewhere; what steps exist is decided only here.
+//! Only this table defines the transitions. Other modules decide their effects (commands, records, names).
 
 use dunlin_gossip::model::Phase;
 
-/// What happens to an allocation.
+/// An event that can change an allocation's phase.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Cue {
-    /// It is given to the driver (its claim is durable, its wait over).
+pub(crate) enum Trigger {
+    /// The start command goes to the driver: the claim is durable and any wait is over.
     Start,
-    /// The driver says that it runs.
+    /// The driver reports that the workload runs.
     Started,
-    /// Its health check passes.
+    /// The health check passes.
     Pass,
-    /// Its health check fails.
+    /// The health check fails.
     Fail,
-    /// Its run ended; it will be started again here.
-    Again,
-    /// Its run ended well, for good.
-    EndWell,
-    /// Its run ended badly, for good.
-    EndBadly,
-    /// It shall end.
+    /// The run has ended, and the workload will restart on this node.
+    Restart,
+    /// The run has succeeded and will not restart.
+    ExitOk,
+    /// The run has failed and will not restart.
+    ExitFailed,
+    /// The node gives the allocation up.
     Stop,
-    /// The driver confirms that nothing of it runs.
+    /// The driver confirms that the workload no longer runs.
     Gone,
 }
 
-/// Where a cue leads.
+/// The result of a trigger.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Next {
-    /// To a phase, perhaps the same.
+    /// The new phase, which may equal the old one.
     Phase(Phase),
-    /// The allocation is over: its record goes.
-    Over,
-    /// The cue means nothing in this phase (late or repeated) and is ignored.
+    /// The allocation has ended, and its record is deleted.
+    Removed,
+    /// The trigger is late or repeated, and has no effect in this phase.
     Ignored,
 }
 
-/// The table.
-pub(crate) const fn next(phase: Phase, cue: Cue) -> Next {
+/// Looks up a transition.
+pub(crate) const fn next(phase: Phase, trigger: Trigger) -> Next {
     match phase {
-        Phase::Pending => match cue {
-            Cue::Start => Next::Phase(Phase::Starting),
-            Cue::Again => Next::Phase(Phase::Pending),
-            // Its time was over between two runs.
-            Cue::EndBadly => Next::Phase(Phase::Failed),
-            Cue::Stop | Cue::Gone => Next::Over,
-            Cue::Started | Cue::Pass | Cue::Fail | Cue::EndWell => Next::Ignored,
+        Phase::Pending => match trigger {
+            Trigger::Start => Next::Phase(Phase::Starting),
+            Trigger::Restart => Next::Phase(Phase::Pending),
+            // The job's timeout expired between two runs.
+            Trigger::ExitFailed => Next::Phase(Phase::Failed),
+            Trigger::Stop | Trigger::Gone => Next::Removed,
+            Trigger::Started | Trigger::Pass | Trigger::Fail | Trigger::ExitOk => Next::Ignored,
         },
-        Phase::Starting => match cue {
-            Cue::Start => Next::Phase(Phase::Starting),
-            Cue::Started => Next::Phase(Phase::Running),
-            Cue::Again => Next::Phase(Phase::Pending),
-            Cue::EndWell => Next::Phase(Phase::Exited),
-            Cue::EndBadly => Next::Phase(Phase::Failed),
-            Cue::Stop => Next::Phase(Phase::Stopping),
-            Cue::Gone => Next::Over,
-            Cue::Pass | Cue::Fail => Next::Ignored,
+        Phase::Starting => match trigger {
+            Trigger::Start => Next::Phase(Phase::Starting),
+            Trigger::Started => Next::Phase(Phase::Running),
+            Trigger::Restart => Next::Phase(Phase::Pending),
+            Trigger::ExitOk => Next::Phase(Phase::Exited),
+            Trigger::ExitFailed => Next::Phase(Phase::Failed),
+            Trigger::Stop => Next::Phase(Phase::Stopping),
+            Trigger::Gone => Next::Removed,
+            Trigger::Pass | Trigger::Fail => Next::Ignored,
         },
-        Phase::Running | Phase::Healthy | Phase::Unhealthy => match cue {
-            Cue::Pass => Next::Phase(Phase::Healthy),
-            Cue::Fail => Next::Phase(Phase::Unhealthy),
-            Cue::Again => Next::Phase(Phase::Pending),
-            Cue::EndWell => Next::Phase(Phase::Exited),
-            Cue::EndBadly => Next::Phase(Phase::Failed),
-            Cue::Stop => Next::Phase(Phase::Stopping),
-            Cue::Gone => Next::Over,
-            Cue::Start | Cue::Started => Next::Ignored,
+        Phase::Running | Phase::Healthy | Phase::Unhealthy => match trigger {
+            Trigger::Pass => Next::Phase(Phase::Healthy),
+            Trigger::Fail => Next::Phase(Phase::Unhealthy),
+            Trigger::Restart => Next::Phase(Phase::Pending),
+            Trigger::ExitOk => Next::Phase(Phase::Exited),
+            Trigger::ExitFailed => Next::Phase(Phase::Failed),
+            Trigger::Stop => Next::Phase(Phase::Stopping),
+            Trigger::Gone => Next::Removed,
+            Trigger::Start | Trigger::Started => Next::Ignored,
         },
-        Phase::Stopping => match cue {
-            Cue::Stop => Next::Phase(Phase::Stopping),
-            Cue::Gone | Cue::EndWell | Cue::EndBadly | Cue::Again => Next::Over,
-            Cue::Start | Cue::Started | Cue::Pass | Cue::Fail => Next::Ignored,
+        Phase::Stopping => match trigger {
+            Trigger::Stop => Next::Phase(Phase::Stopping),
+            Trigger::Gone | Trigger::ExitOk | Trigger::ExitFailed | Trigger::Restart => Next::Removed,
+            Trigger::Start | Trigger::Started | Trigger::Pass | Trigger::Fail => Next::Ignored,
         },
-        Phase::Exited | Phase::Failed => match cue {
-            Cue::Stop | Cue::Gone => Next::Over,
-            Cue::Start | Cue::Started | Cue::Pass | Cue::Fail | Cue::Again | Cue::EndWell | Cue::EndBadly => {
-                Next::Ignored
-            }
+        Phase::Exited | Phase::Failed => match trigger {
+            Trigger::Stop | Trigger::Gone => Next::Removed,
+            Trigger::Start
+            | Trigger::Started
+            | Trigger::Pass
+            | Trigger::Fail
+            | Trigger::Restart
+            | Trigger::ExitOk
+            | Trigger::ExitFailed => Next::Ignored,
         },
     }
 }
@@ -87,24 +91,33 @@ pub(crate) const fn next(phase: Phase, cue: Cue) -> Next {
 mod tests {
     use super::*;
 
-    const CUES: [Cue; 9] =
-        [Cue::Start, Cue::Started, Cue::Pass, Cue::Fail, Cue::Again, Cue::EndWell, Cue::EndBadly, Cue::Stop, Cue::Gone];
+    const TRIGGERS: [Trigger; 9] = [
+        Trigger::Start,
+        Trigger::Started,
+        Trigger::Pass,
+        Trigger::Fail,
+        Trigger::Restart,
+        Trigger::ExitOk,
+        Trigger::ExitFailed,
+        Trigger::Stop,
+        Trigger::Gone,
+    ];
 
     #[test]
-    fn what_stops_or_has_ended_never_lives_again() {
+    fn stopping_or_ended_allocation_never_becomes_live() {
         for phase in Phase::ALL.into_iter().filter(|p| !p.is_live()) {
-            for cue in CUES {
-                assert!(!matches!(next(phase, cue), Next::Phase(p) if p.is_live()), "{phase:?} {cue:?}");
+            for trigger in TRIGGERS {
+                assert!(!matches!(next(phase, trigger), Next::Phase(p) if p.is_live()), "{phase:?} {trigger:?}");
             }
         }
     }
 
     #[test]
-    fn whatever_the_phase_a_stop_and_its_end_lead_out() {
+    fn stop_followed_by_gone_ends_every_phase() {
         for phase in Phase::ALL {
-            let ends = match next(phase, Cue::Stop) {
-                Next::Over => true,
-                Next::Phase(after) => next(after, Cue::Gone) == Next::Over,
+            let ends = match next(phase, Trigger::Stop) {
+                Next::Removed => true,
+                Next::Phase(after) => next(after, Trigger::Gone) == Next::Removed,
                 Next::Ignored => false,
             };
             assert!(ends, "{phase:?}");
@@ -112,11 +125,11 @@ mod tests {
     }
 
     #[test]
-    fn health_counts_only_while_it_runs() {
+    fn health_result_changes_the_phase_only_while_running() {
         for phase in Phase::ALL {
             let runs = matches!(phase, Phase::Running | Phase::Healthy | Phase::Unhealthy);
-            assert_eq!(next(phase, Cue::Pass) == Next::Phase(Phase::Healthy), runs);
-            assert_eq!(next(phase, Cue::Fail) == Next::Phase(Phase::Unhealthy), runs);
+            assert_eq!(next(phase, Trigger::Pass) == Next::Phase(Phase::Healthy), runs);
+            assert_eq!(next(phase, Trigger::Fail) == Next::Phase(Phase::Unhealthy), runs);
         }
     }
 }

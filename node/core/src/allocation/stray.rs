@@ -1,5 +1,5 @@
-//! What runs here without a claim. Nobody knows what it takes, so nothing is started beside it; it is told to end until
-//! it has.
+//! Stops strays: workloads that run here without a claim. Their resource needs are unknown, so nothing starts while one
+//! exists. The stop is repeated until the stray exits.
 
 use alloc::vec::Vec;
 
@@ -7,16 +7,16 @@ use dunlin_gossip::model::{AllocId, Phase, Slot};
 use dunlin_gossip::time::Instant;
 
 use super::drive::RESEND;
-use super::{LAZY, Own, Owned, Stray};
+use super::{LAZY_DELAY, OwnAllocation, OwnAllocations, Stray};
 use crate::contract::{DriverCommand, Output, Outputs};
 use crate::engine::Node;
 use crate::snapshot::snapshot;
 
-impl Owned {
-    /// True if what runs at an old revision had better go on, since nothing new can start here. Where that lasts, it does
-    /// so only if it can run nowhere else.
-    pub(crate) fn outlasts_strays(&self, id: AllocId) -> bool {
-        let is_bound = |own: &Own| matches!(own.record.replica.slot, Slot::Node(_));
+impl OwnAllocations {
+    /// True if an allocation at an old revision should keep running, because strays block every start here. Once a
+    /// stray has survived a stop, that holds only for a replica that cannot run elsewhere.
+    pub(crate) fn should_outlast_strays(&self, id: AllocId) -> bool {
+        let is_bound = |own: &OwnAllocation| matches!(own.record.replica.slot, Slot::Node(_));
         let stays = self.strays.values().any(|stray| stray.stays);
         let own = self.map.get(&id).filter(|own| own.may_run());
         !self.strays.is_empty() && own.is_some_and(|own| !stays || is_bound(own))
@@ -24,29 +24,29 @@ impl Owned {
 }
 
 impl Node {
-    /// Ends what runs here and is not ours; asked for again until the driver confirms it.
+    /// Stops a stray. The command is repeated until the driver confirms the exit.
     pub(crate) fn stop_stray(&mut self, id: AllocId, now: Instant, out: &mut Outputs) {
-        let (stop, stays) = (Own::default_stop(), self.owned.strays.contains_key(&id));
+        let (stop, stays) = (OwnAllocation::default_stop(), self.owned.strays.contains_key(&id));
         self.owned.strays.insert(id, Stray { again: now + stop.grace + RESEND, stays });
         out.push(Output::Driver(DriverCommand::Stop { alloc: id, stop }));
     }
 
-    /// Something that is not ours has ended: what waited for that may be updated.
-    pub(super) fn stray_over(&mut self, id: AllocId) {
+    /// Handles the exit of a stray. After the last one, updates that were blocked can continue.
+    pub(super) fn on_stray_exited(&mut self, id: AllocId) {
         if self.owned.strays.remove(&id).is_some() && self.owned.strays.is_empty() {
             self.scheduler.mark_all_outdated(snapshot!(self), |_| true);
         }
     }
 
-    /// What should have ended by now is told again. It may never end, so what waits for that goes to nodes where it can
-    /// start.
-    pub(super) fn stray_timers(&mut self, now: Instant, out: &mut Outputs) {
+    /// Repeats the stop of overdue strays. They may never exit, so the claims that they block are given up for other
+    /// nodes to take.
+    pub(super) fn run_stray_timers(&mut self, now: Instant, out: &mut Outputs) {
         let late = self.owned.strays.iter().filter(|(_, stray)| stray.again <= now);
         let late: Vec<AllocId> = late.map(|(id, _)| *id).collect();
         if late.is_empty() {
             return;
         }
-        let is_due = |own: &Own| own.after.is_empty() && own.start_at <= now + LAZY;
+        let is_due = |own: &OwnAllocation| own.after.is_empty() && own.start_at <= now + LAZY_DELAY;
         let waiting = self.owned.map.iter().filter(|(_, own)| own.record.phase == Phase::Pending && is_due(own));
         let waiting: Vec<AllocId> = waiting.map(|(id, _)| *id).collect();
         let why = "something runs here without a claim and does not end; nothing starts beside it";

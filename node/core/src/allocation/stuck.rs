@@ -1,42 +1,45 @@
-//! What does not end though it was told to, and killed: it waits for a device, or its driver hangs. It may never end.
-//! Its room and its ports stay its own until then, and nobody waits for them.
+//! Handles a workload that does not exit even when killed, because it waits for a device or its driver hangs. It keeps
+//! its resources and ports until it exits, which may be never, so other replicas stop waiting for it.
 //!
-//! Never: a second run beside work that may be done once at a time only.
+//! This module never starts a second run of a workload that must run only once at a time.
 
 use alloc::vec::Vec;
 
 use dunlin_gossip::model::{AllocId, Phase, RefusalReason};
 use dunlin_gossip::time::{Instant, Wall};
 
-use super::Own;
+use super::OwnAllocation;
 use crate::contract::Outputs;
 use crate::engine::Node;
 use crate::storage::homes::keeps_data;
 
-/// What has not ended after so many repetitions of its stop is not waited for.
-const PATIENCE: u32 = 2;
+/// A workload counts as stuck after this many repetitions of its stop.
+const MAX_STOP_REPEATS: u32 = 2;
 
-impl Own {
-    /// True if another run of its replica may begin while this one goes on, and could do so elsewhere.
-    fn may_be_left(&self) -> bool {
+impl OwnAllocation {
+    /// True if another run of its replica may start on another node while this one continues.
+    fn may_be_abandoned(&self) -> bool {
         let is_free = |spec| !keeps_data(&self.record.replica, spec);
         !self.is_bound() && !self.is_leased() && self.job().is_none() && self.spec().is_some_and(is_free)
     }
 }
 
 impl Node {
-    /// Repeats a stop. If that was in vain, its replica, or what waits here for its end, goes to where it can start.
-    pub(super) fn stop_again(&mut self, id: AllocId, now: Instant, wall: Wall, out: &mut Outputs) {
+    /// Repeats a stop. If the workload is stuck, its replica and the claims that wait for it are released to other
+    /// nodes.
+    pub(super) fn repeat_stop(&mut self, id: AllocId, now: Instant, wall: Wall, out: &mut Outputs) {
         let Some(own) = self.owned.map.get(&id) else { return };
-        if own.resends <= PATIENCE {
+        if own.resends <= MAX_STOP_REPEATS {
             return self.send_stop(id, now, out);
         }
-        if own.record.phase.is_live() && own.may_be_left() {
+        if own.record.phase.is_live() && own.may_be_abandoned() {
             self.refuse(id, RefusalReason::NeverReady, now, wall);
-            // That tells it to end as well.
+            // `stop` repeats the stop command too.
             return self.stop(id, "it does not end though it was killed", now, out);
         }
-        let waits = |own: &Own| own.record.phase == Phase::Pending && own.after.contains(&id) && own.may_be_left();
+        let waits = |own: &OwnAllocation| {
+            own.record.phase == Phase::Pending && own.after.contains(&id) && own.may_be_abandoned()
+        };
         let waiting = self.owned.map.iter().filter(|(_, own)| waits(own));
         let waiting: Vec<AllocId> = waiting.map(|(id, _)| *id).collect();
         for next in waiting {

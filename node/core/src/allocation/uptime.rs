@@ -1,11 +1,12 @@
 //! Readiness without a health check: a replica is ready once it has run for [`MIN_UPTIME`].
 //!
 //! The wait catches a program that exits right after its start. A replica that was ready at its revision before skips
-//! it, so a failover or a restart after a crash costs no extra time. A job never waits: its exit code judges it.
+//! it, so a failover or a restart after a crash costs no extra time. A job never waits: its exit code shows whether it
+//! worked.
 
 use dunlin_gossip::time::{Duration, Instant};
 
-use super::Own;
+use super::OwnAllocation;
 
 /// A guess: a program that rejects its configuration exits sooner, and each slot of a rollout can afford this long.
 pub(super) const MIN_UPTIME: Duration = Duration::from_secs(1);
@@ -40,7 +41,7 @@ impl Uptime {
     }
 }
 
-impl Own {
+impl OwnAllocation {
     /// Makes a run without a health check ready, now or after [`MIN_UPTIME`].
     pub(super) fn begin_unchecked(&mut self, now: Instant) {
         let is_proven = (self.was_ready || self.record.ready_once) && !self.uptime.was_short;
@@ -49,7 +50,7 @@ impl Own {
         // No check has failed, so the first restart is immediate even if this run ends before it is ready.
         self.well = true;
         if !self.uptime.is_awaited {
-            self.ready(now);
+            self.mark_ready(now);
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Checks that a claim fits on this node, and chooses its ports, devices and epoch.
 //!
-//! A plan goes by what all nodes know. Admission has the last word: it goes by what this node really holds.
+//! A plan uses the replicated view. Admission decides finally, by what this node really holds.
 
 use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
@@ -13,7 +13,7 @@ use dunlin_gossip::time::{Instant, Wall};
 
 use super::judge::has_ended;
 use super::{ports, rules};
-use crate::allocation::{Claimed, Own, learn};
+use crate::allocation::{Durability, OwnAllocation, learn};
 use crate::placement::{Room, device};
 use crate::poison;
 use crate::rollout::failure;
@@ -66,7 +66,7 @@ impl NewClaim<'_> {
             return Err(Rejection::NoRoom);
         }
         let mut units = mine.map(|known| known.units().to_vec()).unwrap_or_default();
-        replaced().filter_map(|alloc| alloc.held.as_ref()).for_each(|held| device::give(&mut units, &held.devices));
+        replaced().filter_map(|alloc| alloc.held.as_ref()).for_each(|held| device::release(&mut units, &held.devices));
         let devices =
             device::choose(&spec.placing.devices, &config.header.supply, &units).ok_or(Rejection::NoDevice)?;
         let others = cluster.owned.map.iter().filter(|(id, own)| !replaces.contains(id) && !has_ended(&own.record));
@@ -82,13 +82,19 @@ impl NewClaim<'_> {
     }
 
     /// Builds the allocation of an admitted claim.
-    pub(crate) fn allocate(self, cluster: Snapshot<'_>, grant: Grant, now: Instant, wall: Wall) -> (AllocId, Own) {
+    pub(crate) fn allocate(
+        self,
+        cluster: Snapshot<'_>,
+        grant: Grant,
+        now: Instant,
+        wall: Wall,
+    ) -> (AllocId, OwnAllocation) {
         let Self { replica, force, .. } = self;
-        let (id, record) = rules::first(cluster.me, replica, force, grant.ports, grant.devices, grant.epoch, wall);
-        let claimed = if planted(Bug::StartedBeforeDisk) { Claimed::Durable } else { Claimed::Staged };
-        let mut own = Own::new(record, Some(Arc::clone(&force.service)), claimed, now);
+        let (id, record) = rules::new_claim(cluster.me, replica, force, grant.ports, grant.devices, grant.epoch, wall);
+        let claimed = if planted(Bug::StartedBeforeDisk) { Durability::Durable } else { Durability::Staged };
+        let mut own = OwnAllocation::new(record, Some(Arc::clone(&force.service)), claimed, now);
         own.was_ready = failure::was_ready_at(cluster, replica, force.revision);
-        own.reserve(learn::first(cluster.view, &replica.service, &force.service.spec, grant.free));
+        own.reserve(learn::initial_reservation(cluster.view, &replica.service, &force.service.spec, grant.free));
         own.after = self.predecessors(cluster);
         (id, own)
     }
@@ -103,7 +109,7 @@ impl NewClaim<'_> {
         let siblings = others.clone().filter(|other| other.service == *service).count();
         let limit = self.force.service.spec.placing.max_per_node;
         limit.is_some_and(|most| siblings >= usize::try_from(most).unwrap_or(usize::MAX))
-            || others.any(|other| cluster.view.are_apart(service, &other.service))
+            || others.any(|other| cluster.view.must_be_apart(service, &other.service))
     }
 
     /// The own allocations that must end before this one starts: those that it replaces, and those that an older claim

@@ -1,15 +1,14 @@
-//! Who is lost again and again gets no new work for a while: a node that stood still, was cut off or crashed while its flock was not
-//! is left out of placement for a minute, and for twice as long each time more, as long as others have room.
+//! Keeps new replicas off a flapping node.
 //!
-//! How often that was of late stands in its header: all read the same there, the node too, which would else take at once what the
-//! others leave to each other, and its next boot goes on counting. It counts what members tell it that it had not lost itself, since a
-//! partition looks the same to both of its sides, and each boot after an agent that did not end in order. By clocks that differ it is
-//! held down for longer or shorter; it comes late on the claim ladder all the same.
+//! A node that stalled, was cut off or crashed while the rest of the cluster ran is *held down*: for one minute at
+//! first, and twice as long after each further flap. It keeps its replicas, and still gets those that fit nowhere else.
 //!
-//! Where more than half would be left out nobody is: that was the power. What a node runs stays where it is: this is about what is
-//! placed anew.
+//! The flap count is in the node's header. So all nodes agree on it, the next boot continues it, and the node itself
+//! does not grab the replicas that the others are dividing up. The node counts a flap when a member that it had not
+//! lost itself reports it as lost (a partition looks the same from both sides), and at each boot after an unclean exit.
+//! Clock skew makes the hold longer or shorter, but the node moves down the claim ladder either way.
 //!
-//! Never: a claim taken away, or a replica left waiting that only such a node could run.
+//! If more than half of the nodes would be held down, none is: that was probably a power failure.
 
 use alloc::collections::BTreeSet;
 
@@ -23,35 +22,35 @@ use dunlin_gossip::wire::{Record, RecordId};
 use crate::placement::Candidate;
 use crate::view::View;
 
-/// After the first time; twice that after the second, and so on.
-const FIRST: Duration = Duration::from_secs(60);
-/// But no longer than this.
-const LONGEST: Duration = Duration::from_secs(3_600);
-/// Whoever then stays for as long again, and at least for this, begins anew.
-const CALM: Duration = Duration::from_secs(600);
+/// The hold after the first flap. It doubles with each further flap.
+const FIRST_HOLD: Duration = Duration::from_secs(60);
+/// The longest hold.
+const LONGEST_HOLD: Duration = Duration::from_secs(3_600);
+/// The count resets after the hold plus a quiet period: as long as the hold, and at least this long.
+const QUIET_PERIOD: Duration = Duration::from_secs(600);
 
 fn hold(flaps: Flaps) -> Duration {
     let doublings = flaps.count.saturating_sub(1).min(16);
-    if flaps.count == 0 { Duration::ZERO } else { FIRST.saturating_mul(1 << doublings).min(LONGEST) }
+    if flaps.count == 0 { Duration::ZERO } else { FIRST_HOLD.saturating_mul(1 << doublings).min(LONGEST_HOLD) }
 }
 
-/// What still counts of it. A clock that was set back, by however much, holds nobody for ever.
-fn of_late(flaps: Flaps, wall: Wall) -> Flaps {
+/// The flaps that still count. The distance is absolute, so a clock that was set back holds no node forever.
+fn recent_flaps(flaps: Flaps, wall: Wall) -> Flaps {
     let hold = hold(flaps);
-    if wall.distance(flaps.last) < hold + hold.max(CALM) { flaps } else { Flaps::default() }
+    if wall.distance(flaps.last) < hold + hold.max(QUIET_PERIOD) { flaps } else { Flaps::default() }
 }
 
 /// Counts one more flap.
-pub(crate) fn once_more(flaps: Flaps, wall: Wall) -> Flaps {
-    Flaps { count: of_late(flaps, wall).count.saturating_add(1), last: wall }
+pub(crate) fn add_flap(flaps: Flaps, wall: Wall) -> Flaps {
+    Flaps { count: recent_flaps(flaps, wall).count.saturating_add(1), last: wall }
 }
 
-/// What a boot has to say of itself, after what the one before said, and whether that crashed.
+/// The flaps that a new boot publishes: those of the last boot, plus one if it crashed.
 pub(crate) fn at_boot(gossip: &Gossip, me: NodeId, crashed: bool) -> Flaps {
     let before = gossip.state().value(&RecordId::header(me)).and_then(Record::header);
     let before = before.map(|header| header.flaps).unwrap_or_default();
     let wall = Wall(gossip.generation().0);
-    if crashed { once_more(before, wall) } else { of_late(before, wall) }
+    if crashed { add_flap(before, wall) } else { recent_flaps(before, wall) }
 }
 
 /// True if the node of this header is held down.
@@ -59,7 +58,7 @@ pub(crate) fn is_held(header: &NodeHeader, wall: Wall) -> bool {
     wall.distance(header.flaps.last) < hold(header.flaps) && !planted(Bug::FlapsForgotten)
 }
 
-/// Who gets no new work now, of those that are there.
+/// The candidates that are held down.
 pub(crate) fn held(candidates: &[Candidate<'_>], wall: Wall) -> BTreeSet<NodeId> {
     let held = candidates.iter().filter(|candidate| is_held(candidate.header, wall));
     let held: BTreeSet<NodeId> = held.map(|candidate| candidate.node).collect();
@@ -86,22 +85,22 @@ mod tests {
     }
 
     #[test]
-    fn each_time_costs_twice_as_much() {
+    fn hold_doubles_with_each_flap_up_to_an_hour() {
         let mut flaps = Flaps::default();
         assert_eq!(hold(flaps), Duration::ZERO);
         let mut holds = alloc::vec::Vec::new();
         for n in 0..8 {
-            flaps = once_more(flaps, at(40 * n));
+            flaps = add_flap(flaps, at(40 * n));
             holds.push(hold(flaps).as_secs());
         }
         assert_eq!(holds, [60, 120, 240, 480, 960, 1_920, 3_600, 3_600]);
     }
 
     #[test]
-    fn who_stays_begins_anew() {
-        let once = once_more(Flaps::default(), at(0));
-        assert_eq!(once_more(once, at(659)), Flaps { count: 2, last: at(659) });
-        assert_eq!(once_more(once, at(660)).count, 1, "a minute held, ten minutes calm");
-        assert_eq!((of_late(once, at(659)), of_late(once, at(660))), (once, Flaps::default()));
+    fn flap_count_resets_after_a_quiet_period() {
+        let once = add_flap(Flaps::default(), at(0));
+        assert_eq!(add_flap(once, at(659)), Flaps { count: 2, last: at(659) });
+        assert_eq!(add_flap(once, at(660)).count, 1, "a minute held, ten minutes calm");
+        assert_eq!((recent_flaps(once, at(659)), recent_flaps(once, at(660))), (once, Flaps::default()));
     }
 }

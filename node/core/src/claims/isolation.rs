@@ -1,12 +1,11 @@
-//! Tells a flock that shrank from a node that was cut off, which must not take over what others still run.
+//! Detects that this node is probably cut off, so that it does not take over replicas that others still run.
 //!
-//! A node that loses most of the roster within seconds is probably the one that was lost. To find that out by losing members
-//! one by one takes longer the larger the flock is, and until then each of them would be replaced here. Two signs come
-//! sooner, whatever its size: nobody at all is heard any more, or nearly all of the last probes failed, which are a sample of
-//! the roster. Each makes the node hold back for half a minute at most, so that the smaller side of a lasting cut, and the
-//! last node that is left, take over in the end.
+//! A node that loses most of the roster within seconds is probably isolated itself. But losing members one by one takes
+//! longer in a large cluster, and meanwhile the node would replace each of them. Two other signs come sooner at any
+//! size: the node hears from no member, or nearly all of its recent probes fail (they sample the roster).
 //!
-//! Never: a judgement about another member; that is membership's.
+//! Each sign delays takeovers by at most 30 s, so the smaller side of a lasting partition, or the last surviving node,
+//! takes over eventually. Membership alone decides whether other members are alive.
 
 use alloc::collections::VecDeque;
 
@@ -15,22 +14,22 @@ use dunlin_gossip::engine::Gossip;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::time::{Duration, Instant};
 
-/// Losing more than half of the roster within this time looks like being cut off oneself.
+/// Losing more than half of the roster within this time suggests isolation.
 const WINDOW: Duration = Duration::from_secs(10);
-/// Then nothing is taken over for this long.
+/// How long an isolated node takes nothing over.
 const HOLD: Duration = Duration::from_secs(30);
-/// Hearing nobody for this long looks like it too: each member is probed, and probes, twice a second.
+/// Hearing no member for this long suggests isolation: each member probes and is probed twice a second.
 const SILENCE: Duration = Duration::from_secs(2);
-/// While nobody is heard, this long passes until the next look.
-const LOOK: Duration = Duration::from_millis(500);
-/// So many of the last probes are looked at,
+/// The pause between two checks while no member is heard.
+const RECHECK: Duration = Duration::from_millis(500);
+/// The number of recent probes that count.
 const PROBES: u32 = 5;
-/// and so many of them must have failed.
-const FAILED: usize = 4;
-/// Two nodes cannot tell which of them was cut off, and each goes on at once.
-const LEAST: usize = 3;
+/// This many failures among the recent probes suggest isolation.
+const MIN_FAILED: usize = 4;
+/// The smallest roster in which silence counts. Two nodes cannot tell which is cut off, so both continue at once.
+const MIN_ROSTER: usize = 3;
 
-/// What a node knows of its own connection.
+/// The evidence that this node is isolated.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Isolation {
     lost: VecDeque<(Instant, NodeId)>,
@@ -49,9 +48,9 @@ impl Isolation {
         now: Instant,
     ) -> Option<Duration> {
         let is_new = match state {
-            MemberState::Down => self.down(node, gossip.roster_size(), now),
+            MemberState::Down => self.on_down(node, gossip.roster_size(), now),
             MemberState::Suspect if reason == MemberReason::Silence => {
-                self.unanswered(gossip.roster_size(), gossip.probe_period(), now)
+                self.on_failed_probe(gossip.roster_size(), gossip.probe_period(), now)
             }
             MemberState::Alive => {
                 self.lost.retain(|(_, lost)| *lost != node);
@@ -62,33 +61,33 @@ impl Isolation {
         is_new.then_some(HOLD)
     }
 
-    /// A member went down; true if this looks like isolation from now on.
-    fn down(&mut self, node: NodeId, roster: usize, now: Instant) -> bool {
+    /// Records that a member went down. True if a hold begins.
+    fn on_down(&mut self, node: NodeId, roster: usize, now: Instant) -> bool {
         self.lost.retain(|(at, lost)| now.since(*at) < WINDOW && *lost != node);
         self.lost.push_back((now, node));
-        self.lost.len() * 2 > roster && self.hold(now)
+        self.lost.len() * 2 > roster && self.begin_hold(now)
     }
 
-    /// A member did not answer our own probe; true if this looks like isolation from now on.
-    fn unanswered(&mut self, roster: usize, probe_period: Duration, now: Instant) -> bool {
+    /// Records that a member did not answer this node's probe. True if a hold begins.
+    fn on_failed_probe(&mut self, roster: usize, probe_period: Duration, now: Instant) -> bool {
         let window = probe_period.saturating_mul(PROBES);
         self.failed.retain(|at| now.since(*at) < window);
         self.failed.push_back(now);
-        let most = self.failed.len() >= FAILED && roster > FAILED;
-        most && self.hold(now)
+        let most = self.failed.len() >= MIN_FAILED && roster > MIN_FAILED;
+        most && self.begin_hold(now)
     }
 
-    fn hold(&mut self, now: Instant) -> bool {
+    fn begin_hold(&mut self, now: Instant) -> bool {
         let is_new = self.hold_until <= now;
         self.hold_until = now + HOLD;
         is_new
     }
 
-    /// Nothing displaced is taken over before this moment, as far as is known at this one; `heard` is when anybody was.
+    /// The time before which this node takes over no replica. `heard` is when it last heard from any member.
     pub(crate) fn hold_until(&self, roster: usize, heard: Instant, now: Instant) -> Instant {
         let silence = now.since(heard);
-        let is_deaf = roster >= LEAST && (SILENCE..HOLD).contains(&silence);
-        if is_deaf { self.hold_until.max(now + LOOK) } else { self.hold_until }
+        let hears_nobody = roster >= MIN_ROSTER && (SILENCE..HOLD).contains(&silence);
+        if hears_nobody { self.hold_until.max(now + RECHECK) } else { self.hold_until }
     }
 }
 
@@ -107,11 +106,11 @@ mod tests {
     #[test]
     fn losing_most_of_the_roster_at_once_is_isolation() {
         let mut isolation = Isolation::default();
-        assert!(!isolation.down(node(1), 5, at(1_000)));
-        assert!(!isolation.down(node(2), 5, at(1_000)));
-        assert!(!isolation.down(node(3), 5, at(60_000)));
-        assert!(!isolation.down(node(4), 5, at(60_000)));
-        assert!(isolation.down(node(5), 5, at(60_000)));
+        assert!(!isolation.on_down(node(1), 5, at(1_000)));
+        assert!(!isolation.on_down(node(2), 5, at(1_000)));
+        assert!(!isolation.on_down(node(3), 5, at(60_000)));
+        assert!(!isolation.on_down(node(4), 5, at(60_000)));
+        assert!(isolation.on_down(node(5), 5, at(60_000)));
         assert_eq!(isolation.hold_until(5, at(60_000), at(60_000)), at(90_000));
     }
 
@@ -122,19 +121,19 @@ mod tests {
         assert_eq!(hold(1_000, 2_999), Instant::ZERO);
         assert_eq!(hold(1_000, 3_000), at(3_500));
         assert_eq!(hold(1_000, 30_999), at(31_499));
-        assert_eq!(hold(1_000, 31_000), Instant::ZERO, "who is alone for good goes on");
-        assert_eq!(hold(2, 3_000), Instant::ZERO, "one of two cannot tell");
+        assert_eq!(hold(1_000, 31_000), Instant::ZERO, "a node that stays alone continues");
+        assert_eq!(hold(2, 3_000), Instant::ZERO, "one of two nodes cannot tell which is cut off");
     }
 
     #[test]
-    fn failing_most_probes_in_a_row_is_isolation_and_a_third_is_not() {
+    fn four_failed_probes_in_a_row_are_isolation_but_one_in_three_is_not() {
         let period = Duration::from_millis(500);
         let mut isolation = Isolation::default();
         for third in 0..10 {
-            assert!(!isolation.unanswered(20, period, at(third * 1_500)));
+            assert!(!isolation.on_failed_probe(20, period, at(third * 1_500)));
         }
         for (n, expected) in [(0, false), (1, false), (2, false), (3, true), (4, false)] {
-            assert_eq!(isolation.unanswered(20, period, at(60_000 + n * 500)), expected, "{n}");
+            assert_eq!(isolation.on_failed_probe(20, period, at(60_000 + n * 500)), expected, "{n}");
         }
         assert_eq!(isolation.hold_until(20, at(62_000), at(62_000)), at(92_000));
     }

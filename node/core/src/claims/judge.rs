@@ -15,9 +15,9 @@ use dunlin_gossip::time::Instant;
 use super::rules::{self, ClaimView};
 use super::scheduler::Scheduler;
 use super::stand_in;
-use crate::allocation::Own;
+use crate::allocation::OwnAllocation;
 use crate::nodes::drain;
-use crate::placement::{self, Candidate, Ground, Misfit, Mix, Room, Scene, Waiting};
+use crate::placement::{self, Candidate, Misfit, PlanInput, PlanLedger, Room, WaitingReplica, WorkloadMix};
 use crate::poison;
 use crate::snapshot::Snapshot;
 use crate::text::node_name;
@@ -26,7 +26,7 @@ use crate::view::{InForce, is_lone};
 /// Why an allocation stops whose node cannot claim the next revision.
 pub(crate) const CANNOT_REPLACE: &str = "the new revision cannot start here";
 
-/// What to do with an own allocation.
+/// The decision about an own allocation.
 pub(crate) enum Judgement {
     Keep,
     /// Keep it, and ask the driver for the image of this revision.
@@ -81,7 +81,7 @@ impl Scheduler {
             return judgement;
         }
         let is_current = record.revision == force.revision;
-        if has_ended(record) && (is_current || cluster.view.awaited(&replica.service).is_some()) {
+        if has_ended(record) && (is_current || cluster.view.unmet_dependency(&replica.service).is_some()) {
             return Judgement::Keep;
         }
         if let Some(misfit) = cannot_stay(cluster, replica, binding_spec(own, force)) {
@@ -108,7 +108,7 @@ impl Scheduler {
             return Judgement::Keep;
         }
         // A deploy that is unreadable, incomplete or not copied yet is no reason to stop anything.
-        let is_known = cluster.view.understands(&record.replica.service.stack) && !cluster.gossip.owes_copy();
+        let is_known = cluster.view.is_stack_intact(&record.replica.service.stack) && !cluster.gossip.needs_copy();
         if is_known { stop("no longer wanted") } else { Judgement::Keep }
     }
 
@@ -140,7 +140,7 @@ impl Scheduler {
     fn judge_outdated(
         &mut self,
         cluster: Snapshot<'_>,
-        (id, own): (AllocId, &Own),
+        (id, own): (AllocId, &OwnAllocation),
         force: &InForce,
         has_successor: bool,
         now: Instant,
@@ -158,7 +158,7 @@ impl Scheduler {
         }
         if has_successor {
             stop("the new revision is claimed elsewhere")
-        } else if cluster.owned.outlasts_strays(id) {
+        } else if cluster.owned.should_outlast_strays(id) {
             Judgement::Keep
         } else if cluster.owned.strays.is_empty() && affinities_allow(cluster, &own.record, force) {
             Judgement::Replace(force.clone())
@@ -179,8 +179,8 @@ fn judge_job(cluster: Snapshot<'_>, record: &Allocation, force: &InForce) -> Opt
     let finished =
         || view.finish(&record.replica).map(|end| Judgement::Stop(format!("{:?} has finished it", end.node)));
     let Slot::Run(due, _) = record.replica.slot else {
-        if record.revision != force.revision || !view.is_of_this_run(record) {
-            return Some(stop("its job has begun anew"));
+        if record.revision != force.revision || !view.is_current_run(record) {
+            return Some(stop("its job was restarted"));
         }
         return if has_ended(record) { Some(Judgement::Keep) } else { finished() };
     };
@@ -196,7 +196,7 @@ fn judge_job(cluster: Snapshot<'_>, record: &Allocation, force: &InForce) -> Opt
 }
 
 /// Compares an own allocation with the other live claims on its replica.
-fn find_rivals(cluster: Snapshot<'_>, (id, own): (AllocId, &Own), force: &InForce, now: Instant) -> Rivals {
+fn find_rivals(cluster: Snapshot<'_>, (id, own): (AllocId, &OwnAllocation), force: &InForce, now: Instant) -> Rivals {
     let (view, record) = (cluster.view, &own.record);
     // A disk that is slightly older than what peers know can bring a second claim of this very node.
     let others = view.of_replica(&record.replica).filter(|(node, other_id, other)| {
@@ -244,12 +244,17 @@ fn starts_beside(
 ) -> bool {
     let is_bound = matches!(replica.slot, Slot::Node(_)) && !has_successor;
     cluster.view.update_policy(&replica.service).order == UpdateOrder::StartFirst
-        && !(is_bound && placement::ordered_off(spec, cluster.view.orders_of(cluster.me)).is_some())
+        && !(is_bound && placement::orders_misfit(spec, cluster.view.orders_of(cluster.me)).is_some())
         && !cluster.owned.is_waited_for(id)
 }
 
 /// Keeps a replica that has served until the image of its new revision has arrived. None if it need not wait.
-fn wait_for_image(cluster: Snapshot<'_>, own: &Own, force: &InForce, has_successor: bool) -> Option<Judgement> {
+fn wait_for_image(
+    cluster: Snapshot<'_>,
+    own: &OwnAllocation,
+    force: &InForce,
+    has_successor: bool,
+) -> Option<Judgement> {
     let (replica, is_container) =
         (&own.record.replica, |spec: &ServiceSpec| matches!(spec.workload, Workload::Docker(_)));
     if !own.record.ready_once || !is_container(&force.service.spec) {
@@ -284,21 +289,25 @@ fn successor_may_be_pulling(cluster: Snapshot<'_>, replica: &ReplicaKey, force: 
 
 /// True if the affinities of a new revision let it start where the old revision runs.
 fn affinities_allow(cluster: Snapshot<'_>, old: &Allocation, force: &InForce) -> bool {
-    let (replica, spec, avoided) = (&old.replica, &force.service.spec, cluster.view.avoided());
-    if !old.phase.is_live() || (!placement::has_hard_rules(&spec.placing) && avoided.by(&replica.service).is_empty()) {
+    let (replica, spec, avoided) = (&old.replica, &force.service.spec, cluster.view.anti_affinities());
+    if !old.phase.is_live()
+        || (!placement::has_hard_rules(&spec.placing) && avoided.against(&replica.service).is_empty())
+    {
         return true;
     }
-    let (candidates, mix) = (cluster.view.candidates(), Mix::default().with(avoided));
-    let mut ground = Ground::new(Scene { nodes: &candidates, mix: &mix });
+    let (candidates, mix) = (cluster.view.candidates(), WorkloadMix::default().with_anti_affinities(avoided));
+    let mut ledger = PlanLedger::new(PlanInput { nodes: &candidates, mix: &mix });
     let mine = candidates.iter().position(|candidate| candidate.node == cluster.me);
-    mine.is_none_or(|mine| ground.may_begin_again(mine, &Waiting { replica, spec, refused_by: &[] }))
+    mine.is_none_or(|mine| ledger.rules_allow_restart(mine, &WaitingReplica { replica, spec, refused_by: &[] }))
 }
 
 /// Why a replica must leave this node: a constraint, a `NoExecute` taint, or data on another node. Room, ports and
 /// drivers never evict.
 fn cannot_stay(cluster: Snapshot<'_>, replica: &ReplicaKey, spec: &ServiceSpec) -> Option<Misfit> {
     let Snapshot { me, view, .. } = cluster;
-    if let Some(taint) = view.orders_of(me).taint_against(&spec.placing.tolerations, Some(TaintEffect::NoExecute)) {
+    if let Some(taint) =
+        view.orders_of(me).find_untolerated_taint(&spec.placing.tolerations, Some(TaintEffect::NoExecute))
+    {
         return Some(Misfit::Tainted(taint.to_string()));
     }
     if let Some(misfit) =
@@ -312,22 +321,22 @@ fn cannot_stay(cluster: Snapshot<'_>, replica: &ReplicaKey, spec: &ServiceSpec) 
         header: header.unwrap_or(&cluster.config.header),
         room: Room::needed(spec),
         units: &[],
-        soon: (Room::needed(spec), &[]),
-        yields: Resources::default(),
+        after_stops: (Room::needed(spec), &[]),
+        learnt: Resources::default(),
         taken: &BTreeSet::new(),
         services: &[],
         orders: NodeOrders::none(),
         hash: 0,
         weight: 1,
     };
-    placement::misfit(&Waiting { replica, spec, refused_by: &[] }, &candidate)
+    placement::misfit(&WaitingReplica { replica, spec, refused_by: &[] }, &candidate)
         .filter(|misfit| matches!(misfit, Misfit::NotThisNode | Misfit::Constraint(_)))
 }
 
 /// The specification whose constraints apply to an allocation. An old revision keeps its own until its turn, so that a
-/// typo in a new constraint cannot stop all replicas at once. A global service's slot gets no turn where the new revision
-/// cannot run, so the new constraints apply to it at once.
-fn binding_spec<'a>(own: &'a Own, force: &'a InForce) -> &'a ServiceSpec {
+/// typo in a new constraint cannot stop all replicas at once. A global service's slot gets no turn where the new
+/// revision cannot run, so the new constraints apply to it at once.
+fn binding_spec<'a>(own: &'a OwnAllocation, force: &'a InForce) -> &'a ServiceSpec {
     let is_old = own.record.revision != force.revision && !matches!(own.record.replica.slot, Slot::Node(_));
     own.spec().filter(|_| is_old).unwrap_or(&force.service.spec)
 }

@@ -1,11 +1,11 @@
 //! Decides which replicas this node claims, when, and which it gives up.
 //!
-//! `Scheduler` reads a snapshot and returns decisions; `engine/claims.rs` carries them out. It decides about this node's
-//! claims only. Every other node applies the same rules to its own.
+//! `Scheduler` reads a snapshot and returns decisions; `engine/claims.rs` carries them out. It decides about this
+//! node's claims only. Every other node applies the same rules to its own.
 //!
 //! | module | question |
 //! |---|---|
-//! | `scheduler`, `schedule` | Which replicas need a look, and when? |
+//! | `scheduler`, `schedule` | Which replicas need a check, and when? |
 //! | `judge`, `stand_in` | Does an own allocation stay? |
 //! | `round`, `plan`, `preempt` | Is it this node's turn to claim a replica that has no owner? |
 //! | `admission`, [`ports`] | Does the claim fit here, and with which ports and devices? |

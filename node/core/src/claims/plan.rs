@@ -8,7 +8,7 @@ use dunlin_gossip::time::{Duration, Instant, Wall};
 use super::preempt::{self, Prospect};
 use super::schedule::Schedule;
 use super::{holddown, rules};
-use crate::placement::{self, Candidate, Plan, Scene, Waiting};
+use crate::placement::{self, Candidate, Plan, PlanInput, WaitingReplica};
 use crate::snapshot::Snapshot;
 use crate::view::View;
 
@@ -16,7 +16,7 @@ use crate::view::View;
 pub(super) fn plan(
     cluster: Snapshot<'_>,
     schedule: &Schedule,
-    waiting: &[Waiting<'_>],
+    waiting: &[WaitingReplica<'_>],
     step: Duration,
     now: Instant,
     wall: Wall,
@@ -36,19 +36,19 @@ pub(super) fn plan(
         held.clear();
     }
     let mix = cluster.view.mix();
-    let scene = Scene { nodes: &candidates, mix: &mix };
-    let mut plan = placement::plan_without(cluster.me, waiting, scene, &held, is_old);
+    let input = PlanInput { nodes: &candidates, mix: &mix };
+    let mut plan = placement::plan_without(cluster.me, waiting, input, &held, is_old);
     // No other node could take the slot of a global service, so that slot does not wait.
-    let waits = |waiting: &Waiting<'_>| is_late && !matches!(waiting.replica.slot, Slot::Node(_));
+    let waits = |waiting: &WaitingReplica<'_>| is_late && !matches!(waiting.replica.slot, Slot::Node(_));
     let late = plan.places.iter_mut().zip(waiting).filter(|(_, waiting)| waits(waiting));
     late.filter_map(|(place, _)| place.as_mut()).for_each(|place| *place += placement::K);
-    let prospects = preempt::prospects(cluster, schedule, waiting, &plan.nowhere, scene, wall);
+    let prospects = preempt::prospects(cluster, schedule, waiting, &plan.nowhere, input, wall);
     (plan, prospects)
 }
 
 /// A cheap plan, if this node is certainly not near the top of any ladder.
-fn plan_as_bystander(view: &View, waiting: &[Waiting<'_>], wall: Wall) -> Option<Plan> {
+fn plan_as_bystander(view: &View, waiting: &[WaitingReplica<'_>], wall: Wall) -> Option<Plan> {
     let is_free = |candidate: &Candidate<'_>| !holddown::is_held(candidate.header, wall);
     let me = view.own_candidate().filter(is_free)?;
-    placement::aside(&me, view.each_candidate().filter(is_free), waiting, &view.avoided())
+    placement::bystander_plan(&me, view.each_candidate().filter(is_free), waiting, &view.anti_affinities())
 }

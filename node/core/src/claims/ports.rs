@@ -1,7 +1,7 @@
-//! The choice of ports: fixed ones as written, dynamic ones from the author's range or else the node's.
+//! Chooses host ports. Fixed ports are used as written; dynamic ones come from the service's range, or else the node's.
 //!
-//! The search starts at a place that depends on node and replica, so that a restarted replica tends to find its old number
-//! and two replicas tend not to meet.
+//! The search starts at an offset that depends on node and replica. A restarted replica therefore tends to get its
+//! previous port, and two replicas rarely collide.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -13,10 +13,10 @@ use dunlin_gossip::model::{Protocol, PublishedPort, RefusalReason, ReplicaKey, S
 
 use crate::placement::rank;
 
-/// The ports of an allocation. `held` are those of the node's other allocations; `avoid` were found taken by strangers.
+/// Chooses the ports of an allocation. The node's other allocations use `held`; other programs were found on `avoid`.
 ///
 /// # Errors
-/// A fixed port is held, or a range is used up.
+/// A fixed port is held, or a range is exhausted.
 pub fn choose(
     service: &ServiceSpec,
     replica: &ReplicaKey,
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn dynamic_ports_avoid_what_is_held_and_each_other() {
+    fn dynamic_ports_are_distinct_and_skip_held_and_avoided_ones() {
         let mut got = run(&[port(None), port(None)], &[100], &[102]).expect("two are left");
         got.sort_unstable();
         assert_eq!(got, [101, 103]);
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_of_the_author_s_is_used_and_no_other() {
+    fn dynamic_ports_stay_within_the_service_range() {
         let range = |port| PortRange { port, first: 500, last: 502 };
         let service = ServiceSpec {
             ports: Vec::from([port(None), port(Some(500)), port(None)]),
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fixed_port_is_taken_or_not() {
+    fn fixed_port_is_refused_when_held() {
         assert_eq!(run(&[port(Some(80))], &[], &[]), Ok(Vec::from([80])));
         assert_eq!(run(&[port(Some(80))], &[80], &[]), Err(RefusalReason::PortTaken(80)));
         let got = run(&[port(None), port(Some(101))], &[100, 102], &[]);

@@ -1,8 +1,8 @@
 //! Makes room for an important replica that fits nowhere.
 //!
-//! Every node computes the same short ladder of nodes that could preempt for the replica. The first of them claims it, stops
-//! its own victims, and starts it once they have ended. The victims wait for an owner like any other replica. They may preempt
-//! less important replicas in turn, but never equally important ones.
+//! Every node computes the same short ladder of nodes that could preempt for the replica. The first of them claims it,
+//! stops its own victims, and starts it once they have ended. The victims wait for an owner like any other replica.
+//! They may preempt less important replicas in turn, but never equally important ones.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -13,11 +13,11 @@ use dunlin_gossip::model::{AllocId, Allocation, Phase, ReplicaKey, RevisionId};
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Record, RecordId};
 
-use crate::allocation::Own;
+use crate::allocation::OwnAllocation;
 use crate::claims::rules;
 use crate::claims::schedule::Schedule;
-use crate::placement::preempt::{MAX_AT_ONCE, Preemption, Search, Tenant, price};
-use crate::placement::{Ground, K, Mix, Room, Scene, Waiting};
+use crate::placement::preempt::{MAX_AT_ONCE, Preemption, SearchBudget, Tenant, find_victims};
+use crate::placement::{K, PlanInput, PlanLedger, Room, WaitingReplica, WorkloadMix};
 use crate::snapshot::Snapshot;
 use crate::view::{View, held};
 
@@ -29,29 +29,29 @@ const MAX_DOUBLINGS: usize = 8;
 const OVERDUE: Duration = Duration::from_secs(120);
 
 impl View {
-    /// What a node runs, as pre-emption sees it.
+    /// The allocations of a node, as preemption sees them.
     pub(crate) fn tenants<'a>(&'a self, node: NodeId) -> Vec<Tenant<'a>> {
         let known = self.nodes().get(&node).into_iter().flat_map(|known| &known.allocations);
-        let holding = known.filter(|(_, alloc)| alloc.holds_room());
+        let holding = known.filter(|(_, alloc)| alloc.holds_resources());
         let tenant = |(id, alloc): (&AllocId, &'a Allocation)| Tenant {
             id: Some(*id),
             replica: &alloc.replica,
-            // What is only learnt makes way of itself.
+            // Learnt reservations are released without preemption.
             room: Room { base: alloc.reservation.minus(&alloc.learnt), ..held(alloc) },
             ports: alloc.ports.iter().map(|port| (port.protocol, port.outer)).collect(),
             devices: alloc.held.as_ref().map(|held| held.devices.clone()).unwrap_or_default(),
             spec: self.wanted(&alloc.replica).map(|force| &force.service.spec),
-            goes: alloc.phase == Phase::Stopping,
+            is_stopping: alloc.phase == Phase::Stopping,
         };
         holding.map(|(id, alloc)| tenant((id, alloc))).collect()
     }
 
-    /// True if something that is wanted could make way for a replica of this priority.
-    pub(crate) fn has_lesser(&self, priority: i32) -> bool {
+    /// True if a replica of this priority may preempt any deployed service.
+    pub(crate) fn has_preemptible(&self, priority: i32) -> bool {
         self.services().values().any(|force| {
             let spec = &force.service.spec;
-            let is_like = planted(Bug::PreemptsItsLike) && spec.priority == priority;
-            (spec.priority < priority || is_like) && spec.placing.preemptible.by(priority)
+            let is_equal = planted(Bug::PreemptsItsLike) && spec.priority == priority;
+            (spec.priority < priority || is_equal) && spec.placing.preemptible.by(priority)
         })
     }
 }
@@ -66,16 +66,16 @@ pub(super) enum Prospect {
     /// No preemption would free enough room on any node.
     Hopeless,
     /// Preemption may be unnecessary: other replicas took the room only in this plan, or stopping ones leave enough.
-    /// No change may follow that causes another look, so a timer does.
+    /// No further change may trigger a new plan, so a timer does.
     Unsettled,
 }
 
 /// The allocations of a node. One that should have ended long ago is neither about to leave nor preemptible.
 fn tenants(cluster: Snapshot<'_>, node: NodeId, wall: Wall) -> Vec<Tenant<'_>> {
     let mut tenants = cluster.view.tenants(node);
-    for tenant in tenants.iter_mut().filter(|tenant| tenant.goes) {
+    for tenant in tenants.iter_mut().filter(|tenant| tenant.is_stopping) {
         if tenant.id.is_some_and(|id| is_overdue(cluster, node, id, wall)) {
-            (tenant.goes, tenant.spec) = (false, None);
+            (tenant.is_stopping, tenant.spec) = (false, None);
         }
     }
     tenants
@@ -88,7 +88,7 @@ fn is_overdue(cluster: Snapshot<'_>, node: NodeId, id: AllocId, wall: Wall) -> b
         return false;
     };
     let service = record.allocation().and_then(|a| cluster.view.at_revision(&a.replica.service, a.revision));
-    let grace = service.map_or_else(|| Own::default_stop().grace, |service| service.spec.stop.grace);
+    let grace = service.map_or_else(|| OwnAllocation::default_stop().grace, |service| service.spec.stop.grace);
     record.hlc().wall().plus(grace).plus(OVERDUE) < cluster.gossip.median_wall(wall)
 }
 
@@ -96,48 +96,49 @@ fn is_overdue(cluster: Snapshot<'_>, node: NodeId, id: AllocId, wall: Wall) -> b
 pub(super) fn prospects(
     cluster: Snapshot<'_>,
     schedule: &Schedule,
-    waiting: &[Waiting<'_>],
+    waiting: &[WaitingReplica<'_>],
     nowhere: &[usize],
-    scene: Scene<'_>,
+    input: PlanInput<'_>,
     wall: Wall,
 ) -> BTreeMap<usize, Prospect> {
-    let (view, mut prospects, mut lesser) = (cluster.view, BTreeMap::new(), BTreeMap::new());
-    let mut may_preempt = |w: &Waiting<'_>| {
+    let (view, mut prospects, mut has_victims) = (cluster.view, BTreeMap::new(), BTreeMap::new());
+    let mut may_preempt = |w: &WaitingReplica<'_>| {
         let revision = view.wanted(w.replica).map(|force| force.revision);
         // A replica that still runs somewhere, as during a drain or an update, preempts nothing.
-        view.acted_wave(&w.replica.service.stack).is_none()
-            && *lesser.entry(w.spec.priority).or_insert_with(|| view.has_lesser(w.spec.priority))
+        view.active_wave(&w.replica.service.stack).is_none()
+            && *has_victims.entry(w.spec.priority).or_insert_with(|| view.has_preemptible(w.spec.priority))
             && revision.is_some_and(|revision| !view.is_taken(w.replica, revision))
     };
-    let able = nowhere.iter().filter_map(|index| Some((*index, waiting.get(*index)?)));
-    let mut able: Vec<(usize, &Waiting<'_>)> = able.filter(|(_, waiting)| may_preempt(waiting)).collect();
-    if able.is_empty() || planted(Bug::PreemptionForgotten) {
+    let preempting = nowhere.iter().filter_map(|index| Some((*index, waiting.get(*index)?)));
+    let mut preempting: Vec<(usize, &WaitingReplica<'_>)> =
+        preempting.filter(|(_, waiting)| may_preempt(waiting)).collect();
+    if preempting.is_empty() || planted(Bug::PreemptionForgotten) {
         return prospects;
     }
-    if able.len() > MAX_AT_ONCE {
-        // Not all get a search. Those whose last search failed go last.
-        able.sort_by_key(|(_, waiting)| schedule.last_failed_search(waiting.replica));
+    if preempting.len() > MAX_AT_ONCE {
+        // Only some replicas get a search. Those whose last search failed go last.
+        preempting.sort_by_key(|(_, waiting)| schedule.last_failed_search(waiting.replica));
     }
-    let (mut ground, mut plan) = (Ground::new(scene), Preemption::new(|node| tenants(cluster, node, wall)));
-    let mut search = Search::default();
-    for (index, waiting) in able {
-        if search.is_vain(waiting) {
+    let (mut ledger, mut plan) = (PlanLedger::new(input), Preemption::new(|node| tenants(cluster, node, wall)));
+    let mut search = SearchBudget::default();
+    for (index, waiting) in preempting {
+        if search.is_hopeless(waiting) {
             prospects.insert(index, Prospect::Hopeless);
             continue;
         }
-        let ladder = if search.has_turn(waiting) { plan.ladder(waiting, &mut ground) } else { None };
+        let ladder = if search.try_spend(waiting) { plan.ladder(waiting, &mut ledger) } else { None };
         let Some(ladder) = ladder else {
             prospects.insert(index, Prospect::Unsettled);
             continue;
         };
-        let Some((head, price)) = ladder.first() else {
-            search.was_vain(waiting);
+        let Some((head, cost)) = ladder.first() else {
+            search.record_failure(waiting);
             prospects.insert(index, Prospect::Hopeless);
             continue;
         };
-        let is_me = |(at, _): &(usize, _)| scene.nodes.get(*at).is_some_and(|candidate| candidate.node == cluster.me);
+        let is_me = |(at, _): &(usize, _)| input.nodes.get(*at).is_some_and(|candidate| candidate.node == cluster.me);
         prospects.insert(index, ladder.iter().position(is_me).map_or(Prospect::Elsewhere, Prospect::Position));
-        plan.take(*head, price, waiting, &mut ground);
+        plan.preempt(*head, cost, waiting, &mut ledger);
     }
     prospects
 }
@@ -146,7 +147,7 @@ pub(super) fn prospects(
 ///
 /// The steps count from `free_since` at the earliest, and not while no node could preempt. Otherwise all nodes would
 /// preempt at once for a replica that has waited long.
-pub(super) fn turn(
+pub(super) fn record_prospect(
     schedule: &mut Schedule,
     replica: &ReplicaKey,
     prospect: Option<Prospect>,
@@ -180,16 +181,17 @@ pub(super) fn patience(view: &View, replica: &ReplicaKey, revision: RevisionId) 
 /// None if preempting here does not help.
 pub(super) fn choose_victims(
     cluster: Snapshot<'_>,
-    waiting: &Waiting<'_>,
+    waiting: &WaitingReplica<'_>,
     wall: Wall,
 ) -> Option<(Vec<AllocId>, Vec<AllocId>)> {
-    let (candidates, mix) = (cluster.view.candidates(), Mix::default().with(cluster.view.avoided()));
+    let (candidates, mix) =
+        (cluster.view.candidates(), WorkloadMix::default().with_anti_affinities(cluster.view.anti_affinities()));
     let mine = candidates.iter().position(|candidate| candidate.node == cluster.me)?;
-    let (mut ground, tenants) =
-        (Ground::new(Scene { nodes: &candidates, mix: &mix }), tenants(cluster, cluster.me, wall));
-    let price = price(waiting, (mine, &mut ground), &tenants)?;
-    let victims: Vec<AllocId> = price.victims.into_iter().filter_map(|(id, _)| id).collect();
-    let stopping = tenants.iter().filter(|tenant| tenant.goes).filter_map(|tenant| tenant.id);
+    let (mut ledger, tenants) =
+        (PlanLedger::new(PlanInput { nodes: &candidates, mix: &mix }), tenants(cluster, cluster.me, wall));
+    let cost = find_victims(waiting, (mine, &mut ledger), &tenants)?;
+    let victims: Vec<AllocId> = cost.victims.into_iter().filter_map(|(id, _)| id).collect();
+    let stopping = tenants.iter().filter(|tenant| tenant.is_stopping).filter_map(|tenant| tenant.id);
     let replaced = victims.iter().copied().chain(stopping).collect();
     (!victims.is_empty()).then_some((victims, replaced))
 }

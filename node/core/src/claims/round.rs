@@ -16,10 +16,10 @@ use super::plan::plan;
 use super::preempt::{self, Prospect};
 use super::rules;
 use super::scheduler::Scheduler;
-use crate::placement::{self, Candidate, Ground, Scene, Waiting};
+use crate::placement::{self, Candidate, PlanInput, PlanLedger, WaitingReplica};
 use crate::rollout::wave;
 use crate::snapshot::Snapshot;
-use crate::view::{Custody, InForce, Refusing, is_lone};
+use crate::view::{ActiveRefusals, InForce, Ownership, is_lone};
 
 /// The most pairs of replica and node that one plan weighs. They take tens of milliseconds.
 const PLAN_PAIRS: usize = 4_000_000;
@@ -41,12 +41,12 @@ pub(crate) struct Conditions {
 struct Unowned {
     replica: ReplicaKey,
     force: InForce,
-    refused: Refusing,
+    refused: ActiveRefusals,
 }
 
 impl Unowned {
-    fn as_waiting(&self) -> Waiting<'_> {
-        Waiting { replica: &self.replica, spec: &self.force.service.spec, refused_by: &self.refused.by }
+    fn as_waiting(&self) -> WaitingReplica<'_> {
+        WaitingReplica { replica: &self.replica, spec: &self.force.service.spec, refused_by: &self.refused.by }
     }
 }
 
@@ -111,7 +111,7 @@ impl Scheduler {
         let isolated_until = self.isolated_until(cluster, now);
         let unowned = self.select_unowned(cluster, due, isolated_until, has_majority, now);
         let step = rules::step(cluster.gossip.spread_time());
-        let waiting: Vec<Waiting<'_>> = unowned.iter().map(Unowned::as_waiting).collect();
+        let waiting: Vec<WaitingReplica<'_>> = unowned.iter().map(Unowned::as_waiting).collect();
         let cost = (waiting.len() * cluster.view.count_candidates()) as u64 / 50 + 1;
         let (plan, prospects) = plan(cluster, &self.schedule, &waiting, step, now, wall);
         self.schedule.record_plan(&waiting, &plan, now + step);
@@ -128,7 +128,8 @@ impl Scheduler {
             let is_held = round.isolated_until > round.free_since && cluster.view.highest_epoch(replica).is_some();
             let free_since = if is_held { round.isolated_until } else { round.free_since };
             let fits_nowhere = round.nowhere.binary_search(&index).is_ok();
-            // Each node restarts a ladder when it hears of free room. The others allow for the first one hearing late.
+            // Each node restarts a ladder when it learns of free room. The others wait longer, in case the first learns
+            // late.
             let delay = if position == Some(0) { step } else { step * 2 };
             let since = self.schedule.record_placement(replica, fits_nowhere, delay, now).max(free_since);
             let next_look = match position.map(|position| since + rules::wait(position, step)) {
@@ -139,7 +140,7 @@ impl Scheduler {
                 Some(_) => {
                     round.is_as_planned &= position == Some(0);
                     let Unowned { force, .. } = &unowned;
-                    if !cluster.owned.is_on_trial(&replica.service, force.revision)
+                    if !cluster.owned.is_retrying_start(&replica.service, force.revision)
                         && (round.is_as_planned || fits_unplanned(cluster, replica, &force.service.spec))
                     {
                         let Unowned { replica, force, .. } = unowned;
@@ -152,7 +153,14 @@ impl Scheduler {
                 None => {
                     let patience = || preempt::patience(cluster.view, replica, unowned.force.revision);
                     let prospect = round.prospects.get(&index).copied();
-                    match preempt::turn(&mut self.schedule, replica, prospect, patience, (free_since, step), now) {
+                    match preempt::record_prospect(
+                        &mut self.schedule,
+                        replica,
+                        prospect,
+                        patience,
+                        (free_since, step),
+                        now,
+                    ) {
                         Some(at) if at > now => Some(at),
                         Some(_) => match preempt::choose_victims(cluster, &unowned.as_waiting(), round.wall) {
                             Some((victims, replaces)) => {
@@ -211,15 +219,15 @@ impl Scheduler {
                 // Replicas of one revision share one specification, because a plan caches by its address.
                 let (force, not_starting) = revisions
                     .entry((replica.service.clone(), revision))
-                    .or_insert_with(|| (force, view.not_starting(&replica.service, revision, now)));
-                let refused = view.refusing(&replica, revision, not_starting, now);
+                    .or_insert_with(|| (force, view.start_refusals(&replica.service, revision, now)));
+                let refused = view.active_refusals(&replica, revision, not_starting, now);
                 unowned.push(Unowned { replica, force: force.clone(), refused });
             }
         }
         unowned.sort_by_cached_key(|entry| {
             let service = &entry.force.service;
-            let row = self.schedule.row(&entry.replica, service.mode.job().is_some());
-            (Reverse(service.spec.priority), row, placement::order_key(&entry.as_waiting()))
+            let seniority = self.schedule.seniority(&entry.replica, service.mode.job().is_some());
+            (Reverse(service.spec.priority), seniority, placement::order_key(&entry.as_waiting()))
         });
         unowned
     }
@@ -234,21 +242,21 @@ impl Scheduler {
     /// True if a replica has no owner, has only drained ones, or may start its new revision beside the old one.
     fn needs_owner(&mut self, cluster: Snapshot<'_>, replica: &ReplicaKey, force: &InForce, now: Instant) -> bool {
         let view = cluster.view;
-        match view.custody(replica, force.revision) {
-            Custody::Nobody => true,
+        match view.ownership(replica, force.revision) {
+            Ownership::Unowned => true,
             // A job finishes on the drained node instead of starting again elsewhere.
-            Custody::Leaving => {
+            Ownership::Draining => {
                 let is_current = || view.of_replica(replica).any(|(_, _, alloc)| alloc.revision == force.revision);
                 force.service.mode.job().is_none()
                     && self.draining.may_move(view, replica, now)
                     && (is_current() || self.turns.has_turn(view, replica, force, now))
             }
-            Custody::Taken => {
+            Ownership::Owned => {
                 let starts_first = view.update_policy(&replica.service).order == UpdateOrder::StartFirst;
                 (starts_first || is_stuck_elsewhere(cluster, replica, force, now))
                     && view.is_superseded(replica, force.revision)
                     // The claim may be of a newer revision that this version cannot read.
-                    && view.understands(&replica.service.stack)
+                    && view.is_stack_intact(&replica.service.stack)
                     && self.turns.has_turn(view, replica, force, now)
             }
         }
@@ -281,9 +289,9 @@ fn fits_unplanned(cluster: Snapshot<'_>, replica: &ReplicaKey, spec: &ServiceSpe
         return true;
     }
     let candidates: Vec<Candidate<'_>> = cluster.view.each_candidate().map(Candidate::without_learnt).collect();
-    let mut ground = Ground::new(Scene::of(&candidates));
+    let mut ledger = PlanLedger::new(PlanInput::of(&candidates));
     let mine = candidates.iter().position(|candidate| candidate.node == cluster.me);
-    mine.is_some_and(|mine| ground.fits_on(mine, &Waiting { replica, spec, refused_by: &[] }))
+    mine.is_some_and(|mine| ledger.fits_on(mine, &WaitingReplica { replica, spec, refused_by: &[] }))
 }
 
 #[cfg(test)]

@@ -1,62 +1,64 @@
-//! When to claim, what order claims have, and which of two claims stays. Pure arithmetic; the model test in
-//! `tests/claim_model.rs` explores every interleaving of it.
+//! The rules that all nodes share: when to claim, how claims are ordered, and which of two claims stays. The model test
+//! in `tests/claim_model.rs` explores every interleaving of them.
 //!
-//! Claiming is a ladder, not a belief: a node at position p claims once the replica has been seen without a live claim for
-//! p steps, whether or not it believes another better. ("I claim when I believe that I am best" leaves replicas unclaimed
-//! for good when beliefs differ.) Duplicates that follow are resolved by [`should_yield`], the same way on every node.
+//! The node at position p of a ladder claims once the replica has had no live claim for p steps, even if it considers
+//! another node better. If only the best node claimed, differing views could leave a replica unclaimed forever.
+//! [`should_yield`] resolves the resulting duplicate claims the same way on every node.
 
 use alloc::vec::Vec;
 
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{AllocId, Allocation, DeviceHold, Epoch, Held, Phase, Prefer, PublishedPort, ReplicaKey};
+use dunlin_gossip::model::{
+    AllocId, Allocation, DeviceHold, Epoch, ExtraReservation, Phase, Prefer, PublishedPort, ReplicaKey,
+};
 use dunlin_gossip::time::{Duration, Wall};
 
 use crate::placement::K;
 use crate::view::InForce;
 
-/// A step is never shorter: below it, two nodes would race on ordinary scheduling noise.
+/// The shortest step. Below it, ordinary scheduling noise would make two nodes race.
 pub const MIN_STEP: Duration = Duration::from_millis(300);
-/// Nor longer, whatever the spread estimate says: waiting must stay bounded.
+/// The longest step, whatever the estimated spread time. It keeps every wait bounded.
 pub const MAX_STEP: Duration = Duration::from_secs(10);
 /// First wait after a refusal.
 pub const REFUSAL_FIRST: Duration = Duration::from_secs(10);
 /// Longest wait after refusals.
 pub const REFUSAL_LAST: Duration = Duration::from_secs(600);
 
-/// What decides between two live claims of one replica and revision.
+/// The fields that decide between two live claims of one replica and revision.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ClaimView {
     /// Its epoch.
     pub epoch: Epoch,
     /// Its owner.
     pub node: NodeId,
-    /// Whether it was ready once. Never live health: that makes both stop, or flip-flop.
+    /// True if it has ever been ready. Current health must not decide: both claims could stop, or take turns.
     pub ready_once: bool,
 }
 
-/// One rung of the ladder: twice the time in which a claim reaches everybody.
+/// One step of the ladder: twice the time in which a claim reaches all nodes.
 #[must_use]
 pub fn step(spread: Duration) -> Duration {
     spread.saturating_mul(2).clamp(MIN_STEP, MAX_STEP)
 }
 
-/// How long the node at this position waits. Up to [`K`] one step each; beyond, a step doubles every [`K`] positions.
+/// How long the node at this position waits. Each position adds one step, and the step doubles every [`K`] positions.
 #[must_use]
 pub fn wait(position: usize, step: Duration) -> Duration {
     let mut total = Duration::ZERO;
-    let mut rung = step;
+    let mut current_step = step;
     let mut left = position;
-    // Twelve doublings exceed any wait that makes sense; the bound keeps the arithmetic finite for any position.
+    // Twelve doublings exceed any useful wait, and the limit bounds the loop for any position.
     for _ in 0..12 {
         let here = left.min(K);
-        total = total.saturating_add(rung.saturating_mul(u32::try_from(here).unwrap_or(u32::MAX)));
+        total = total.saturating_add(current_step.saturating_mul(u32::try_from(here).unwrap_or(u32::MAX)));
         left -= here;
         if left == 0 {
             break;
         }
-        rung = rung.saturating_mul(2);
+        current_step = current_step.saturating_mul(2);
     }
     total
 }
@@ -70,7 +72,7 @@ pub fn next_epoch(hlc: Hlc, known: Option<Epoch>) -> Epoch {
     Epoch(hlc.0.max(known.map_or(0, |e| e.0.saturating_add(1))))
 }
 
-/// True if the owner of `mine` withdraws for good on seeing `other` live on the same replica and revision.
+/// True if the owner of `mine` must withdraw it, given a live claim `other` on the same replica and revision.
 #[must_use]
 pub fn should_yield(mine: &ClaimView, other: &ClaimView, prefer: Prefer) -> bool {
     if planted(Bug::BothYield) || planted(Bug::NeitherYields) {
@@ -85,18 +87,18 @@ pub fn should_yield(mine: &ClaimView, other: &ClaimView, prefer: Prefer) -> bool
     }
 }
 
-/// The same where both may be of one node, as a disk brings them that is a little older than what peers know: then the one that
-/// runs stays, unless the epoch is a fence.
+/// Like [`should_yield`], but both claims may belong to one node. That happens when its disk is slightly behind what
+/// its peers know. The running claim then stays, unless the epoch serves as a fencing token.
 #[must_use]
 pub fn yields((mine, phase): (&ClaimView, Phase), (other, others): (&ClaimView, Phase), prefer: Prefer) -> bool {
     let runs = |phase| matches!(phase, Phase::Starting | Phase::Running | Phase::Healthy | Phase::Unhealthy);
-    let is_told = mine.node == other.node && matches!(prefer, Prefer::Ready | Prefer::Old);
-    if is_told && runs(phase) != runs(others) { runs(others) } else { should_yield(mine, other, prefer) }
+    let running_decides = mine.node == other.node && matches!(prefer, Prefer::Ready | Prefer::Old);
+    if running_decides && runs(phase) != runs(others) { runs(others) } else { should_yield(mine, other, prefer) }
 }
 
-/// A new claim of a replica. Nothing of it runs yet.
+/// Builds a new, pending claim of a replica.
 #[must_use]
-pub fn first(
+pub fn new_claim(
     node: NodeId,
     replica: &ReplicaKey,
     force: &InForce,
@@ -109,13 +111,13 @@ pub fn first(
         reservation: force.service.spec.reservation,
         ports,
         since: wall,
-        held: Held { further: force.service.spec.placing.further, devices }.boxed(),
+        held: ExtraReservation { further: force.service.spec.placing.further, devices }.boxed(),
         ..Allocation::pending(replica.clone(), force.revision, epoch)
     };
     (AllocId::of(replica, epoch, node), record)
 }
 
-/// How long a node that refuses for the `count`th time in a row stays out of the candidates.
+/// How long a node is no candidate after its `count`th refusal in a row.
 #[must_use]
 pub fn refusal_backoff(count: u32) -> Duration {
     let doublings = count.saturating_sub(1).min(10);
@@ -127,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_ladder_climbs_one_step_each_then_doubles() {
+    fn wait_grows_one_step_per_position_then_doubles() {
         let s = Duration::from_millis(300);
         assert_eq!(wait(0, s), Duration::ZERO);
         assert_eq!(wait(1, s), s);
@@ -150,13 +152,13 @@ mod tests {
     }
 
     #[test]
-    fn of_two_claims_of_one_node_the_one_that_runs_stays() {
+    fn running_claim_beats_pending_claim_of_the_same_node() {
         let claim = |epoch| ClaimView { epoch: Epoch(epoch), node: NodeId([1; 16]), ready_once: true };
         let (runs, waits) = ((&claim(5), Phase::Running), (&claim(6), Phase::Pending));
         for prefer in [Prefer::Ready, Prefer::Old] {
             assert_eq!((yields(runs, waits, prefer), yields(waits, runs, prefer)), (false, true));
         }
-        assert!(yields(runs, waits, Prefer::New), "its epoch is the fence");
+        assert!(yields(runs, waits, Prefer::New), "the epoch is a fencing token");
     }
 
     #[test]

@@ -1,12 +1,12 @@
-//! What to look at, and when: replicas about which something changed, and replicas that wait for an owner.
+//! The scheduler's work list: replicas that have changed, and replicas that wait for an owner.
 //!
-//! A replica's wait starts once, when it is first seen without a live claim, and the steps of its ladder count from
-//! there until somebody claims it. Where a plan finds no place at all, here neither, they count anew from the next plan
-//! that finds one: they would long be over, and every node would claim at once.
+//! A replica's wait starts when it is first seen without a live claim, and the steps of its ladder count from then. If
+//! a plan finds no node for it, the ladder restarts with the next plan that finds one. Otherwise all steps would be
+//! long over, and every node would claim at once.
 //!
-//! So nobody who could take a replica all the while is ever set back. Nor does it wait for ever where places come and
-//! go: a ladder that has begun anew stays until each of its first [`K`] has had its turn, and what has found no place
-//! once chooses before all that comes later and matters no more.
+//! A node that could take the replica all along is therefore never delayed. Two rules prevent starvation when room
+//! comes and goes. A restarted ladder does not restart again until its first [`K`] nodes have had their turn. And a
+//! replica that once found no node chooses before newer replicas of the same priority.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -17,58 +17,58 @@ use dunlin_gossip::model::{ReplicaKey, ServiceKey, Slot};
 use dunlin_gossip::time::{Duration, Instant};
 
 use crate::claims::rules;
-use crate::placement::{K, Plan, Waiting};
+use crate::placement::{K, Plan, WaitingReplica};
 
-/// Changes of the flock that may improve our place on ladders are answered together, at most this often.
+/// The shortest pause between two sweeps. One sweep handles all cluster changes that may improve this node's positions.
 const SWEEP_PAUSE: Duration = Duration::from_millis(250);
-/// A plan looks at every node. After one, so long for each of them passes until the next, which is about all that came
-/// meanwhile: when many nodes die they are found dead one after the other.
+/// The pause after a plan, per node that it examined. The next plan covers all that changed meanwhile, which matters
+/// when many nodes fail together and are detected one by one.
 const PLAN_PAUSE: Duration = Duration::from_micros(100);
 
-/// From when on the steps of a ladder count.
+/// The time from which the steps of a ladder count.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Ladder {
     from: Instant,
-    /// By the last plan nobody stands on it.
-    is_bare: bool,
-    /// It has begun anew, and does not again before this.
+    /// True if the last plan found no node for the ladder.
+    has_no_node: bool,
+    /// After a restart: the ladder does not restart again before this time.
     stays_until: Option<Instant>,
 }
 
 impl Ladder {
     const fn new(from: Instant) -> Self {
-        Self { from, is_bare: false, stays_until: None }
+        Self { from, has_no_node: false, stays_until: None }
     }
 
-    /// A plan says whether anybody stands on it. If somebody does again it begins anew, so much `later`, and then stays
-    /// for a `round`: until each of its first has had its turn. From when on its steps count.
-    fn seen(&mut self, is_bare: bool, later: Duration, round: Duration, now: Instant) -> Instant {
-        let is_back = core::mem::replace(&mut self.is_bare, is_bare) && !is_bare;
-        if is_back && self.stays_until.is_none_or(|at| at <= now) {
+    /// Records whether a plan found the ladder empty, and returns when its steps began to count. A ladder that has
+    /// nodes again restarts after the delay `later`, and then stays for one `round` of its first nodes.
+    fn update(&mut self, has_no_node: bool, later: Duration, round: Duration, now: Instant) -> Instant {
+        let has_nodes_again = core::mem::replace(&mut self.has_no_node, has_no_node) && !has_no_node;
+        if has_nodes_again && self.stays_until.is_none_or(|at| at <= now) {
             self.from = now + later;
             self.stays_until = Some(self.from + round);
         }
         if planted(Bug::LadderRestarted) { now } else { self.from }
     }
 
-    /// True if a plan found nobody on it, now or earlier.
-    const fn has_been_bare(&self) -> bool {
-        self.is_bare || self.stays_until.is_some()
+    /// True if any plan has found the ladder empty.
+    const fn was_ever_empty(&self) -> bool {
+        self.has_no_node || self.stays_until.is_some()
     }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Wait {
-    /// Of those on which it fits.
-    places: Ladder,
-    /// Of those that could end something for it.
-    ends: Ladder,
-    /// None: nothing to do here until something changes.
+    /// The ladder of the nodes on which the replica fits.
+    placement: Ladder,
+    /// The ladder of the nodes that could preempt for the replica.
+    preemptors: Ladder,
+    /// When to plan the replica again. None: only after a change.
     due: Option<Instant>,
-    /// A plan expected it here, and may have found no room for others beside it.
+    /// True if a plan has reserved room for it on this node, which may have kept other replicas out.
     is_expected: bool,
-    /// When it was last looked what could make way for it, if nothing could.
-    vain: Option<Instant>,
+    /// When the last search for victims took place, if it failed.
+    failed_search_at: Option<Instant>,
 }
 
 /// The work list.
@@ -77,15 +77,15 @@ pub(super) struct Schedule {
     dirty: BTreeSet<ReplicaKey>,
     waiting: BTreeMap<ReplicaKey, Wait>,
     due: BTreeSet<(Instant, ReplicaKey)>,
-    /// Of what waits, all that is planned beside whatever is due: what fits nowhere, since room may have come for it,
-    /// and what is about to begin anew.
-    beside: BTreeSet<ReplicaKey>,
+    /// Waiting replicas that join every plan even if they are not due: those that fit nowhere, since room may have
+    /// become free, and those whose ladder is about to restart.
+    always_planned: BTreeSet<ReplicaKey>,
     sweep_at: Option<Instant>,
-    swept: Instant,
-    /// By then it is known here who has claimed what the last plan gave to others.
+    swept_at: Instant,
+    /// When the claims that the last plan gave to other nodes should have arrived here.
     known_at: Instant,
-    /// No plan before this moment.
-    rests_until: Instant,
+    /// No plan starts before this time.
+    paused_until: Instant,
 }
 
 impl Schedule {
@@ -102,7 +102,7 @@ impl Schedule {
 
     /// Takes at most `most` marked replicas.
     pub(super) fn take_dirty(&mut self, most: usize) -> BTreeSet<ReplicaKey> {
-        // Nearly always that is all, which costs less at once than one by one.
+        // Nearly always all of them fit, and taking the whole set is cheaper.
         if self.dirty.len() <= most {
             return core::mem::take(&mut self.dirty);
         }
@@ -117,7 +117,13 @@ impl Schedule {
     pub(super) fn begin_wait(&mut self, replica: &ReplicaKey, now: Instant) {
         if !self.waiting.contains_key(replica) {
             let ladder = Ladder::new(now);
-            let wait = Wait { places: ladder, ends: ladder, due: Some(now), is_expected: false, vain: None };
+            let wait = Wait {
+                placement: ladder,
+                preemptors: ladder,
+                due: Some(now),
+                is_expected: false,
+                failed_search_at: None,
+            };
             self.waiting.insert(replica.clone(), wait);
             self.due.insert((now, replica.clone()));
         } else {
@@ -144,23 +150,24 @@ impl Schedule {
         if let Some(due) = wait.due {
             self.due.remove(&(due, replica.clone()));
         }
-        self.beside.remove(replica);
+        self.always_planned.remove(replica);
         Some(wait)
     }
 
-    /// Pauses planning after a plan, in proportion to the number of nodes. Due replicas that the plan left out do not wait.
+    /// Pauses planning after a plan, in proportion to the number of nodes. Due replicas that the plan left out do not
+    /// wait.
     pub(super) fn pause_planning(&mut self, nodes: usize, now: Instant) {
         if self.due.first().is_some_and(|(at, _)| *at <= now) {
             return;
         }
         let pause = PLAN_PAUSE.saturating_mul(u32::try_from(nodes).unwrap_or(u32::MAX));
-        self.rests_until = now + pause.min(SWEEP_PAUSE);
+        self.paused_until = now + pause.min(SWEEP_PAUSE);
     }
 
     /// Records a plan. By `known_at`, the claims that it gave to other nodes have arrived here.
-    pub(super) fn record_plan(&mut self, planned: &[Waiting<'_>], plan: &Plan, known_at: Instant) {
+    pub(super) fn record_plan(&mut self, planned: &[WaitingReplica<'_>], plan: &Plan, known_at: Instant) {
         for waiting in plan.here.iter().filter_map(|index| planned.get(*index)) {
-            // Also if a later plan gives it to others: those for which there was no room are not looked at by that.
+            // The flag stays if a later plan moves the replica: that plan does not revisit the replicas it kept out.
             self.waiting.get_mut(waiting.replica).into_iter().for_each(|wait| wait.is_expected = true);
         }
         let mine = plan.places.iter().filter(|place| **place == Some(0)).count();
@@ -172,20 +179,20 @@ impl Schedule {
     /// Takes at most `most` replicas to plan now. The caller must end or [`Schedule::reschedule`] the wait of each.
     pub(super) fn take_due(&mut self, now: Instant, most: usize) -> Vec<ReplicaKey> {
         let mut out = Vec::new();
-        if self.rests_until > now {
+        if self.paused_until > now {
             return out;
         }
         while out.len() < most && self.due.first().is_some_and(|(at, _)| *at <= now) {
             let Some((_, replica)) = self.due.pop_first() else { break };
             if let Some(wait) = self.waiting.get_mut(&replica) {
                 wait.due = None;
-                self.beside.remove(&replica);
+                self.always_planned.remove(&replica);
                 out.push(replica);
             }
         }
-        // What comes alone would take the room that others wait for.
+        // Plan the long-waiting replicas too, or a new replica would take the room that they wait for.
         while !out.is_empty() && out.len() < most {
-            let Some(replica) = self.beside.pop_first() else { break };
+            let Some(replica) = self.always_planned.pop_first() else { break };
             self.reschedule(&replica, None);
             out.push(replica);
         }
@@ -206,32 +213,33 @@ impl Schedule {
 
     /// When the steps of a waiting replica's ladder began to count.
     pub(super) fn since(&self, replica: &ReplicaKey) -> Option<Instant> {
-        self.waiting.get(replica).map(|wait| wait.places.from)
+        self.waiting.get(replica).map(|wait| wait.placement.from)
     }
 
-    /// Records whether a plan found a place for a replica, and returns when its ladder began. A ladder restarts one `step`
-    /// late: a node hears of its own free room first, and would otherwise take everything that waits.
+    /// Records whether a plan found a place for a replica, and returns when its ladder began. A ladder restarts one
+    /// `step` late: a node hears of its own free room first, and would otherwise take everything that waits.
     pub(super) fn record_placement(
         &mut self,
         replica: &ReplicaKey,
-        is_bare: bool,
+        has_no_node: bool,
         step: Duration,
         now: Instant,
     ) -> Instant {
         let Some(wait) = self.waiting.get_mut(replica) else { return now };
-        // Nothing has to end for what has a place.
-        wait.ends.is_bare |= !is_bare;
-        let from = wait.places.seen(is_bare, step, rules::wait(K, step), now);
-        if is_bare || from > now {
-            self.beside.insert(replica.clone());
+        // A replica that fits somewhere needs no preemption.
+        wait.preemptors.has_no_node |= !has_no_node;
+        let from = wait.placement.update(has_no_node, step, rules::wait(K, step), now);
+        if has_no_node || from > now {
+            self.always_planned.insert(replica.clone());
         }
         from
     }
 
-    /// The rank of a waiting replica among those of equal priority; the lowest chooses first. A replica that once found no
-    /// place comes before newer ones, which could otherwise take every room that it waits for. Slots of a job keep their order.
-    pub(super) fn row(&self, replica: &ReplicaKey, is_job: bool) -> u32 {
-        let has_waited = self.waiting.get(replica).is_some_and(|wait| wait.places.has_been_bare());
+    /// The rank of a waiting replica among those of equal priority; the lowest chooses first. A replica that once found
+    /// no place comes before newer ones, which could otherwise take every room that it waits for. Slots of a job keep
+    /// their order.
+    pub(super) fn seniority(&self, replica: &ReplicaKey, is_job: bool) -> u32 {
+        let has_waited = self.waiting.get(replica).is_some_and(|wait| wait.placement.was_ever_empty());
         match replica.slot {
             _ if !has_waited => u32::MAX,
             Slot::Number(slot) | Slot::Run(_, slot) if is_job => slot,
@@ -243,22 +251,22 @@ impl Schedule {
     pub(super) fn record_preemptors(
         &mut self,
         replica: &ReplicaKey,
-        is_bare: bool,
+        has_no_node: bool,
         round: Duration,
         now: Instant,
     ) -> Instant {
         let wait = self.waiting.get_mut(replica);
-        wait.map_or(now, |wait| wait.ends.seen(is_bare, Duration::ZERO, round, now))
+        wait.map_or(now, |wait| wait.preemptors.update(has_no_node, Duration::ZERO, round, now))
     }
 
     /// Records the result of a search for replicas to preempt.
-    pub(super) fn record_search(&mut self, replica: &ReplicaKey, is_vain: bool, now: Instant) {
-        self.waiting.get_mut(replica).into_iter().for_each(|wait| wait.vain = is_vain.then_some(now));
+    pub(super) fn record_search(&mut self, replica: &ReplicaKey, has_failed: bool, now: Instant) {
+        self.waiting.get_mut(replica).into_iter().for_each(|wait| wait.failed_search_at = has_failed.then_some(now));
     }
 
     /// When the last search for replicas to preempt took place, if it failed.
     pub(super) fn last_failed_search(&self, replica: &ReplicaKey) -> Option<Instant> {
-        self.waiting.get(replica).and_then(|wait| wait.vain)
+        self.waiting.get(replica).and_then(|wait| wait.failed_search_at)
     }
 
     /// How many replicas wait for an owner, as far as this node knows.
@@ -269,26 +277,26 @@ impl Schedule {
     /// Makes all waiting replicas due soon.
     pub(super) fn sweep(&mut self, at: Instant) {
         if !self.waiting.is_empty() {
-            let at = at.max(self.swept + SWEEP_PAUSE);
+            let at = at.max(self.swept_at + SWEEP_PAUSE);
             self.sweep_at = Some(self.sweep_at.map_or(at, |planned| planned.min(at)));
         }
     }
 
-    /// Sweeps once the claims from the last plan have arrived. A node learns of its own claims first, and by those alone it
-    /// would look best for replicas that others are just claiming.
+    /// Sweeps once the claims from the last plan have arrived. A node learns of its own claims first, and by those
+    /// alone it would look best for replicas that others are just claiming.
     pub(super) fn sweep_after_claims(&mut self, now: Instant) {
         self.sweep(now.max(self.known_at));
     }
 
-    /// Does a sweep that is due.
+    /// Runs the sweep if it is due.
     pub(super) fn run_sweep(&mut self, now: Instant) {
         if self.sweep_at.is_none_or(|at| at > now) {
             return;
         }
-        (self.sweep_at, self.swept) = (None, now);
+        (self.sweep_at, self.swept_at) = (None, now);
         self.due.clear();
         for (replica, wait) in &mut self.waiting {
-            // What was not looked at since the last one keeps its turn: others come first by name alone.
+            // An overdue replica keeps its earlier time. Otherwise the same names would come first after every sweep.
             let due = wait.due.map_or(now, |at| at.min(now));
             wait.due = Some(due);
             self.due.insert((due, replica.clone()));
@@ -297,7 +305,7 @@ impl Schedule {
 
     /// When a waiting replica is due.
     pub(super) fn next_due(&self) -> Option<Instant> {
-        self.due.first().map(|(at, _)| self.rests_until.max(*at))
+        self.due.first().map(|(at, _)| self.paused_until.max(*at))
     }
 
     pub(super) fn next_sweep(&self) -> Option<Instant> {
@@ -319,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn what_changed_is_looked_at_in_order_and_in_slices() {
+    fn marked_replicas_are_taken_in_order_and_in_slices() {
         let mut schedule = Schedule::default();
         [3, 1, 2].map(replica).into_iter().for_each(|changed| schedule.mark(changed));
         assert_eq!(schedule.take_dirty(2), BTreeSet::from([replica(1), replica(2)]));
@@ -328,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wait_starts_once() {
+    fn second_begin_wait_keeps_the_start_time() {
         let mut schedule = Schedule::default();
         schedule.begin_wait(&replica(1), Instant::from_millis(5));
         schedule.begin_wait(&replica(1), Instant::from_millis(9));
@@ -343,28 +351,30 @@ mod tests {
     }
 
     #[test]
-    fn a_ladder_begins_anew_where_there_was_no_place_and_then_stays_for_a_round() {
+    fn empty_ladder_restarts_at_most_once_per_round() {
         let (mut schedule, at) = (Schedule::default(), Instant::from_millis);
         schedule.begin_wait(&replica(1), at(1_000));
-        let mut placed = |is_bare, now| schedule.record_placement(&replica(1), is_bare, rules::MIN_STEP, at(now));
+        let mut placed =
+            |has_no_node, now| schedule.record_placement(&replica(1), has_no_node, rules::MIN_STEP, at(now));
         assert_eq!(placed(false, 1_000), at(1_000));
-        assert_eq!(placed(false, 60_000), at(1_000), "somebody could take it all the while");
+        assert_eq!(placed(false, 60_000), at(1_000), "the ladder was never empty");
         placed(true, 60_000);
-        assert_eq!(placed(false, 70_000), at(70_300), "who hears of it first waits for what others know");
+        assert_eq!(placed(false, 70_000), at(70_300), "the ladder restarts one step late");
         // The first eight have had their turns by 72.7 s.
         for now in (70_100..72_700).step_by(100) {
             placed(true, now);
-            assert_eq!(placed(false, now), at(70_300), "what comes and goes sets nobody back");
+            assert_eq!(placed(false, now), at(70_300), "no second restart within a round");
         }
         placed(true, 72_700);
-        assert_eq!(placed(false, 80_000), at(80_300), "the news of others takes as long the next time");
+        assert_eq!(placed(false, 80_000), at(80_300), "the next restart is one step late too");
     }
 
     #[test]
-    fn who_could_end_something_has_a_ladder_that_begins_anew_by_itself() {
+    fn preemption_ladder_restarts_independently() {
         let (mut schedule, at) = (Schedule::default(), Instant::from_millis);
         schedule.begin_wait(&replica(1), at(1_000));
-        let mut ends = |is_bare, now| schedule.record_preemptors(&replica(1), is_bare, Duration::from_secs(5), at(now));
+        let mut ends =
+            |has_no_node, now| schedule.record_preemptors(&replica(1), has_no_node, Duration::from_secs(5), at(now));
         assert_eq!(ends(false, 1_000), at(1_000));
         ends(true, 2_000);
         assert_eq!(ends(false, 60_000), at(60_000));
@@ -373,46 +383,46 @@ mod tests {
         assert_eq!(schedule.since(&replica(1)), Some(at(1_000)));
         schedule.record_placement(&replica(1), false, rules::MIN_STEP, at(70_000));
         let from = schedule.record_preemptors(&replica(1), false, Duration::from_secs(5), at(80_000));
-        assert_eq!(from, at(80_000), "while it has a place nothing ends for it");
+        assert_eq!(from, at(80_000), "the preemption ladder is empty while the replica fits");
     }
 
     #[test]
-    fn what_has_found_no_place_chooses_before_what_comes_later() {
+    fn replica_that_found_no_node_chooses_before_newer_ones() {
         let (mut schedule, at) = (Schedule::default(), Instant::from_millis);
         (1..=3).for_each(|n| schedule.begin_wait(&replica(n), at(1_000)));
-        for (n, is_bare) in [(1, false), (2, true), (3, true), (3, false)] {
-            schedule.record_placement(&replica(n), is_bare, rules::MIN_STEP, at(1_000));
+        for (n, has_no_node) in [(1, false), (2, true), (3, true), (3, false)] {
+            schedule.record_placement(&replica(n), has_no_node, rules::MIN_STEP, at(1_000));
         }
-        let rows = |is_job| [1, 2, 3].map(|n| schedule.row(&replica(n), is_job));
-        assert_eq!(rows(false), [u32::MAX, 0, 0], "also once it has one");
-        assert_eq!(rows(true), [u32::MAX, 2, 3], "a job is worked off in its order");
+        let rows = |is_job| [1, 2, 3].map(|n| schedule.seniority(&replica(n), is_job));
+        assert_eq!(rows(false), [u32::MAX, 0, 0], "also after it has found a node");
+        assert_eq!(rows(true), [u32::MAX, 2, 3], "the slots of a job keep their order");
     }
 
     #[test]
-    fn what_has_waited_long_chooses_beside_what_comes() {
+    fn long_waiting_replicas_are_planned_with_new_ones() {
         let (mut schedule, at) = (Schedule::default(), Instant::from_millis);
-        // Of two replicas the first has its place here.
-        let look = |schedule: &mut Schedule, is_bare, now| {
+        // The plan puts the first of two replicas on this node.
+        let look = |schedule: &mut Schedule, has_no_node, now| {
             for n in 1..=2 {
-                let from = schedule.record_placement(&replica(n), is_bare, rules::MIN_STEP, at(now));
-                schedule.reschedule(&replica(n), (n == 1 && !is_bare).then_some(from));
+                let from = schedule.record_placement(&replica(n), has_no_node, rules::MIN_STEP, at(now));
+                schedule.reschedule(&replica(n), (n == 1 && !has_no_node).then_some(from));
             }
         };
         (1..=2).for_each(|n| schedule.begin_wait(&replica(n), at(1_000)));
         look(&mut schedule, true, 1_000);
         schedule.begin_wait(&replica(3), at(2_000));
         let all = [replica(3), replica(1), replica(2)];
-        assert_eq!(schedule.take_due(at(2_000), 9), all, "room may have come, and nobody has looked yet");
+        assert_eq!(schedule.take_due(at(2_000), 9), all, "room may have become free since the last plan");
         schedule.finish_wait(&replica(3));
         look(&mut schedule, true, 2_000);
         look(&mut schedule, false, 5_000);
-        assert_eq!(schedule.take_due(at(5_100), 9), [], "for itself it waits");
+        assert_eq!(schedule.take_due(at(5_100), 9), [], "they cause no plan by themselves");
         schedule.begin_wait(&replica(3), at(5_100));
         assert_eq!(schedule.take_due(at(5_100), 9), all);
         schedule.finish_wait(&replica(3));
         look(&mut schedule, false, 5_100);
         assert_eq!(schedule.next_due(), Some(at(5_300)));
-        assert_eq!(schedule.take_due(at(5_300), 9), [replica(1), replica(2)], "then both, as they were planned");
+        assert_eq!(schedule.take_due(at(5_300), 9), [replica(1), replica(2)], "both are planned together");
         look(&mut schedule, false, 5_300);
         schedule.begin_wait(&replica(4), at(5_300));
         schedule.reschedule(&replica(1), Some(at(5_600)));
@@ -420,7 +430,7 @@ mod tests {
     }
 
     #[test]
-    fn sweeps_starve_nobody() {
+    fn repeated_sweeps_starve_no_replica() {
         let (mut schedule, at) = (Schedule::default(), Instant::from_millis);
         (1..=3).for_each(|n| schedule.begin_wait(&replica(n), at(1_000)));
         for (n, now) in (1..=3).zip((1_000..).step_by(300)) {
@@ -432,7 +442,7 @@ mod tests {
     }
 
     #[test]
-    fn claims_make_nobody_look_again_before_those_of_others_are_known() {
+    fn sweep_after_claims_waits_for_the_claims_of_other_nodes() {
         let (mut schedule, at) = (Schedule::default(), Instant::from_millis);
         schedule.begin_wait(&replica(1), at(1_000));
         let plan = |places: &[Option<usize>], nowhere: &[usize]| Plan {
@@ -448,17 +458,17 @@ mod tests {
         schedule.sweep_after_claims(at(1_400));
         assert_eq!(schedule.next_sweep(), Some(at(1_700)));
         schedule.sweep(at(1_500));
-        assert_eq!(schedule.next_sweep(), Some(at(1_500)), "all else is answered as soon as ever");
+        assert_eq!(schedule.next_sweep(), Some(at(1_500)), "other sweeps are not delayed");
         schedule.run_sweep(at(1_500));
         schedule.sweep_after_claims(at(2_000));
-        assert_eq!(schedule.next_sweep(), Some(at(2_000)), "and so are claims that come later");
+        assert_eq!(schedule.next_sweep(), Some(at(2_000)), "later claims are not delayed");
     }
 
     #[test]
-    fn what_was_expected_here_and_goes_to_others_leaves_room_for_what_waits() {
+    fn losing_an_expected_replica_triggers_a_sweep() {
         let (mut schedule, at) = (Schedule::default(), Instant::from_millis);
         let (replicas, spec) = ([1, 2, 3].map(replica), ServiceSpec::bare(Workload::program("server")));
-        let waiting = replicas.each_ref().map(|replica| Waiting { replica, spec: &spec, refused_by: &[] });
+        let waiting = replicas.each_ref().map(|replica| WaitingReplica { replica, spec: &spec, refused_by: &[] });
         replicas.iter().for_each(|replica| schedule.begin_wait(replica, at(1_000)));
         let plan = |places: &[Option<usize>], here: &[usize]| Plan {
             places: places.into(),
@@ -474,12 +484,12 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_soon_after_a_plan_is_planned_together() {
+    fn replicas_arriving_during_the_pause_are_planned_together() {
         let (mut schedule, at) = (Schedule::default(), Instant::from_millis);
         (1..=2).for_each(|n| schedule.begin_wait(&replica(n), at(1_000)));
         assert_eq!(schedule.take_due(at(1_000), 1), [replica(1)]);
         schedule.pause_planning(1_000, at(1_000));
-        assert_eq!(schedule.take_due(at(1_000), 9), [replica(2)], "what a plan left out does not wait");
+        assert_eq!(schedule.take_due(at(1_000), 9), [replica(2)], "a replica that the plan left out does not wait");
         schedule.pause_planning(1_000, at(1_000));
         (3..=4).for_each(|n| schedule.begin_wait(&replica(n), at(1_000 + u64::from(n))));
         assert_eq!(schedule.next_due(), Some(at(1_100)));

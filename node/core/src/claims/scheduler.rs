@@ -1,7 +1,7 @@
 //! The scheduler's state, and how changes reach it.
 //!
-//! A change only marks replicas. The decisions follow later, in bounded slices: `judge` for own allocations, `round` for
-//! replicas without an owner.
+//! A change only marks replicas. The decisions follow later, in bounded slices: `judge` for own allocations, `round`
+//! for replicas without an owner.
 
 use alloc::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ use dunlin_gossip::wire::{Kind, RecordId};
 use super::isolation::Isolation;
 use super::schedule::Schedule;
 use super::stand_in::StandIns;
-use crate::allocation::{Own, Owned, earliest};
+use crate::allocation::{OwnAllocation, OwnAllocations, earliest};
 use crate::nodes::drain::Draining;
 use crate::rollout::Turns;
 use crate::snapshot::Snapshot;
@@ -60,7 +60,7 @@ impl Scheduler {
         [self.schedule.next_sweep(), self.turns.next_due(), self.draining.next()].into_iter().fold(waiting, earliest)
     }
 
-    /// Until when this node suspects that it is cut off, and takes over nothing that had an owner.
+    /// Until when this node suspects that it is isolated, and takes over no replica that had an owner.
     pub(crate) fn isolated_until(&self, cluster: Snapshot<'_>, now: Instant) -> Instant {
         self.isolation.hold_until(cluster.gossip.roster_size(), cluster.gossip.last_heard(), now)
     }
@@ -83,13 +83,13 @@ impl Scheduler {
     }
 
     /// Marks the selected replicas among those that this node has claimed.
-    pub(crate) fn mark_own(&mut self, owned: &Owned, is_selected: impl Fn(&ReplicaKey) -> bool) {
+    pub(crate) fn mark_own(&mut self, owned: &OwnAllocations, is_selected: impl Fn(&ReplicaKey) -> bool) {
         let own = owned.map.values().map(|own| &own.record.replica);
         own.filter(|replica| is_selected(replica)).for_each(|replica| self.mark(replica.clone()));
     }
 
     /// Marks every replica that this node has claimed.
-    pub(crate) fn mark_all_own(&mut self, owned: &Owned) {
+    pub(crate) fn mark_all_own(&mut self, owned: &OwnAllocations) {
         self.mark_own(owned, |_| true);
     }
 
@@ -104,7 +104,7 @@ impl Scheduler {
 
     /// Marks the own allocations that run an old revision of any selected service.
     pub(crate) fn mark_all_outdated(&mut self, cluster: Snapshot<'_>, is_selected: impl Fn(&ServiceKey) -> bool) {
-        let is_old = |own: &&Own| {
+        let is_old = |own: &&OwnAllocation| {
             let service = &own.record.replica.service;
             is_selected(service)
                 && cluster.view.services().get(service).is_some_and(|force| force.revision != own.record.revision)
@@ -161,7 +161,10 @@ impl Scheduler {
     ) {
         let is_live = |alloc: Option<&Allocation>| alloc.is_some_and(|alloc| alloc.phase.is_live());
         let service = after.or(before).map(|alloc| &alloc.replica.service);
-        if is_live(before) != is_live(after) && self.waiting() > 0 && service.is_some_and(|key| view.is_minded(key)) {
+        if is_live(before) != is_live(after)
+            && self.waiting() > 0
+            && service.is_some_and(|key| view.affects_placement(key))
+        {
             self.sweep_after_claims(now);
         }
     }
@@ -186,7 +189,7 @@ impl Scheduler {
     /// just passed.
     pub(crate) fn run_timers(&mut self, cluster: Snapshot<'_>, now: Instant, wall: Wall) -> bool {
         self.schedule.run_sweep(now);
-        for service in self.draining.take_rested(now) {
+        for service in self.draining.take_expired_delays(now) {
             self.mark_draining(cluster.view, &service, now);
         }
         let has_changed = self.draining.follow_deadline(cluster.view.orders_of(cluster.me), now, wall);
@@ -208,7 +211,7 @@ impl Scheduler {
     /// Begins a pass over a slice of the marked replicas. The caller judges the own allocations of each replica, calls
     /// [`Self::check_owner`] for it, and finally calls [`Self::end_pass`].
     pub(crate) fn begin_pass(&mut self) -> BTreeSet<ReplicaKey> {
-        self.turns.look_anew();
+        self.turns.begin_pass();
         let mut marked = self.schedule.take_dirty(MARKED_SLICE);
         marked.extend(self.stand_ins.take_affected(&marked));
         marked

@@ -36,7 +36,7 @@ fn is_needed(view: &View, surplus: &Allocation, mode: Mode) -> bool {
     let (mut ready, mut failing) = (BTreeSet::new(), BTreeSet::new());
     let claims = view.of_service(&surplus.replica.service);
     for (node, _, alloc) in claims.take_while(|(.., alloc)| alloc.replica.slot < surplus.replica.slot) {
-        let is_current = view.stands(node) && alloc.revision == surplus.revision;
+        let is_current = view.is_up(node) && alloc.revision == surplus.revision;
         if is_current && alloc.ready {
             ready.insert(alloc.replica.slot);
         } else if is_current && is_failing(alloc) {
@@ -47,7 +47,7 @@ fn is_needed(view: &View, surplus: &Allocation, mode: Mode) -> bool {
     gaps > ready.iter().filter(|slot| !mode.has(**slot)).count()
 }
 
-/// True for a replica that is not ready although it had its chance. One that only starts for the first time does not count.
+/// True for a replica that is unhealthy, has failed or was restarted. A first start does not count.
 fn is_failing(alloc: &Allocation) -> bool {
     match alloc.phase {
         Phase::Unhealthy | Phase::Failed => true,

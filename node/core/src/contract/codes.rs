@@ -1,7 +1,7 @@
 //! The macro that declares an enum whose variants have stable codes for scripts.
 //!
-//! A code is part of the API: once released, it keeps its spelling and its meaning. `docs/src/reference/reasons.md` lists
-//! all codes, and a test compares that page with the `CODES` of each enum.
+//! A code is part of the API: once released, it keeps its spelling and its meaning. `docs/src/reference/reasons.md`
+//! lists all codes, and a test compares that page with the `CODES` of each enum.
 
 /// Declares an enum from rows of `"code" => Variant { fields }`, with a method `code` and a list `CODES`.
 ///

@@ -1,7 +1,7 @@
-//! The contract between the core and whatever runs allocations.
+//! The interface between the core and the drivers that run allocations.
 //!
-//! Commands may be late, repeated, or answered late; `attempt` tells the runs of one allocation apart, so that an answer
-//! about an earlier run is recognised and ignored.
+//! Commands may be late or repeated, and replies may be late. `attempt` identifies a run of an allocation, so the core
+//! can ignore a reply about an earlier run.
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -16,89 +16,91 @@ use dunlin_gossip::model::{
 };
 use dunlin_gossip::time::{Duration, Instant};
 
-/// What a driver shall do.
+/// A command for a driver.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum DriverCommand {
-    /// Run it. Answered by `Started` or `StartFailed`, later by `Exited`. Repeating a start that already runs is answered
-    /// by `Started` again.
+    /// Starts an allocation. The driver replies `Started` or `StartFailed`, and later `Exited`. If the allocation
+    /// already runs, it replies `Started` again.
     Start(Box<StartSpec>),
-    /// Stop what runs under this allocation, whichever attempt: the signal, then SIGKILL after the grace. Answered by
-    /// `Exited` (at once when nothing runs).
+    /// Stops any attempt of an allocation: the stop signal, then SIGKILL after the grace period. The driver replies
+    /// `Exited`, at once if nothing runs.
     Stop {
-        /// Which.
+        /// The allocation.
         alloc: AllocId,
-        /// How.
+        /// The signal and the grace period.
         stop: StopPolicy,
     },
-    /// Bring an image for what is to follow this allocation, which runs on until it is here. Answered by `Fetched` within
-    /// [`FETCH_PATIENCE`]. Repeating it is harmless: an image is fetched once at a time, and a later start finds it.
+    /// Fetches the image for an allocation's successor, while the allocation keeps running. The driver replies
+    /// `Fetched` within [`FETCH_PATIENCE`]. Repeating it is harmless: each image has one fetch at a time, and a later
+    /// start finds it.
     Fetch {
-        /// What runs on.
+        /// The allocation that keeps running.
         alloc: AllocId,
-        /// Which image.
+        /// The image to fetch.
         image: String,
-        /// False if the node may only look whether it has the image.
+        /// False if the node may only check whether it has the image.
         may_pull: bool,
     },
-    /// Give a running container this address in the service network, and disconnect it from every other network.
-    /// Answered by `Attached`. Repeating it is harmless.
+    /// Gives a running container this address in the service network, and disconnects it from every other network. The
+    /// driver replies `Attached`. Repeating it is harmless.
     Attach {
-        /// Which.
+        /// The allocation.
         alloc: AllocId,
-        /// Which run of it.
+        /// The run of the allocation.
         attempt: u32,
         /// The new address.
         address: Ipv4Addr,
     },
-    /// Its keeper shall kill it then, and no earlier. Not answered; who runs nothing under it ignores this.
+    /// Extends the lease after which the keeper kills an allocation. There is no reply, and an allocation that does not
+    /// run is ignored.
     Extend {
-        /// Which.
+        /// The allocation.
         alloc: AllocId,
-        /// The moment, on the host's clock.
+        /// The new expiry, on the host's clock.
         until: Instant,
     },
-    /// Try its health once, or whether it accepts at one of its ports. Answered by `Probed` within the time-out; a
-    /// command in a container may take [`EXEC_START_PATIENCE`] longer.
+    /// Runs one health check or port check. The driver replies `Probed` within the timeout. A command in a container
+    /// may take [`EXEC_START_PATIENCE`] longer.
     Probe {
-        /// Which.
+        /// The allocation.
         alloc: AllocId,
-        /// Given back in the answer.
+        /// Returned in the reply.
         token: u64,
-        /// What to try.
-        trial: Box<Trial>,
+        /// The check to run.
+        trial: Box<ProbeRequest>,
     },
-    /// It has ended for good, which the node's disk says by now. People may still ask for its output: all else may go.
-    /// Who follows that has its end.
+    /// Cleans up an allocation whose final exit is recorded on the node's disk. Only its logs stay, and streams that
+    /// follow them end.
     Clear {
-        /// Which.
+        /// The allocation.
         alloc: AllocId,
     },
-    /// Its claim is over: nothing of it is needed any more.
+    /// Removes everything of an allocation whose claim has ended.
     Forget {
-        /// Which.
+        /// The allocation.
         alloc: AllocId,
     },
 }
 
-/// Something to try with an allocation.
+/// A health check or port check of an allocation.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Trial {
-    /// What.
+pub struct ProbeRequest {
+    /// The kind of check.
     pub probe: Probe,
-    /// Its ports, to find the one that the probe names.
+    /// The allocation's ports, to find the one that the probe names.
     pub ports: Vec<PublishedPort>,
-    /// Where its ports are.
+    /// The address of these ports.
     pub address: IpAddr,
-    /// How long it may take.
+    /// How long the check may take.
     pub timeout: Duration,
 }
 
 /// Everything that a driver needs to run an allocation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StartSpec {
-    /// Which allocation.
+    /// The allocation.
     pub alloc: AllocId,
-    /// Its how-manieth run, from 1.
+    /// The number of this run, from 1.
     pub attempt: u32,
     /// The replica, for labels and logs.
     pub replica: ReplicaKey,
@@ -106,7 +108,7 @@ pub struct StartSpec {
     pub node: NodeId,
     /// What to run.
     pub workload: Workload,
-    /// Its author's labels, for drivers that have such.
+    /// The service's labels, for drivers that support labels.
     pub labels: BTreeMap<String, String>,
     /// The whole environment that dunlin gives it.
     pub environment: BTreeMap<String, String>,
@@ -118,37 +120,37 @@ pub struct StartSpec {
     pub host_ips: HostIps,
     /// The address at which other nodes reach its ports.
     pub address: IpAddr,
-    /// And the one of the other family, if its node has one.
+    /// The node's address in the other IP family, if it has one.
     pub second_address: Option<IpAddr>,
     /// The container's own address in the service network; none if it runs outside or in another network namespace.
     pub network_address: Option<Ipv4Addr>,
-    /// Bounds to enforce; zero means none.
+    /// The resource limits to enforce; zero means none.
     pub limits: Resources,
-    /// Processes and threads at most; zero means no bound.
+    /// The maximum number of processes and threads; zero means no limit.
     pub pids_limit: u64,
-    /// Devices that it got: of which kind, and which of that kind on this node, from 0.
+    /// The assigned devices: the kind, and the index within that kind on this node, from 0.
     pub devices: Vec<(String, u32)>,
-    /// Volumes that have been in use on this node: it must not start with one that was made anew.
+    /// Volumes that were already used on this node. The start must fail if one of them would be created empty.
     pub data: BTreeSet<VolumeName>,
     /// The allocations on this node whose namespaces or volumes it uses, by their service.
     pub peers: BTreeMap<ServiceName, AllocId>,
-    /// How it will be stopped, should its keeper have to.
+    /// How the keeper stops it, if the keeper has to.
     pub stop: StopPolicy,
-    /// Exit code 0 ends it for good: one that ended so as its engine went down must not count. Otherwise that code
-    /// decides nothing.
+    /// True if exit code 0 is final. The driver must then not report that code for an exit caused by the engine going
+    /// down.
     pub may_be_done: bool,
-    /// At this moment of the host's clock its keeper kills it, unless it hears of a later one before; none: it may run for ever.
+    /// When the keeper kills it unless the lease is extended, on the host's clock. None if it needs no lease.
     pub lease: Option<Instant>,
 }
 
 /// How a run ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]
 pub enum Exit {
-    /// By itself, with this code.
+    /// It exited with this code.
     Code(i32),
-    /// By this signal.
+    /// This signal killed it.
     Signal(i32),
-    /// Nobody knows: the host or its keeper went down with it.
+    /// The exit status is unknown, because the host or the keeper went down with it.
     Lost,
     /// The kernel killed it for lack of memory. Keepers write this as SIGKILL and a flag, which older agents can read.
     OutOfMemory,
@@ -171,20 +173,20 @@ impl Exit {
 /// Why a start failed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum StartFailure {
-    /// Somebody has this port, and who if that is known; choose another if it was a dynamic one.
+    /// This port is in use, by this holder if known. A dynamic port can be chosen again.
     PortTaken(u16, Option<PortHolder>),
-    /// This driver does not work here now.
+    /// The driver is currently unavailable on this node.
     NoDriver,
-    /// The driver's own words (no such program, no such image, permission).
+    /// Any other error, as the driver's text (no such program, no such image, permission).
     Other(String),
 }
 
-/// What one probe showed.
+/// The result of one probe.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ProbeOutcome {
-    /// Well.
+    /// The check passed.
     Passed,
-    /// Not well, in one line.
+    /// The check failed, with a one-line reason.
     Failed(String),
 }
 
@@ -192,51 +194,51 @@ pub enum ProbeOutcome {
 /// Docker allows its own checks the same.
 pub const EXEC_START_PATIENCE: Duration = Duration::from_secs(30);
 
-/// A driver answers within this whether an image is here, however long that takes to come.
+/// A driver replies to `Fetch` within this time, even if the download takes longer.
 pub const FETCH_PATIENCE: Duration = Duration::from_secs(20);
 
-/// How far an image is.
+/// The state of an image fetch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum FetchOutcome {
-    /// On this node.
+    /// The image is on this node.
     Here,
-    /// On its way: ask again.
+    /// The download is in progress. Send `Fetch` again.
     Coming,
-    /// It does not come.
+    /// The fetch failed.
     Failed(StartFailure),
 }
 
-/// What a driver says.
+/// A report from a driver.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum DriverEvent {
-    /// It runs.
+    /// An allocation has started.
     Started {
-        /// Which.
+        /// The allocation.
         alloc: AllocId,
-        /// Which run of it.
+        /// The run of the allocation.
         attempt: u32,
-        /// Its own address, if it has one that the flock reaches.
+        /// Its own address, if it has one that other nodes can reach.
         instance: Option<IpAddr>,
     },
-    /// It could not be started.
+    /// An allocation could not be started.
     StartFailed {
-        /// Which.
+        /// The allocation.
         alloc: AllocId,
-        /// Which run of it.
+        /// The run of the allocation.
         attempt: u32,
-        /// Why.
+        /// The cause.
         failure: StartFailure,
     },
-    /// How far an image is that was asked for.
+    /// The reply to `Fetch`.
     Fetched {
         /// As in the command.
         alloc: AllocId,
         /// As in the command.
         image: String,
-        /// How far.
+        /// The state of the fetch.
         outcome: FetchOutcome,
     },
-    /// The answer to `Attach`.
+    /// The reply to `Attach`.
     Attached {
         /// As in the command.
         alloc: AllocId,
@@ -247,37 +249,37 @@ pub enum DriverEvent {
         /// Whether the container has the address now. The error is one line for people.
         outcome: Result<(), String>,
     },
-    /// It ended; nothing of it is left running.
+    /// An allocation has exited, and none of its processes is left.
     Exited {
-        /// Which.
+        /// The allocation.
         alloc: AllocId,
-        /// Which run of it.
+        /// The run of the allocation.
         attempt: u32,
-        /// How.
+        /// The exit status.
         exit: Exit,
     },
     /// A probe's result.
     Probed {
-        /// Which.
+        /// The allocation.
         alloc: AllocId,
         /// As in the command.
         token: u64,
-        /// What it showed.
+        /// The result.
         outcome: ProbeOutcome,
     },
-    /// What it has used of late: cpu as a mean since the last look, memory as it is. Nobody need ever say this.
+    /// An allocation's resource usage: mean CPU since the last sample, and current memory. Drivers need not report it.
     Used {
-        /// Which.
+        /// The allocation.
         alloc: AllocId,
-        /// How much.
+        /// The usage.
         used: Resources,
     },
-    /// At boot, once: everything that earlier agents of this node started and that is still known. Until this comes the
-    /// core starts nothing; what is found and not claimed is stopped, what is claimed and not found is started again.
+    /// Sent once at boot: all workloads that earlier agents of this node left behind. The core starts nothing before
+    /// this. It then stops workloads without a claim and restarts claims without a workload.
     Adopted(Vec<Adopted>),
-    /// Which drivers answer now (an engine appeared or went away).
+    /// The drivers that are available now, sent when an engine appears or goes away.
     Drivers(Vec<DriverKind>),
-    /// The host's addresses: soon after `Adopted`, at each change, and now and then.
+    /// The host's addresses, sent soon after `Adopted`, at each change, and periodically.
     Addresses(Box<AddressReport>),
 }
 
@@ -296,10 +298,10 @@ pub struct AddressReport {
     pub bindings: BTreeMap<(AllocId, u32), Vec<SocketAddr>>,
 }
 
-/// One thing found at boot.
+/// A workload that a driver found at boot.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Adopted {
-    /// Which allocation.
+    /// The allocation.
     pub alloc: AllocId,
     /// Its last run.
     pub attempt: u32,
@@ -307,6 +309,6 @@ pub struct Adopted {
     pub instance: Option<IpAddr>,
     /// Its address in the service network; none if it has none, or has two since a move was cut short.
     pub network_address: Option<Ipv4Addr>,
-    /// How it ended, if it did while no agent watched.
+    /// Its exit status, if it exited while no agent was running.
     pub exit: Option<Exit>,
 }

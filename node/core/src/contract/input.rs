@@ -1,4 +1,4 @@
-//! Everything that can happen to a node.
+//! The configuration and the inputs of a node.
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -8,53 +8,53 @@ use core::sync::atomic::{AtomicU64, Ordering};
 use dunlin_gossip::contract::GossipInput;
 use dunlin_gossip::engine::Timing;
 use dunlin_gossip::id::{ClusterId, NodeId};
-use dunlin_gossip::model::{Asker, NodeHeader};
+use dunlin_gossip::model::{NodeHeader, Requester};
 use dunlin_gossip::wire::WireVersion;
 use ipnet::Ipv4Net;
 
 use super::{DriverEvent, Request, RequestId};
 
-/// What a node is told once, at its start.
+/// The configuration that a node gets at its start.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
-    /// Who it is.
+    /// The node's id.
     pub me: NodeId,
-    /// Which cluster it belongs to.
+    /// The id of its cluster.
     pub cluster: ClusterId,
-    /// What it says of itself (`adopted` is filled by the core).
+    /// The header that it publishes. The core fills in `adopted`.
     pub header: NodeHeader,
-    /// The newest version of the wire that it speaks.
+    /// The newest wire version that it supports.
     pub wire: WireVersion,
-    /// How long things take.
+    /// Timeouts and intervals.
     pub timing: Timing,
-    /// Dynamic ports are taken from here.
+    /// The range of dynamic ports.
     pub port_range: core::ops::RangeInclusive<u16>,
-    /// Replicas a minute that it takes from fuller nodes after it came, until it has its share; 0: none.
+    /// How many replicas per minute it takes from fuller nodes after joining, until it is balanced. 0 turns this off.
     pub rebalance: u32,
-    /// The agent before this one did not end in order.
+    /// True if the previous agent did not shut down cleanly.
     pub crashed: bool,
-    /// Hashes of records over which this node has panicked: their meaning is left out.
+    /// The hashes of records on which this node has panicked. It skips them.
     pub skip: alloc::collections::BTreeSet<u64>,
     /// Registers of which the disk holds a damaged record, each with that record's stamp.
     pub damaged: alloc::collections::BTreeMap<dunlin_gossip::wire::RecordId, dunlin_gossip::hlc::Hlc>,
-    /// Where the node notes which record it acts on, for the shell to see after a panic.
-    pub at_hand: AtHand,
+    /// The record that the node is processing. The shell reads it after a panic.
+    pub at_hand: CurrentRecord,
 }
 
 /// One input. After each, drain the outputs, then sleep until `next_deadline`.
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// From the network or the disk (a passed deadline comes as [`Input::Deadline`]).
+    /// An input from the network or the disk. A passed deadline comes as [`Input::Deadline`].
     Gossip(GossipInput),
-    /// `next_deadline` has come.
+    /// The time of `next_deadline` has been reached.
     Deadline,
-    /// Somebody asks for something; exactly one [`Output::Reply`](super::Output::Reply) answers it, unless the node stops.
-    Request(RequestId, Asker, Box<Request>),
-    /// A driver has something to say.
+    /// A request. It gets exactly one [`Output::Reply`](super::Output::Reply), unless the node stops.
+    Request(RequestId, Requester, Box<Request>),
+    /// A report from a driver.
     Driver(DriverEvent),
-    /// What the node says of itself changed (capacity, addresses, drivers, labels).
+    /// The node's header changed (capacity, addresses, drivers, labels).
     Host(Box<NodeHeader>),
-    /// The host's routes, at the start and at each change. The node claims no subnet and chooses no pools before the first.
+    /// The host's routes, at the start and at each change. The node claims no subnet or pool before the first report.
     Routes(Box<RouteReport>),
 }
 
@@ -67,15 +67,15 @@ pub struct RouteReport {
     pub wished_pool: Option<Ipv4Net>,
 }
 
-/// Nothing.
+/// The hash that stands for no record.
 const NONE: u64 = 0;
 
-/// Which record is acted on: its hash. Shared by a node and its shell.
+/// The hash of the record that is being processed. A node and its shell share it.
 #[derive(Clone, Debug, Default)]
-pub struct AtHand(Arc<AtomicU64>);
+pub struct CurrentRecord(Arc<AtomicU64>);
 
-impl AtHand {
-    /// The record that was at hand last, if any was.
+impl CurrentRecord {
+    /// The hash of the record whose processing has not completed, if any.
     #[must_use]
     pub fn last(&self) -> Option<u64> {
         Some(self.0.load(Ordering::Relaxed)).filter(|hash| *hash != NONE)
@@ -85,7 +85,7 @@ impl AtHand {
         self.0.store(hash, Ordering::Relaxed);
     }
 
-    /// What was at hand was done.
+    /// Marks the processing as complete.
     pub(crate) fn done(&self) {
         self.take(NONE);
     }

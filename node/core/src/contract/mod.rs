@@ -1,6 +1,6 @@
-//! What goes into a node and what comes out of it: one closed enum each way, and everything that they carry.
+//! The inputs and outputs of a node: one closed enum each way, and the types that they carry.
 //!
-//! The agent and the simulator are shells around exactly these types.
+//! The agent and the simulator drive a node through exactly these types.
 
 mod codes;
 mod driver;
@@ -13,14 +13,14 @@ mod wait;
 
 pub use driver::{
     AddressReport, Adopted, DriverCommand, DriverEvent, EXEC_START_PATIENCE, Exit, FETCH_PATIENCE, FetchOutcome,
-    ProbeOutcome, StartFailure, StartSpec, Trial,
+    ProbeOutcome, ProbeRequest, StartFailure, StartSpec,
 };
 pub(crate) use event::outcome_text;
 pub use event::{
     AllocationEvent, ClaimEvent, DesiredEvent, Event, EventReason, MemberEvent, NetworkEvent, NodeEvent, RefusalEvent,
     TrustEvent,
 };
-pub use input::{AtHand, Input, NodeConfig, RouteReport};
+pub use input::{CurrentRecord, Input, NodeConfig, RouteReport};
 pub use output::{Output, Outputs};
 pub use problem::{
     AgentProblem, ImageProblem, Message, NetworkProblem, NodeProblem, Problem, ProblemCode, ProblemKind,

@@ -1,4 +1,4 @@
-//! Everything that a node wants done.
+//! The actions that a node requests from its shell.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -8,13 +8,14 @@ use dunlin_names::NameChange;
 
 use super::{DriverCommand, Event, Reply, RequestId};
 
-/// One output; do them in order. Most are packets: what is large and rare lies in a box, or each would be moved at its size.
+/// One output. The shell executes outputs in order. Most are packets, so large and rare variants are boxed to keep the
+/// enum small.
 #[derive(Clone, Debug)]
 pub enum Output {
-    /// For the network, the disk or the book of peers. `GossipOutput::Event` carries only `Peer`, `Fatal` and `DiskIsOld`
-    /// here: all other events are the core's own business.
+    /// For the network, the disk or the peer address book. `GossipOutput::Event` carries only `Peer`, `Fatal` and
+    /// `DiskIsOld` here; the core handles all other events itself.
     Gossip(GossipOutput),
-    /// The answer to a request.
+    /// The reply to a request.
     Reply(RequestId, Reply),
     /// For a driver.
     Driver(DriverCommand),
@@ -26,10 +27,10 @@ pub enum Output {
     Event(Box<Event>),
 }
 
-/// Outputs in the order in which they arose; reused between calls.
+/// The outputs of a call, in order. The buffer is reused between calls.
 #[derive(Debug, Default)]
 pub struct Outputs {
-    /// What is to be done.
+    /// The outputs to execute.
     pub list: Vec<Output>,
     /// What this call cost, in abstract units (one is about a microsecond on a fast core).
     pub cost: u64,

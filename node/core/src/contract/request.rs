@@ -1,4 +1,4 @@
-//! What may be asked of a node, and how it answers. Reads go through [`query`](crate::query) on the node's view instead.
+//! The requests that a node accepts, and its replies. Reads use [`query`](crate::query) on the node's view instead.
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -18,40 +18,40 @@ use serde::{Deserialize, Serialize};
 
 use super::Problem;
 
-/// `dunlin run` calls this, and eight hexadecimal digits, what nobody gave a name. Of what has ended under such names a stack
-/// keeps the last hundred.
+/// The prefix of the names that `dunlin run` generates, followed by eight hexadecimal digits. A stack keeps the last
+/// 100 ended jobs with such names.
 pub const UNNAMED_RUN: &str = "run-";
 
-/// Numbers a request; chosen by the shell, answered once.
+/// Identifies a request. The shell chooses it, and it gets one reply.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct RequestId(pub u64);
 
-/// How many *other* nodes must have a write on their disks before it is acknowledged.
+/// How many nodes must have a write on disk before it is acknowledged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Ack {
-    /// One more where there is one alive.
+    /// The accepting node and one other, if another is alive.
     #[default]
     Default,
-    /// So many in sum, the accepting node included.
+    /// This many nodes, including the accepting one.
     Nodes(u32),
     /// Every node that is not down.
     All,
 }
 
-/// What people say about a rollout.
+/// An operator's command for a rollout.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum RolloutOrder {
-    /// No further slot has its turn, in this rollout and in those that follow.
+    /// Updates no further slots, in this rollout and in later ones.
     Pause,
-    /// It goes on; after a failure, with a new attempt.
+    /// Continues the rollout. After a failure, this starts a new attempt.
     Resume,
-    /// The canaries are good: the other slots follow.
+    /// Accepts the canaries, so the other slots follow.
     Promote,
-    /// Back to a kept revision, by default to the one before.
+    /// Rolls back to a kept revision, by default the previous one.
     Undo {
-        /// To which.
+        /// The revision to return to.
         to: Option<RevisionId>,
     },
 }
@@ -60,7 +60,7 @@ pub enum RolloutOrder {
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default)]
 pub struct DeployOptions {
-    /// The absolute path of the project directory. A deploy without one is never taken for another project.
+    /// The absolute path of the project directory. Without it, the check for a different project is skipped.
     pub folder: Option<String>,
     /// Replace the stack even if it looks like another project.
     pub replace: bool,
@@ -84,235 +84,235 @@ impl DeployOptions {
     }
 }
 
-/// A request.
+/// A request to a node.
 #[derive(Clone, Debug)]
 pub enum Request {
-    /// Run this stack; services that it had and this does not name are removed.
+    /// Deploys a stack, and removes its services that the deploy does not name.
     Deploy {
-        /// Which stack.
+        /// The stack's name.
         stack: StackName,
-        /// Everything in it.
+        /// All of its services.
         services: BTreeMap<ServiceName, Service>,
-        /// Whether some nodes act on it before the others; none: all at once.
+        /// The first wave; none updates all nodes at once.
         waves: Option<Waves>,
-        /// How each goes over to a new revision, where that was said.
+        /// The rollout policies of the services that have one.
         policies: BTreeMap<ServiceName, RolloutPolicy>,
-        /// How it treats the stack that it replaces.
+        /// How the deploy treats the stack that it replaces.
         options: DeployOptions,
-        /// When to answer.
+        /// How many nodes must store the write before the reply.
         ack: Ack,
-        /// After which time to answer with what is known.
+        /// How long to wait for them before replying with the copies so far.
         timeout: Duration,
     },
-    /// Run this service beside what its stack has already.
+    /// Adds one service to a stack.
     Add {
-        /// Which.
+        /// The service's name.
         service: ServiceKey,
-        /// What it is.
+        /// Its mode and specification.
         specification: Box<Service>,
-        /// When to answer.
+        /// How many nodes must store the write before the reply.
         ack: Ack,
-        /// After which time to answer with what is known.
+        /// How long to wait for them before replying with the copies so far.
         timeout: Duration,
     },
-    /// Stop one service of a stack and forget it; a stack without any is forgotten as well.
+    /// Removes one service, and its stack if that becomes empty.
     Drop {
-        /// Which.
+        /// The service.
         service: ServiceKey,
-        /// When to answer.
+        /// How many nodes must store the write before the reply.
         ack: Ack,
-        /// After which time to answer with what is known.
+        /// How long to wait for them before replying with the copies so far.
         timeout: Duration,
     },
-    /// Change the number of replicas.
+    /// Changes the number of replicas.
     Scale {
-        /// Of which service.
+        /// The service.
         service: ServiceKey,
-        /// To how many.
+        /// The new number.
         replicas: u32,
-        /// When to answer.
+        /// How many nodes must store the write before the reply.
         ack: Ack,
-        /// After which time to answer with what is known.
+        /// How long to wait for them before replying with the copies so far.
         timeout: Duration,
     },
-    /// Start all replicas of services anew, each service by the rules of its rollouts; a job is run once more.
+    /// Restarts all replicas of these services, each by its rollout policy. A job runs again.
     Restart {
-        /// Which; all of them or none.
+        /// The services. Either all restart or none does.
         services: BTreeSet<ServiceKey>,
-        /// When to answer.
+        /// How many nodes must store the write before the reply.
         ack: Ack,
-        /// After which time to answer with what is known.
+        /// How long to wait for them before replying with the copies so far.
         timeout: Duration,
     },
-    /// Say something about a rollout.
+    /// Pauses, resumes, promotes or undoes a rollout.
     Rollout {
-        /// Of which service.
+        /// The service.
         service: ServiceKey,
-        /// What.
+        /// The command.
         order: RolloutOrder,
-        /// When to answer.
+        /// How many nodes must store the write before the reply.
         ack: Ack,
-        /// After which time to answer with what is known.
+        /// How long to wait for them before replying with the copies so far.
         timeout: Duration,
     },
-    /// Stop a stack and forget it.
+    /// Stops and removes a stack.
     Remove {
-        /// Which.
+        /// The stack.
         stack: StackName,
-        /// When to answer.
+        /// How many nodes must store the write before the reply.
         ack: Ack,
-        /// After which time to answer with what is known.
+        /// How long to wait for them before replying with the copies so far.
         timeout: Duration,
     },
-    /// Settle a conflict: of the versions that are held, one stays for good.
+    /// Resolves a conflict by keeping one version.
     Resolve {
-        /// Of which register.
+        /// The register in conflict.
         register: RecordId,
-        /// The hash of the record that stays.
+        /// The hash of the record to keep.
         keep: u64,
-        /// When to answer.
+        /// How many nodes must store the write before the reply.
         ack: Ack,
-        /// After which time to answer with what is known.
+        /// How long to wait for them before replying with the copies so far.
         timeout: Duration,
     },
-    /// Keep a token that the shell made.
+    /// Stores a join token that the shell created.
     CreateToken(Token),
-    /// These tokens are good no longer. Refused only if none of them is held.
+    /// Revokes join tokens. It fails only if none of them exists.
     RemoveTokens(Vec<TokenId>),
-    /// May this token admit somebody now? Answered by [`Reply::TokenGood`] or a problem.
+    /// Checks whether a token may admit a node now. The reply is [`Reply::TokenGood`] or a problem.
     CheckToken {
-        /// Its id.
+        /// The token's id.
         id: TokenId,
-        /// SHA-256 of the secret that was shown.
+        /// The SHA-256 of the presented secret.
         secret_hash: [u8; 32],
-        /// Whom it would admit: who was admitted by it already, and asks again since the answer was lost, uses nothing up.
+        /// The joining node. If the token has already admitted it, a retry does not count as another use.
         node: NodeId,
     },
-    /// Admit a node whose token was checked and whose certificate the shell has issued.
+    /// Admits a node whose token was checked and whose certificate the shell has issued.
     Admit(RosterEntry),
-    /// Answer once the write with this stamp is held here (reading one's own writes at any node).
+    /// Replies once this node has the write with this stamp, for read-your-writes on any node.
     AtLeast {
-        /// The stamp that a write's reply carried.
+        /// The stamp from the write's reply.
         hlc: Hlc,
-        /// After which time to give up.
+        /// How long to wait.
         timeout: Duration,
     },
-    /// Remove a node for good: it can neither connect nor come back, and what it runs is placed elsewhere.
+    /// Removes a node permanently. It cannot connect or rejoin, and its replicas are placed elsewhere.
     RemoveNode {
-        /// Which.
+        /// The node.
         node: NodeId,
-        /// When to answer.
+        /// How many nodes must store the write before the reply.
         ack: Ack,
-        /// After which time to answer with what is known.
+        /// How long to wait for them before replying with the copies so far.
         timeout: Duration,
     },
-    /// Let this node be the first of new voters. Refused while so many of the old ones belong that they may decide.
+    /// Starts a new voter list with this node. It fails while a majority of the old voters are still members.
     NewVoters {
-        /// Who asks says that removed voters, and all who are down, are off: unheard they could have voters too.
+        /// Confirms that all removed voters and all down nodes are off. If they run, they could have their own voters.
         lost_are_off: bool,
     },
-    /// Change what is ordered of a node.
+    /// Changes a node's orders.
     Order {
-        /// Of which.
+        /// The node.
         node: NodeId,
-        /// How.
+        /// The change.
         edit: OrderEdit,
-        /// When to answer.
+        /// How many nodes must store the write before the reply.
         ack: Ack,
-        /// After which time to answer with what is known.
+        /// How long to wait for them before replying with the copies so far.
         timeout: Duration,
     },
-    /// Say where a volume's data is by now.
-    HouseVolume {
-        /// Which.
+    /// Sets or removes the home of a volume.
+    SetVolumeHome {
+        /// The volume.
         volume: VolumeName,
-        /// The node that has it; none: it is given up, and the volume begins anew.
+        /// The node that has the data. None abandons the data, and the volume starts empty.
         node: Option<NodeId>,
-        /// The stack that it belongs to, if it has no home yet; none if nobody knows.
+        /// The stack that owns the volume, if known. It is used only if the volume has no home yet.
         stack: Option<StackName>,
-        /// When to answer.
+        /// How many nodes must store the write before the reply.
         ack: Ack,
-        /// After which time to answer with what is known.
+        /// How long to wait for them before replying with the copies so far.
         timeout: Duration,
     },
-    /// Move the service network to another range. Containers and services get new addresses.
+    /// Moves the service network to another range. Containers and services get new addresses.
     SetNetworkPool {
         /// The range for both pools.
         range: Ipv4Net,
     },
-    /// Log all nodes in to an image registry, or out.
+    /// Logs all nodes in to an image registry, or out.
     SetRegistryLogin {
         /// The registry's host.
         registry: String,
         /// The sealed login; none logs out.
         login: Option<RegistryLogin>,
     },
-    /// Say goodbye to the flock (an orderly shutdown of the node, not of the agent).
+    /// Leaves the cluster. This is an orderly shutdown of the node, not only of its agent.
     Leave,
 }
 
-/// A change of what is ordered of a node.
+/// A change of a node's orders.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum OrderEdit {
-    /// Nothing new comes.
+    /// Stops placing new replicas on the node.
     Cordon,
-    /// New work may come again.
+    /// Allows new replicas again.
     Uncordon,
-    /// What runs there goes elsewhere.
+    /// Moves the node's replicas elsewhere.
     Drain {
-        /// After this time what is left stops all the same.
+        /// After this time the remaining replicas stop even without a replacement.
         deadline: Option<Duration>,
     },
-    /// It may keep what it has, and take more.
+    /// Ends the drain: the node keeps its replicas and may take new ones.
     Undrain,
-    /// Labels that stand over the agent's own.
+    /// Edits the labels that override the agent's own.
     Label {
-        /// Given, or changed.
+        /// The labels to add or change.
         set: BTreeMap<String, String>,
-        /// Taken back.
+        /// The labels to remove.
         remove: Vec<String>,
     },
-    /// What keeps work off.
+    /// Edits the taints, which keep replicas off the node.
     Taint {
-        /// Given, or changed.
+        /// The taints to add or change.
         set: Vec<Taint>,
-        /// Taken back: a key, with this effect or with any.
+        /// The taints to remove: a key, with one effect or with any.
         remove: Vec<(String, Option<TaintEffect>)>,
     },
 }
 
-/// The answer to a request.
+/// The reply to a request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Reply {
-    /// A write was accepted and is durable where it says.
+    /// A write was accepted, and is durable on the listed nodes.
     Written(Written),
-    /// The token is good.
+    /// The token is valid.
     TokenGood,
-    /// Admitted; these are the roster's records, for the newcomer to start with.
+    /// The node was admitted, and gets the roster's records.
     Admitted(Admission),
-    /// The write is held here.
+    /// This node has the write.
     Held,
-    /// Refused; nothing has changed.
+    /// The request was refused, and nothing has changed.
     Problem(Problem),
 }
 
-/// What is known of a write.
+/// The result of a write.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Written {
     /// Its stamp, as an integer; `--at-least` takes it at any node.
     pub hlc: u64,
     /// The nodes that have it on disk, the accepting one first.
     pub durable_on: Vec<NodeId>,
-    /// How many were asked for, the accepting one included. Fewer than that in `durable_on` means: timed out.
+    /// The requested number of copies, including the accepting node's. If `durable_on` has fewer, the wait timed out.
     pub wanted: u32,
-    /// What the author should know (a constraint that no node meets now, a request larger than any node).
+    /// Warnings for the author, such as a constraint that no node meets or a reservation larger than any node.
     pub warnings: Vec<String>,
     /// The revision of each service that it wrote.
     pub revisions: BTreeMap<ServiceKey, RevisionId>,
 }
 
-/// What a newcomer starts with.
+/// The initial state of a newly admitted node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Admission {
     /// Bytes of every roster and removal record, its own included.

@@ -4,7 +4,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::fmt;
 
-use dunlin_gossip::model::{ServiceName, Until};
+use dunlin_gossip::model::{ServiceName, StartCondition};
 
 use super::codes::coded_enum;
 
@@ -15,8 +15,8 @@ coded_enum! {
         "claimable" => Claimable,
         /// No node can take the replica. The field `detail` counts the nodes by what they lack.
         "no-node-fits" => NoNodeFits { misfits: Vec<String> },
-        /// A service in `depends_on` is not far enough yet.
-        "dependency" => Dependency { service: ServiceName, until: Until, has_failed: bool },
+        /// A service in `depends_on` has not met its condition yet.
+        "dependency" => Dependency { service: ServiceName, until: StartCondition, has_failed: bool },
         /// The replica is new, and the stack's first wave has not ended.
         "first-wave" => FirstWave,
         /// The service has `partition: majority`, and no voters are named yet.
@@ -53,20 +53,19 @@ impl fmt::Display for WaitReason {
             Self::NoNodeFits { misfits } => f.write_str(&misfits.join("; ")),
             Self::Dependency { service, until, has_failed } => {
                 let until = match until {
-                    Until::Started => "to have started",
-                    Until::Healthy => "to be ready",
-                    Until::Finished => "to finish",
+                    StartCondition::Started => "to have started",
+                    StartCondition::Healthy => "to be ready",
+                    StartCondition::Finished => "to finish",
                 };
-                let end = if *has_failed { ", which has failed: the same deploy again tries it again" } else { "" };
+                let end = if *has_failed { ", which has failed: deploy again to retry it" } else { "" };
                 write!(f, "waits for {service} {until}{end}")
             }
             Self::FirstWave => f.write_str("waits for the end of the stack's first wave"),
             Self::NoVoters => f.write_str("no voters are named yet"),
-            Self::NoMajority { present, of } => write!(f, "no majority of the voters is there: {present} of {of}"),
-            Self::VotersRemoved { present, of } => write!(
-                f,
-                "most of the voters were removed ({present} of {of} are there): `dunlin node new-voters` names others"
-            ),
+            Self::NoMajority { present, of } => write!(f, "no majority of the voters is up: {present} of {of}"),
+            Self::VotersRemoved { present, of } => {
+                write!(f, "most of the voters were removed ({present} of {of} are up): run `dunlin node new-voters`")
+            }
             Self::LeaseRefused { detail } => write!(f, "waits for a majority of the voters{detail}"),
         }
     }

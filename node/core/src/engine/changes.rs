@@ -22,7 +22,7 @@ impl Node {
     pub(super) fn on_changed(&mut self, id: &RecordId, now: Instant, wall: Wall, out: &mut Outputs) {
         out.cost += 1;
         if id.writer() == Some(self.me) {
-            self.look_after_own(now);
+            self.schedule_own_record_check(now);
             return;
         }
         if id.kind == Kind::VOTERS && *id == RecordId::voters() {
@@ -33,24 +33,24 @@ impl Node {
             Change::Nothing => {}
             Change::Services(changes) => {
                 changes.iter().for_each(|change| self.on_service(change, now));
-                self.release_followers(None);
+                self.release_dependents(None);
             }
             Change::Rollout { service, services } => self.on_rollout(&service, &services, now),
             Change::Allocation { node, before, after, begins } => {
                 self.on_allocation(node, before.as_deref(), after.as_deref(), now);
-                // The first claim of a service can arrive before the news that its dependencies are ready.
+                // The first claim of a service can arrive before the records that show its dependencies ready.
                 if let Some(claim) = after.filter(|_| begins) {
                     self.scheduler.mark_service(snapshot!(self), &claim.replica.service);
                 }
             }
             Change::Header(node) => {
-                self.tell_flaps(node, flaps.unwrap_or_default(), wall);
-                self.names.node(node);
-                self.release_followers(None);
+                self.log_flaps(node, flaps.unwrap_or_default(), wall);
+                self.names.mark_node(node);
+                self.release_dependents(None);
                 self.scheduler.sweep(now);
             }
             Change::Refusal(replica) => {
-                self.release_followers(None);
+                self.release_dependents(None);
                 self.scheduler.mark_outdated(snapshot!(self), &replica.service);
                 self.scheduler.mark(replica);
                 self.scheduler.sweep(now);
@@ -63,13 +63,13 @@ impl Node {
             Change::VirtualAddress { service, from, to } => {
                 self.log.service(&service, NetworkEvent::VirtualAddressChanged { from, to });
             }
-            Change::Unreadable => self.unreadable(id),
-            Change::LeftOut => self.left_out(id),
+            Change::Unreadable => self.log_unreadable(id),
+            Change::LeftOut => self.log_poisoned(id),
         }
         self.scheduler.mark_unwanted(snapshot!(self), id);
         self.mark_contested(id);
         self.merges.on_changed(self.gossip.state(), id, self.me);
-        self.tell_of_foreign_fields(id);
+        self.log_unknown_fields(id);
     }
 
     pub(crate) fn on_service(&mut self, change: &ServiceChange, now: Instant) {
@@ -78,8 +78,8 @@ impl Node {
         let count = |force: Option<&crate::view::InForce>| force.and_then(|f| f.service.mode.count()).unwrap_or(0);
         self.scheduler.mark_slots(snapshot!(self), service, count(before.as_ref()).max(count(after.as_ref())));
         self.scheduler.mark_own(&self.owned, |record| record.service == *service);
-        self.jobs.sweep(now);
-        self.crons.look(service);
+        self.jobs.schedule_sweep(now);
+        self.crons.mark(service);
         let event = match (&before, &after) {
             (None, Some(force)) => DesiredEvent::ServiceAdded { revision: force.revision },
             (Some(_), None) => DesiredEvent::ServiceRemoved,
@@ -90,12 +90,12 @@ impl Node {
             (None, None) => return,
         };
         self.log.service(service, event);
-        self.names.service(service);
+        self.names.mark_service(service);
         self.scheduler.sweep(now);
     }
 
     fn on_allocation(&mut self, node: NodeId, before: Option<&Allocation>, after: Option<&Allocation>, now: Instant) {
-        self.names.allocation(node, before, after);
+        self.names.on_allocation(node, before, after);
         let Some(alloc) = after.or(before) else { return };
         if after.is_none() {
             self.past.record(node, alloc);
@@ -103,12 +103,12 @@ impl Node {
         self.scheduler.on_allocation(&self.view, before, after, now);
         let replica = self.view.shared(&alloc.replica);
         if matches!(replica.slot, Slot::Run(..)) {
-            self.crons.look(&replica.service);
+            self.crons.mark(&replica.service);
         }
         self.scheduler.watch_rollout(&self.view, &replica.service, now);
         self.scheduler.mark_outdated(snapshot!(self), &replica.service);
         self.scheduler.mark_draining(&self.view, &replica.service, now);
-        self.release_followers(Some(&replica.service));
+        self.release_dependents(Some(&replica.service));
         self.scheduler.mark(replica);
         if before.map(|b| b.phase) != after.map(|a| a.phase) {
             let event = after.map_or(AllocationEvent::Gone, |a| AllocationEvent::PhaseChanged { phase: a.phase });
@@ -131,7 +131,7 @@ impl Node {
         if before == Some(state) {
             return;
         }
-        // What the roster says was told when it said so.
+        // A removal was already logged when the roster changed.
         if !matches!(reason, MemberReason::Removed | MemberReason::Forgotten) {
             self.log.member(node, state, reason);
         }
@@ -142,15 +142,15 @@ impl Node {
             self.log.node(self.me, NodeEvent::Isolated { hold });
         }
         self.rebalancer.on_member(self.view.nodes().len(), now);
-        self.majority_member(node, state, now);
-        if dns_names::is_told_otherwise(before, state) {
-            self.names.node(node);
+        self.on_member_for_leases(node, state, now);
+        if dns_names::changes_node_entry(before, state) {
+            self.names.mark_node(node);
         }
         if homes::may_have_orphaned(&self.view, node) {
-            self.look_at_orders(now);
+            self.schedule_order_cleanup(now);
         }
         self.mark_node(node, now, out);
-        self.release_followers(None);
+        self.release_dependents(None);
         self.scheduler.sweep(now);
     }
 
@@ -162,19 +162,19 @@ impl Node {
         for alloc in known.allocations.values() {
             let replica = self.view.shared(&alloc.replica);
             if alloc.ready && !planted(Bug::MemberChangeUntold) {
-                self.names.place(&replica, node);
+                self.names.mark_place(&replica, node);
             }
             services.push(replica.service.clone());
             self.scheduler.mark(replica);
         }
         services.sort_unstable();
         services.dedup();
-        // What runs there counts for the turns of a rollout, and of a drain, only while its claims stand.
+        // A node's replicas count for the turns of a rollout or a drain only while its claims are valid.
         self.scheduler.mark_all_outdated(snapshot!(self), |service| services.binary_search(service).is_ok());
         services.iter().for_each(|service| self.scheduler.mark_draining(&self.view, service, now));
     }
 
-    /// Takes over the host's new capacity, addresses, drivers and labels.
+    /// Applies the host's new capacity, addresses, drivers and labels.
     pub(crate) fn on_host(&mut self, header: NodeHeader, now: Instant) {
         let adopted = core::mem::take(&mut self.config.header.adopted);
         let mut header = NodeHeader { adopted, ..header };
@@ -187,9 +187,9 @@ impl Node {
             return;
         }
         self.config.header = header;
-        self.restate_header();
+        self.republish_header();
         self.drop_addresses_if_outside(now);
-        self.names.node(self.me);
+        self.names.mark_node(self.me);
         self.scheduler.mark_all_own(&self.owned);
         self.scheduler.sweep(now);
     }

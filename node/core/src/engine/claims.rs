@@ -24,12 +24,12 @@ impl Node {
     /// True if this node can start replicas, and has copied the cluster's state.
     pub(super) fn may_claim(&self, now: Instant) -> bool {
         let can_start = !self.failed && self.leaving.is_none() && self.owned.strays.is_empty();
-        can_start && self.start.may_claim(now) && self.gossip.is_synced()
+        can_start && self.startup.may_claim(now) && self.gossip.is_synced()
     }
 
     /// Examines a slice of the replicas that have changed.
     pub(super) fn examine_marked(&mut self, now: Instant, wall: Wall, out: &mut Outputs) {
-        if !self.start.is_adopted() {
+        if !self.startup.is_adopted() {
             return;
         }
         for replica in self.scheduler.begin_pass() {
@@ -60,16 +60,16 @@ impl Node {
         if !self.may_claim(now) {
             return;
         }
-        let conditions = Conditions { free_since: self.start.free_since(), has_majority: self.has_majority() };
+        let conditions = Conditions { free_since: self.startup.free_since(), has_majority: self.has_majority() };
         let Some(mut round) = self.scheduler.begin_round(snapshot!(self), conditions, now, wall) else { return };
         out.cost += round.cost;
         while let Some(attempt) = self.scheduler.next_attempt(snapshot!(self), &mut round) {
             let claim = NewClaim { replica: &attempt.replica, force: &attempt.force, replaces: &attempt.replaces };
             // The lease comes first, so that nothing is preempted for a replica that may not start.
-            let has_lease = self.seeks_lease(claim.replica, claim.force.service.spec.prefer, now);
+            let has_lease = self.acquire_lease(claim.replica, claim.force.service.spec.prefer, now);
             let is_claimed = has_lease && self.claim(claim, now, wall).is_some();
             if is_claimed {
-                attempt.victims.iter().for_each(|id| self.give_way(*id, claim.replica, now, wall, out));
+                attempt.victims.iter().for_each(|id| self.preempt_allocation(*id, claim.replica, now, wall, out));
             }
             self.scheduler.record_attempt(&mut round, &attempt, is_claimed);
         }
@@ -80,8 +80,8 @@ impl Node {
         let (replica, spec) = (claim.replica, &claim.force.service.spec);
         let mut admitted = claim.admit(self.snapshot(), wall);
         if matches!(admitted, Err(Rejection::NoRoom)) {
-            // No replica waits for a reservation that was only learnt.
-            self.give_back(now);
+            // Learnt reservations must not make a replica wait.
+            self.release_learnt(now);
             admitted = claim.admit(self.snapshot(), wall);
         }
         let mut grant = admitted.ok()?;
@@ -97,7 +97,7 @@ impl Node {
         self.owned.map.insert(id, own);
         self.stage_own(id);
         if matches!(replica.slot, Slot::Run(..)) {
-            self.crons.look(&replica.service);
+            self.crons.mark(&replica.service);
         }
         self.log.replica(self.me, replica, ClaimEvent::Claimed { epoch });
         Some(id)
@@ -144,7 +144,7 @@ impl Node {
             own.record.detail.clone_from(&detail);
             own.record.ready_once |= planted(Bug::RelievedAtOnce);
         }
-        self.touched(id, now, true);
+        self.on_own_changed(id, now, true);
         self.log.replica(self.me, replica, ClaimEvent::Rebalanced { detail });
     }
 
@@ -152,7 +152,7 @@ impl Node {
     pub(super) fn announce_rebalance(&mut self, epoch: Option<Epoch>) {
         if self.config.header.rebalancing_since != epoch {
             self.config.header.rebalancing_since = epoch;
-            self.restate_header();
+            self.republish_header();
         }
     }
 }

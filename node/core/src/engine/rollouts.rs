@@ -1,4 +1,4 @@
-//! Passes changes of rollouts and waves on, and writes the failures, verdicts and deploys that come back.
+//! Passes changes of rollouts and waves to their subsystems, and writes the resulting failures, verdicts and deploys.
 
 use alloc::vec::Vec;
 
@@ -19,36 +19,36 @@ impl Node {
     /// Handles a rollout that was ordered, paused or resumed.
     pub(super) fn on_rollout(&mut self, service: &ServiceKey, changes: &[ServiceChange], now: Instant) {
         changes.iter().for_each(|change| self.on_service(change, now));
-        self.release_followers(None);
+        self.release_dependents(None);
         self.scheduler.watch_rollout(&self.view, service, now);
         self.scheduler.mark_own(&self.owned, |replica| replica.service == *service);
-        // This record may be the first to say which revision runs while the service waits for its dependencies.
-        if self.view.is_unbegun(service) {
+        // This record may be the first to name the revision to run while the service waits for its dependencies.
+        if self.view.is_unstarted(service) {
             self.scheduler.mark_service(snapshot!(self), service);
         }
         self.scheduler.mark_draining(&self.view, service, now);
         // The labels of an old revision may arrive after its replicas.
         if self.view.kept(service).any(|(_, kept)| !kept.service.spec.labels.is_empty()) {
-            self.names.service(service);
+            self.names.mark_service(service);
         }
     }
 
-    /// Lets services begin that depended on a changed service, or on any service if `dependency` is none.
-    pub(crate) fn release_followers(&mut self, dependency: Option<&ServiceKey>) {
+    /// Unblocks the services that wait for `dependency`, or for any service if it is none.
+    pub(crate) fn release_dependents(&mut self, dependency: Option<&ServiceKey>) {
         for service in self.view.release(dependency) {
             self.scheduler.mark_service(snapshot!(self), &service);
         }
     }
 
     /// Counts a crash, failed check or failed start against the allocation's revision, if that is still monitored.
-    pub(crate) fn hold_against_rollout(&mut self, id: AllocId, why: &str, now: Instant, wall: Wall) {
+    pub(crate) fn count_rollout_failure(&mut self, id: AllocId, why: &str, now: Instant, wall: Wall) {
         let Some(own) = self.owned.map.get(&id) else { return };
         if failure::is_monitored(self.snapshot(), self.scheduler.turns(), own, now, wall) {
             self.fail_rollout(own.record.replica.clone(), own.record.revision, why, now, wall);
         }
     }
 
-    /// Records that a replica has failed a revision, if a rollout leads to that revision.
+    /// Records that a replica has failed at a revision, if a rollout targets that revision.
     pub(crate) fn fail_rollout(
         &mut self,
         replica: ReplicaKey,
@@ -60,8 +60,8 @@ impl Node {
         let Some(failure) = failure::new_failure(self.snapshot(), replica, revision, why, wall) else { return };
         self.log.replica(self.me, &failure.replica, RefusalEvent::RevisionFailed { revision, detail: why.into() });
         let batch = Vec::from([(RecordId::failure(&failure.replica, revision), Some(codec::encode(&failure)))]);
-        // A node that may not write now tries again at the replica's next end.
-        let _refused = self.gossip.tell(now, wall, batch, &mut self.gouts);
+        // If the write is refused, the node retries when the replica exits again.
+        let _refused = self.gossip.write_internal(now, wall, batch, &mut self.gossip_out);
     }
 
     /// Logs a wave that has begun, or the bad verdict of the node `by`.
@@ -76,9 +76,9 @@ impl Node {
     }
 
     /// Publishes verdicts and activates deploys for the first waves in which this node takes part.
-    pub(super) fn tend_waves(&mut self, now: Instant, wall: Wall) {
+    pub(super) fn update_waves(&mut self, now: Instant, wall: Wall) {
         self.waves.begin_pass();
-        if !self.start.is_adopted() || self.failed || self.left {
+        if !self.startup.is_adopted() || self.failed || self.left {
             return;
         }
         for stack in self.waves.forget_ended(snapshot!(self)) {
@@ -115,7 +115,7 @@ impl Node {
         now: Instant,
         wall: Wall,
     ) -> Result<(), WriteError> {
-        let (written, _) = self.gossip.write(now, wall, &write.asker, write.batch, &mut self.gouts)?;
+        let (written, _) = self.gossip.write(now, wall, &write.asker, write.batch, &mut self.gossip_out)?;
         self.waves.record_write(stack, write.deployed, written, now);
         Ok(())
     }
@@ -126,19 +126,20 @@ mod tests {
     use dunlin_gossip::hlc::Hlc;
     use dunlin_gossip::id::{Actor, Generation, NodeId};
     use dunlin_gossip::model::{
-        Asker, Dependency, Mode, Service, ServiceName, ServiceSpec, StackManifest, StackName, Until, Workload,
+        Dependency, Mode, Requester, Service, ServiceName, ServiceSpec, StackManifest, StackName, StartCondition,
+        Workload,
     };
     use dunlin_gossip::time::Instant;
     use dunlin_gossip::wire::{Context, Record, RecordId, codec};
 
     use super::*;
-    use crate::test_node::{WALL, alone};
+    use crate::test_node::{WALL, single_node};
 
     #[test]
     fn waiting_service_is_marked_when_its_rollout_record_arrives() {
         let (author, hlc) = (Actor { node: NodeId([2; 16]), generation: Generation(1) }, Hlc::from_wall(WALL));
         let write = |id: RecordId, payload: Vec<u8>| {
-            let stamp = Context { author, asker: Asker::default(), seen: Vec::from([(author, hlc.0)]), below: 0 };
+            let stamp = Context { author, asker: Requester::default(), seen: Vec::from([(author, hlc.0)]), below: 0 };
             Record::write(id, stamp.into(), hlc, Some(&payload))
         };
         let stack = StackName::new("shop").expect("a name");
@@ -148,12 +149,12 @@ mod tests {
             let spec = ServiceSpec { depends_on: after, ..ServiceSpec::bare(Workload::program("server")) };
             write(RecordId::service(&key(service)), codec::encode(&Service { mode: Mode::Replicated(1), spec }))
         };
-        let first = Dependency { service: db.clone(), until: Until::Started, revision: None };
+        let first = Dependency { service: db.clone(), until: StartCondition::Started, revision: None };
         let services = [(db.clone(), hlc), (web.clone(), hlc)].into();
         let manifest = StackManifest { deployed: hlc, services, ..StackManifest::default() };
         let manifest = write(RecordId::stack(&stack), codec::encode(&manifest));
-        let mut node = alone([of(&db, Vec::new()), of(&web, [first].into()), manifest].into());
-        assert!(node.view.awaited(&key(&web)).is_some());
+        let mut node = single_node([of(&db, Vec::new()), of(&web, [first].into()), manifest].into());
+        assert!(node.view.unmet_dependency(&key(&web)).is_some());
         node.scheduler.begin_pass();
         node.on_rollout(&key(&web), &[], Instant::from_millis(1_000));
         assert!(node.scheduler.has_marked());

@@ -16,7 +16,7 @@ impl Node {
     ///
     /// # Errors
     /// A service mounts the volume, or there is no such volume.
-    pub fn unused(&self, volume: &VolumeName) -> Result<NodeId, Problem> {
+    pub fn home_of_unused(&self, volume: &VolumeName) -> Result<NodeId, Problem> {
         volumes::home_of_unused(&self.view, volume)
     }
 
@@ -33,9 +33,11 @@ impl Node {
         }
     }
 
-    /// Writes an update and puts it in force here. False if this node may not write now.
+    /// Writes an update and applies it to the view. False if this node may not write now.
     pub(super) fn write_homes(&mut self, update: HomeUpdate, now: Instant, wall: Wall) -> bool {
-        if !update.homes.is_empty() && self.gossip.tell(now, wall, update.batch(), &mut self.gouts).is_err() {
+        if !update.homes.is_empty()
+            && self.gossip.write_internal(now, wall, update.batch(), &mut self.gossip_out).is_err()
+        {
             return false;
         }
         for (volume, home) in &update.homes {
@@ -47,13 +49,13 @@ impl Node {
         true
     }
 
-    /// Handles a home that has changed. `had_data` tells whether the previous home had data.
+    /// Handles a changed home. `had_data` is true if the previous home had data.
     pub(super) fn on_volume(&mut self, volume: &VolumeName, had_data: bool, now: Instant, wall: Wall) {
         self.log_home(volume);
         if self.view.volumes().get(volume).is_some_and(|home| homes::may_have_orphaned(&self.view, home.node)) {
-            self.look_at_orders(now);
+            self.schedule_order_cleanup(now);
         }
-        let users: BTreeSet<ServiceKey> = self.view.mounting(volume).cloned().collect();
+        let users: BTreeSet<ServiceKey> = self.view.services_mounting(volume).cloned().collect();
         let peers: BTreeSet<ServiceKey> = users.iter().flat_map(|user| self.view.single_peers(user)).collect();
         self.scheduler
             .mark_own(&self.owned, |replica| users.contains(&replica.service) || peers.contains(&replica.service));

@@ -1,4 +1,4 @@
-//! Counts why nodes cannot take a replica, and words each reason with its figures.
+//! Counts the reasons why nodes cannot take a replica, and describes each with its figures.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -13,85 +13,85 @@ use crate::placement::{Misfit, Room};
 use crate::text::{bytes, cpus, node_name, published_name};
 use crate::view::View;
 
-/// Reasons, counted.
+/// Counts nodes by the reason why they cannot take a replica.
 #[derive(Debug)]
 pub(crate) struct Tally<'a> {
     spec: &'a ServiceSpec,
-    /// By reason, and its own words: how many nodes, and the most that is left on any of them.
+    /// By reason and custom text: the number of nodes, and the most free resources on any of them.
     counts: BTreeMap<(Misfit, String), (usize, Room)>,
 }
 
 impl<'a> Tally<'a> {
-    /// Nothing counted yet of what a specification asks.
+    /// An empty tally for a specification.
     pub(crate) const fn new(spec: &'a ServiceSpec) -> Self {
         Self { spec, counts: BTreeMap::new() }
     }
 
-    /// Counts a node: why not there, in which words if not the usual ones, and what is left there.
+    /// Counts one node, with its reason, an optional text that replaces the default, and its free resources.
     pub(crate) fn add(&mut self, misfit: Misfit, words: Option<String>, left: Room) {
         let (count, most) = self.counts.entry((misfit, words.unwrap_or_default())).or_default();
         *count += 1;
         *most = most.max_each(&left);
     }
 
-    /// True if some node will never take it as things are.
+    /// True if some node is excluded for a reason that will not go away by itself.
     pub(crate) fn has_lasting(&self) -> bool {
-        self.counts.keys().any(|(misfit, _)| misfit.is_lasting())
+        self.counts.keys().any(|(misfit, _)| misfit.is_permanent())
     }
 
-    /// The reasons, each with its number of nodes. What the fewest nodes lack is the nearest miss: it comes first.
+    /// One line per reason, with its number of nodes. Temporary reasons come first, then those with the fewest nodes.
     pub(crate) fn lines(self) -> Vec<String> {
         let mut counts: Vec<_> =
             self.counts.into_iter().map(|((misfit, words), (n, most))| (n, misfit, words, most)).collect();
-        counts.sort_by(|a, b| (a.1.is_lasting(), a.0, &a.1, &a.2).cmp(&(b.1.is_lasting(), b.0, &b.1, &b.2)));
+        counts.sort_by(|a, b| (a.1.is_permanent(), a.0, &a.1, &a.2).cmp(&(b.1.is_permanent(), b.0, &b.1, &b.2)));
         let nodes = |n: usize| if n == 1 { "1 node".to_string() } else { format!("{n} nodes") };
         let line = |(n, misfit, words, most): (usize, Misfit, String, Room)| {
-            let why = if words.is_empty() { miss(&misfit, self.spec, &most) } else { words };
+            let why = if words.is_empty() { describe_misfit(&misfit, self.spec, &most) } else { words };
             format!("{}: {why}", nodes(n))
         };
         counts.into_iter().map(line).collect()
     }
 }
 
-/// A reason with what is asked for and the most that is left.
-pub(crate) fn miss(misfit: &Misfit, spec: &ServiceSpec, most: &Room) -> String {
+/// Describes a reason, with the requested amount and the most that is free.
+pub(crate) fn describe_misfit(misfit: &Misfit, spec: &ServiceSpec, most: &Room) -> String {
     let need = Room::needed(spec);
     let amounts = match misfit {
         Misfit::NoRoom => [
-            short("cpu", cpus, need.base.cpu_milli, most.base.cpu_milli),
-            short("memory", bytes, need.base.memory_bytes, most.base.memory_bytes),
+            shortage("cpu", cpus, need.base.cpu_milli, most.base.cpu_milli),
+            shortage("memory", bytes, need.base.memory_bytes, most.base.memory_bytes),
         ],
-        Misfit::NoFurther => [
-            short("processes", |n| n.to_string(), need.further.pids, most.further.pids),
-            short("disk", bytes, need.further.disk_bytes, most.further.disk_bytes),
+        Misfit::NoPidsOrDisk => [
+            shortage("processes", |n| n.to_string(), need.further.pids, most.further.pids),
+            shortage("disk", bytes, need.further.disk_bytes, most.further.disk_bytes),
         ],
         _ => return misfit.to_string(),
     };
     let lacking: Vec<String> = amounts.into_iter().flatten().collect();
-    // Of several nodes each may lack another.
+    // Different nodes may lack different resources.
     if lacking.is_empty() { misfit.to_string() } else { format!("not enough {}", lacking.join(", ")) }
 }
 
-fn short(what: &str, text: fn(u64) -> String, need: u64, most: u64) -> Option<String> {
+fn shortage(what: &str, text: fn(u64) -> String, need: u64, most: u64) -> Option<String> {
     (need > most).then(|| format!("{what}: asks {}, {} left", text(need), text(most)))
 }
 
-/// The name of a node that has data. If it does not belong any more, the one that it had then.
+/// The name of a volume's home. For a removed node, the name that the home record has.
 pub(crate) fn home_name(view: &View, node: NodeId) -> String {
     let is_known = published_name(view, node).is_some();
     let mut homes = view.volumes().values().filter(|home| home.node == node && !is_known);
     homes.find_map(|home| home.name.as_ref()).map_or_else(|| node_name(view, node), ToString::to_string)
 }
 
-/// Where the data is that keeps a replica off a node, and how that one is.
-pub(crate) fn whereabouts(view: &View, misfit: &Misfit) -> Option<String> {
+/// Describes the node whose data keeps a replica off other nodes, and its state.
+pub(crate) fn describe_data_home(view: &View, misfit: &Misfit) -> Option<String> {
     let Misfit::DataElsewhere(volume, home) = misfit else { return None };
     let name = home_name(view, *home);
     let state = match view.nodes().get(home).filter(|known| known.header.is_some()).map(|known| known.state) {
         None => {
             return Some(alloc::format!(
-                "its data is on {name}, which is no member any more: say where it is now by \
-                 `dunlin volume home {volume} NODE`, or give it up by `dunlin volume rm {volume} --forget`"
+                "its data is on {name}, which is no longer a member: set its new node with \
+                 `dunlin volume home {volume} NODE`, or abandon it with `dunlin volume rm {volume} --forget`"
             ));
         }
         Some(Some(MemberState::Alive) | None) => "",
@@ -99,5 +99,5 @@ pub(crate) fn whereabouts(view: &View, misfit: &Misfit) -> Option<String> {
         Some(Some(MemberState::Down)) => ", which is down",
         Some(Some(MemberState::Left)) => ", which has left",
     };
-    Some(alloc::format!("its data is on {name}{state} ({})", volume.described()))
+    Some(alloc::format!("its data is on {name}{state} ({})", volume.describe()))
 }

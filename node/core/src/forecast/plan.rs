@@ -1,4 +1,4 @@
-//! Where a file's replicas would go, were it deployed now.
+//! Predicts where a stack's replicas would run if it were deployed now.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
@@ -15,39 +15,42 @@ use dunlin_gossip::wire::codec;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::turns::{Rolling, one_by_one, replaced};
-use super::{Headroom, Move, Seeking, headroom, outvoted, placed, ports, refusals, scene, untaken, waiting};
+use super::turns::{StopFirstQueue, queue_kept, replace_in_place};
+use super::{
+    Headroom, Move, QueuedReplica, headroom, place_all, ports, refusals, scene, take_leaseless, untaken, waiting,
+};
 use crate::contract::Problem;
 use crate::network;
-use crate::nodes::drain::at_a_time;
-use crate::placement::ordered_off;
+use crate::nodes::drain::max_parallel_moves;
+use crate::placement::orders_misfit;
 use crate::placement::preempt::Preemption;
 use crate::requests::validate;
-use crate::rollout::paused;
+use crate::rollout::pause_warning;
 use crate::text::{node_name, replica_text};
 use crate::view::{InForce, View, is_lone};
 
-/// What a deploy would do.
+/// The predicted effect of a deploy.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
 pub struct Planned {
-    /// Replicas that stay as they are.
+    /// The number of unchanged replicas.
     pub keep: usize,
-    /// What would happen to the others, and what of other stacks would start or make way.
+    /// The changes to all other replicas, including those of other stacks that would start or be preempted.
     pub changes: Vec<Move>,
     /// How many of these would wait, or stay as they are, because no node can run them.
     pub waiting: usize,
-    /// What would be left.
+    /// The resources that would be free.
     pub headroom: Headroom,
     /// What `dunlin deploy` would warn about.
     pub warnings: Vec<String>,
 }
 
-/// What a deploy would do. A new revision replaces the old one on its node where it fits there, slot by slot as a rollout does;
-/// where it is to start first it needs room beside it. What other stacks wait for takes part: the more important ones get what
-/// room there is.
+/// Predicts the effect of a deploy.
+///
+/// A new revision replaces the old one on its node if it fits there, slot by slot as in a rollout. With `start-first`
+/// it needs room beside the old one. Waiting replicas of other stacks compete for room by priority.
 ///
 /// # Errors
-/// Why the deploy would be refused: every fault, one a line.
+/// The deploy would be refused. The problem lists every fault, one per line.
 pub fn plan(
     view: &View,
     voters: &[NodeId],
@@ -71,40 +74,42 @@ pub fn plan(
     });
     let new: BTreeMap<ServiceKey, Option<Service>> = old.into_iter().map(|key| (key, None)).chain(new).collect();
     for (key, service) in &new {
-        after.suppose(key, service.clone().map(|service| as_begun(view, key, service)));
+        after.suppose(key, service.clone().map(|service| as_deployed(view, key, service)));
     }
     let update = |key: &ServiceKey| policies.get(&key.service).map(|policy| policy.update).unwrap_or_default();
-    let Held { keep, mut changes, before, beside, mut old } = sort_out(view, &mut after, new.keys(), update);
+    let ExistingClaims { keep, mut changes, before, beside, mut old } =
+        classify_claims(view, &mut after, new.keys(), update);
     let from = |replica: &ReplicaKey| before.get(replica).copied();
     let is_others = |replica: &ReplicaKey| replica.service.stack != *stack;
     let mut open = untaken(&after);
     for open in [&mut open, &mut old] {
-        changes.extend(outvoted(&after, voters, open, is_others, from));
+        changes.extend(take_leaseless(&after, voters, open, is_others, from));
     }
     let [refused, refused_beside, refused_old] = [&open, &beside, &old].map(|open| refusals(&after, open));
     let (candidates, mix) = (after.candidates(), after.mix());
     let (mut ground, mut preemption) = (scene(&candidates, &mix), Preemption::new(|node| after.tenants(node)));
-    let together = |key: &ServiceKey| at_a_time(&update(key));
-    let mut seeking = one_by_one(&waiting(&beside, &refused_beside), together, from);
-    let rolling = Rolling::new(&waiting(&old, &refused_old), &open, together, from);
+    let together = |key: &ServiceKey| max_parallel_moves(&update(key));
+    let mut seeking = queue_kept(&waiting(&beside, &refused_beside), together, from);
+    let rolling = StopFirstQueue::new(&waiting(&old, &refused_old), &open, together, from);
     let mut moves = BTreeMap::new();
     for entry in waiting(&open, &refused) {
         let place = from(entry.replica);
-        match replaced((&mut ground, &after, &candidates), &mut preemption, &entry, place) {
+        match replace_in_place((&mut ground, &after, &candidates), &mut preemption, &entry, place) {
             Some(replaced) => drop(moves.insert(entry.replica, replaced)),
-            None => seeking.push(Seeking { has_waited: is_others(entry.replica), ..Seeking::open(entry, place) }),
+            None => seeking
+                .push(QueuedReplica { has_waited: is_others(entry.replica), ..QueuedReplica::open(entry, place) }),
         }
     }
-    let moves = placed(&mut ground, &mut preemption, &after, &candidates, seeking, rolling, moves);
+    let moves = place_all(&mut ground, &mut preemption, &after, &candidates, seeking, rolling, moves);
     let keep = keep.iter().filter(|replica| !moves.contains_key(*replica)).count();
     changes.extend(moves.into_values());
     changes.sort();
     let waiting = changes.iter().filter(|change| change.lacks_place()).count();
-    warnings.extend(homeless(&changes, stack, services));
+    warnings.extend(unplaced_warnings(&changes, stack, services));
     warnings.extend(ports::warnings(view, stack, services, &changes));
     warnings.extend(ports::closed_warning(view, stack, services, &changes));
     let keys = services.keys().map(|name| ServiceKey { stack: stack.clone(), service: name.clone() });
-    warnings.extend(keys.filter_map(|key| paused(view, &key)));
+    warnings.extend(keys.filter_map(|key| pause_warning(view, &key)));
     Ok(Planned { keep, waiting, headroom: headroom(&candidates, &ground), changes, warnings })
 }
 
@@ -120,7 +125,7 @@ pub(crate) fn warnings_of(
     let (name, only) = (key.to_string(), BTreeMap::from([(key.service.clone(), service.clone())]));
     changes.retain(|change| service_of(change) == name);
     let mut warnings = validate::warnings(key, service, &view.candidates());
-    warnings.extend(homeless(&changes, &key.stack, &only));
+    warnings.extend(unplaced_warnings(&changes, &key.stack, &only));
     warnings.extend(ports::warnings(view, &key.stack, &only, &changes));
     Ok(warnings)
 }
@@ -130,44 +135,45 @@ fn service_of(change: &Move) -> &str {
     change.replica.rsplit_once('.').map_or(change.replica.as_str(), |(service, _)| service)
 }
 
-/// What becomes of the claims that there are.
+/// The existing claims of a stack, grouped by what a deploy does to them.
 #[derive(Default)]
-struct Held {
+struct ExistingClaims {
     keep: BTreeSet<ReplicaKey>,
-    /// What ends.
+    /// The replicas that stop.
     changes: Vec<Move>,
-    /// Where all else is. What has to end for its new revision tries that place first.
+    /// The current node of each replica that is updated. A replica that stops first tries that node first.
     before: BTreeMap<ReplicaKey, NodeId>,
-    /// Of which the new revision starts while the old one runs.
+    /// The replicas whose new revision starts while the old one runs.
     beside: BTreeMap<ReplicaKey, InForce>,
-    /// Of which the old revision runs until the slots below have gone over.
+    /// The replicas whose old revision runs until the lower slots are updated.
     old: BTreeMap<ReplicaKey, InForce>,
 }
 
-/// Whatever is not wanted as it is ends; what is wanted otherwise is placed anew, or beside what runs.
-fn sort_out<'a>(
+/// Groups the existing claims, and removes those that stop at once from `after`.
+fn classify_claims<'a>(
     view: &View,
     after: &mut View,
     services: impl Iterator<Item = &'a ServiceKey>,
     update: impl Fn(&ServiceKey) -> UpdatePolicy,
-) -> Held {
-    let mut held = Held::default();
+) -> ExistingClaims {
+    let mut held = ExistingClaims::default();
     for key in services {
         let claims: Vec<(NodeId, AllocId, ReplicaKey, _, bool)> = view
             .of_service(key)
-            .filter(|(node, _, alloc)| alloc.phase.is_live() && view.stands(*node))
-            .map(|(node, id, alloc)| (node, id, alloc.replica.clone(), alloc.revision, after.is_of_this_run(alloc)))
+            .filter(|(node, _, alloc)| alloc.phase.is_live() && view.is_up(*node))
+            .map(|(node, id, alloc)| (node, id, alloc.replica.clone(), alloc.revision, after.is_current_run(alloc)))
             .collect();
-        // What a drained node runs stays there until it is ready elsewhere, whatever its revision.
+        // A replica on a drained node stays until its successor is ready, whatever its revision.
         let leaves = |node, service: &Service| view.is_drained(node) && service.mode.job().is_none();
         let UpdatePolicy { order, parallelism, .. } = update(key);
         let starts_first = |node, slot: Slot, service: &Service| {
-            // It can begin nowhere else, and is updated in place where nothing new may come.
-            let is_bound = matches!(slot, Slot::Node(_)) && ordered_off(&service.spec, view.orders_of(node)).is_some();
+            // A node slot cannot move, so it is updated in place if its node accepts no new replicas.
+            let is_bound =
+                matches!(slot, Slot::Node(_)) && orders_misfit(&service.spec, view.orders_of(node)).is_some();
             let may = !is_bound && !is_lone(&key.stack, &service.spec) && service.mode.job().is_none();
             order == UpdateOrder::StartFirst && may
         };
-        // Slots that are nodes do not wait for one that has no room.
+        // Node slots do not wait for each other.
         let waits = |service: &Service| parallelism > 0 && matches!(service.mode, Mode::Replicated(_));
         for (node, id, replica, revision, is_of_this_run) in claims {
             match after.wanted(&replica) {
@@ -194,19 +200,20 @@ fn sort_out<'a>(
             }
         }
     }
-    // In the middle of an update, or of a drain, what is wanted runs beside it already.
+    // During an update or a drain, the wanted revision may already run beside the old one.
     for begun in [&mut held.beside, &mut held.old] {
         begun.retain(|replica, _| !held.keep.contains(replica));
     }
     held
 }
 
-/// A service as its deploy would write it: a job that is changed begins anew, and one that failed is tried again. What was
-/// started anew is not so once more.
-fn as_begun(view: &View, key: &ServiceKey, mut service: Service) -> Service {
-    service.spec.restarted_ms = view.anew(key);
+/// A service as a deploy would write it. A changed job starts over, and a failed one is retried. The time of the last
+/// restart is kept, so the deploy does not repeat it.
+fn as_deployed(view: &View, key: &ServiceKey, mut service: Service) -> Service {
+    service.spec.restarted_ms = view.restarted_ms(key);
     let revision = RevisionId(hash64(&codec::encode(&service.spec)));
-    let held = view.asked(key).filter(|(asked, _)| *asked == revision).and_then(|(_, held)| held.mode.job().copied());
+    let held =
+        view.last_written(key).filter(|(asked, _)| *asked == revision).and_then(|(_, held)| held.mode.job().copied());
     let has_failed = view.tally(key).failed > 0;
     if let Some(job) = service.mode.job_mut() {
         job.since = held.map_or(NEVER, |held| held.since);
@@ -215,11 +222,11 @@ fn as_begun(view: &View, key: &ServiceKey, mut service: Service) -> Service {
     service
 }
 
-/// Nothing that has ended yet counts from there on.
+/// A stamp after all others, so that no existing finish record counts.
 const NEVER: Hlc = Hlc(u64::MAX);
 
-/// Of each service of which replicas would wait, or stay as they are: how many, and the nearest miss of the first of them.
-fn homeless(changes: &[Move], stack: &StackName, services: &BTreeMap<ServiceName, Service>) -> Vec<String> {
+/// One warning for each service with unplaced replicas: their number, and the nearest miss of the first.
+fn unplaced_warnings(changes: &[Move], stack: &StackName, services: &BTreeMap<ServiceName, Service>) -> Vec<String> {
     let mut counts: BTreeMap<(&str, &str), (usize, &Move)> = BTreeMap::new();
     for change in changes.iter().filter(|change| change.lacks_place()) {
         counts.entry((service_of(change), change.action)).or_insert((0, change)).0 += 1;
@@ -234,7 +241,7 @@ fn homeless(changes: &[Move], stack: &StackName, services: &BTreeMap<ServiceName
         } else {
             "have no node now and wait"
         };
-        let why = first.why.first().map_or("there is no node that could take work", String::as_str);
+        let why = first.why.first().map_or("no node is available", String::as_str);
         alloc::format!("{service}: {count}{of} replicas {end}; nearest miss: {why}")
     };
     counts.into_iter().map(line).collect()

@@ -1,4 +1,4 @@
-//! Warns the author of a deploy about published ports: who else wants them, and where they are open or closed.
+//! Warns the author of a deploy about published ports: clashes with other stacks, and where ports are open or closed.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -9,7 +9,7 @@ use core::net::IpAddr;
 use dunlin_gossip::model::{DriverKind, PortSpec, Protocol, Service, ServiceKey, ServiceName, ServiceSpec, StackName};
 
 use super::Move;
-use crate::requests::contradictions::exclude;
+use crate::requests::contradictions::are_exclusive;
 use crate::text::{listed, node_name};
 use crate::view::View;
 
@@ -79,7 +79,7 @@ fn shared_port(
 ) -> Option<String> {
     let (number, protocol, rival) = spec.ports.iter().find_map(|port| {
         let mut others = rivals.get(&(port.published?, port.protocol))?.iter();
-        let (rival, _) = others.find(|(_, other)| !exclude(&spec.constraints, &other.constraints))?;
+        let (rival, _) = others.find(|(_, other)| !are_exclusive(&spec.constraints, &other.constraints))?;
         Some((port.published?, port.protocol.as_str(), *rival))
     })?;
     let own = planned_nodes(view, key, changes);
@@ -114,7 +114,7 @@ fn planned_nodes(view: &View, key: &ServiceKey, changes: &[Move]) -> BTreeSet<St
 type Public<'a> = BTreeMap<String, &'a [IpAddr]>;
 
 fn public_addresses(view: &View) -> Public<'_> {
-    let standing = view.nodes().iter().filter(|(node, _)| view.stands(**node));
+    let standing = view.nodes().iter().filter(|(node, _)| view.is_up(**node));
     let headers = standing.filter_map(|(_, known)| known.header.as_deref());
     let engines = headers.filter(|header| header.drivers.contains(&DriverKind::Docker));
     let closed = engines.map(|header| (header.name.to_string(), header.host_addresses.closed.as_slice()));

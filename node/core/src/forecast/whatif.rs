@@ -1,4 +1,4 @@
-//! What would move, and what would not fit, if nodes went, came, or were labelled otherwise.
+//! Predicts which replicas would move or not fit if nodes were lost, drained, added or relabelled.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
@@ -15,78 +15,79 @@ use dunlin_gossip::time::Wall;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::turns::{Rolling, one_by_one};
+use super::turns::{StopFirstQueue, queue_kept};
 use super::{
-    Headroom, Move, Seeking, has_majority, headroom, keep_old, outvoted, placed, refusals, scene, untaken, waiting,
+    Headroom, Move, QueuedReplica, has_majority, headroom, keep_old_revisions, place_all, refusals, scene,
+    take_leaseless, untaken, waiting,
 };
-use crate::claims::rebalance::shares;
+use crate::claims::rebalance::plan_moves;
 use crate::contract::{Problem, RequestProblem};
 use crate::dns_names;
-use crate::nodes::drain::at_a_time;
+use crate::nodes::drain::max_parallel_moves;
 use crate::placement::preempt::Preemption;
-use crate::placement::{Terms, Waiting};
+use crate::placement::{ConstraintSet, WaitingReplica};
 use crate::text::{node_name, replica_text};
 use crate::view::View;
 
-/// Nodes that can be supposed to come at once.
+/// The maximum number of nodes that one what-if can add.
 const MAX_NEW: u32 = 1_000;
 
-/// A change of the flock that is only thought of.
+/// A hypothetical change of the cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Change {
     /// These nodes die: `node=a,b`, `zone=z`, or any other label.
     Lose(String),
-    /// What runs on these nodes goes elsewhere.
+    /// These nodes are drained.
     Drain(String),
-    /// So many nodes come that are like this one.
+    /// New nodes join that are copies of an existing one.
     Add {
-        /// A node's name or id.
+        /// The name or id of the node to copy.
         like: String,
-        /// How many.
+        /// The number of new nodes.
         count: u32,
     },
-    /// A label changes; an empty value takes it away.
+    /// A label changes. An empty value removes it.
     Label {
         /// A node's name or id, or nodes as in `zone=z`.
         node: String,
-        /// Which label.
+        /// The label's key.
         label: String,
-        /// To what.
+        /// The new value.
         value: String,
     },
 }
 
-/// What a change would do.
+/// The predicted effect of the changes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
 pub struct Supposed {
     /// Nodes that would be gone, or drained.
     pub gone: Vec<String>,
-    /// What would move, and what would find no place. What waits already is left out unless it could then start.
+    /// The replicas that would move or find no node. Those that already wait are listed only if they could start.
     pub changes: Vec<Move>,
-    /// How many replicas would move or start. Those that nodes which come take for their share move one after the other.
+    /// How many replicas would move or start. Rebalancing moves to new nodes happen one at a time.
     pub moves: usize,
-    /// How many that run now would find no place; what has to leave its node stays there for that.
+    /// How many running replicas would find no node. Those on a drained node would stay there.
     pub unplaceable: usize,
-    /// Services whose names would have no replica left until those elsewhere are ready.
+    /// Services whose DNS names would have no replica until the replacements are ready.
     pub names_empty: Vec<String>,
-    /// Services whose names would answer otherwise in the end: with other replicas, fewer, more or none.
+    /// Services whose DNS names would end up with different replicas.
     pub names_change: Vec<String>,
-    /// What would be left.
+    /// The resources that would be free.
     pub headroom: Headroom,
 }
 
-/// What changes of the flock would do, whose voters these are.
+/// Predicts the effect of changes to the cluster.
 ///
 /// # Errors
-/// What is wrong with a change.
+/// A change names no valid nodes, or adds too many.
 pub fn suppose(view: &View, voters: &[NodeId], changes: &[Change]) -> Result<Supposed, Problem> {
     let mut after = view.clone();
     let (mut gone, mut drained, mut came) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
     for change in changes {
         match change {
-            Change::Lose(which) => gone.extend(selected(view, which)?),
-            Change::Drain(which) => drained.extend(selected(view, which)?),
+            Change::Lose(which) => gone.extend(select_nodes(view, which)?),
+            Change::Drain(which) => drained.extend(select_nodes(view, which)?),
             Change::Add { like, count } => came.extend(add(&mut after, like, *count, came.len())?),
             Change::Label { node, label, value } => set_labels(&mut after, node, label, value)?,
         }
@@ -100,10 +101,10 @@ pub fn suppose(view: &View, voters: &[NodeId], changes: &[Change]) -> Result<Sup
     }
     end_unsuited(&mut after);
     end_without_majority(&mut after, voters);
-    // Drained replicas stay until they are ready elsewhere, so that names lose nothing by it.
+    // Drained replicas run until their successors are ready, so they never empty a DNS name.
     let names_empty = names_empty(view, &after);
     let leaving = end_leaving(&mut after);
-    let (moves, headroom) = moved((view, &after), voters, &leaving, came);
+    let (moves, headroom) = predict_moves((view, &after), voters, &leaving, came);
     let stay = moves.iter().filter(|change| change.action == "stay");
     let stay: BTreeSet<&str> = stay.map(|change| change.replica.as_str()).collect();
     for (node, id, alloc) in leaving {
@@ -124,12 +125,12 @@ pub fn suppose(view: &View, voters: &[NodeId], changes: &[Change]) -> Result<Sup
     })
 }
 
-/// A claim of a node.
+/// An allocation with its node and id.
 type Claimed = (NodeId, AllocId, Arc<Allocation>);
 
-/// What would go elsewhere or find no place, and what would be left: of all that nobody has any more, of what is `leaving` drained
-/// nodes, and of what nodes that came take for their share.
-fn moved(
+/// Places the replicas that lose their owner, those `leaving` drained nodes, and those that new nodes take by
+/// rebalancing. Returns the moves and the free resources.
+fn predict_moves(
     (view, after): (&View, &View),
     voters: &[NodeId],
     leaving: &[Claimed],
@@ -138,29 +139,29 @@ fn moved(
     let leaving: BTreeSet<&ReplicaKey> = leaving.iter().map(|(.., alloc)| &alloc.replica).collect();
     let (waited, mut open) = (untaken(view), untaken(after));
     let has_waited = |replica: &ReplicaKey| waited.contains_key(replica);
-    keep_old(view, &mut open, |replica| !has_waited(replica) && !leaving.contains(replica));
+    keep_old_revisions(view, &mut open, |replica| !has_waited(replica) && !leaving.contains(replica));
     let from = |replica: &ReplicaKey| owner(view, replica);
-    let mut moves = outvoted(after, voters, &mut open, has_waited, from);
+    let mut moves = take_leaseless(after, voters, &mut open, has_waited, from);
     let refused = refusals(after, &open);
     let (candidates, mix) = (after.candidates(), after.mix());
     let mut ground = scene(&candidates, &mix);
-    let (kept, lost): (Vec<Waiting<'_>>, Vec<Waiting<'_>>) =
+    let (kept, lost): (Vec<WaitingReplica<'_>>, Vec<WaitingReplica<'_>>) =
         waiting(&open, &refused).into_iter().partition(|waiting| leaving.contains(waiting.replica));
-    let mut seeking = one_by_one(&kept, |service| at_a_time(&after.update_policy(service)), from);
-    seeking.extend(lost.into_iter().map(|waiting| Seeking {
+    let mut seeking = queue_kept(&kept, |service| max_parallel_moves(&after.update_policy(service)), from);
+    seeking.extend(lost.into_iter().map(|waiting| QueuedReplica {
         has_waited: has_waited(waiting.replica),
-        ..Seeking::open(waiting, from(waiting.replica))
+        ..QueuedReplica::open(waiting, from(waiting.replica))
     }));
-    let (mut preemption, nothing) = (Preemption::new(|node| after.tenants(node)), Rolling::default());
-    let placed = placed(&mut ground, &mut preemption, after, &candidates, seeking, nothing, BTreeMap::new());
+    let (mut preemption, nothing) = (Preemption::new(|node| after.tenants(node)), StopFirstQueue::default());
+    let placed = place_all(&mut ground, &mut preemption, after, &candidates, seeking, nothing, BTreeMap::new());
     moves.extend(placed.into_values());
-    for (relief, to) in shares(after, &candidates, &mut ground, came.into_iter()) {
+    for (relief, to) in plan_moves(after, &candidates, &mut ground, came.into_iter()) {
         moves.push(Move {
             replica: replica_text(view, &relief.replica),
             action: "move",
             from: node_name(after, relief.from),
             to: node_name(after, to),
-            why: Vec::from(["its share of what runs".to_string()]),
+            why: Vec::from(["rebalancing".to_string()]),
         });
     }
     moves.sort();
@@ -169,29 +170,29 @@ fn moved(
 
 /// The node on which a replica runs.
 fn owner(view: &View, replica: &ReplicaKey) -> Option<NodeId> {
-    let live = view.of_replica(replica).filter(|(node, _, alloc)| alloc.phase.is_live() && view.stands(*node));
+    let live = view.of_replica(replica).filter(|(node, _, alloc)| alloc.phase.is_live() && view.is_up(*node));
     live.max_by_key(|(node, _, alloc)| (alloc.epoch, *node)).map(|(node, ..)| node)
 }
 
-/// The replicas of a service with which names answer: those of which other nodes reach a port.
-fn answering<'a>(view: &'a View, service: &ServiceKey) -> impl Iterator<Item = NodeId> + use<'a> {
-    let all = view.of_service(service).filter(move |(node, ..)| view.stands(*node));
+/// The nodes of a service's replicas that appear in DNS answers: those with a port that other nodes can reach.
+fn nodes_in_dns<'a>(view: &'a View, service: &ServiceKey) -> impl Iterator<Item = NodeId> + use<'a> {
+    let all = view.of_service(service).filter(move |(node, ..)| view.is_up(*node));
     let named = all.filter_map(move |(node, _, alloc)| dns_names::instance(view, node, alloc));
     named.filter(|instance| !instance.ports.is_empty()).map(|instance| instance.node)
 }
 
-/// Services that have such replicas in one view and none in the other.
+/// The services that have replicas in DNS in `view` and none in `after`.
 fn names_empty(view: &View, after: &View) -> Vec<String> {
-    let is_named = |view: &View, key| answering(view, key).next().is_some();
+    let is_named = |view: &View, key| nodes_in_dns(view, key).next().is_some();
     let keys = view.services().keys().filter(|key| is_named(view, key) && !is_named(after, key));
     keys.map(ToString::to_string).collect()
 }
 
-/// Services that lose such replicas from one view to the other, or get some by these moves.
+/// The services that lose replicas in DNS from `view` to `after`, or gain some by these moves.
 fn names_change(view: &View, after: &View, moves: &[Move]) -> Vec<String> {
     let placed = moves.iter().filter(|change| !change.lacks_place());
     let get: BTreeSet<&str> = placed.filter_map(|change| Some(change.replica.rsplit_once('.')?.0)).collect();
-    let loses = |key| answering(view, key).count() != answering(after, key).count();
+    let loses = |key| nodes_in_dns(view, key).count() != nodes_in_dns(after, key).count();
     let has_port = |spec: &ServiceSpec| (0..spec.ports.len()).any(|port| !spec.is_local_port(port));
     let changes = view.services().iter().filter_map(|(key, force)| {
         let text = key.to_string();
@@ -201,17 +202,17 @@ fn names_change(view: &View, after: &View, moves: &[Move]) -> Vec<String> {
     changes.collect()
 }
 
-/// Ends what runs on nodes whose labels do not allow it any more, as their agents would: an old revision is judged by
-/// its own constraints, unless its slot is a node.
+/// Removes allocations whose node violates their constraints, as its agent would. An old revision is checked against
+/// its own constraints, unless it has a node slot.
 fn end_unsuited(after: &mut View) {
     let mut ended: Vec<(NodeId, AllocId)> = Vec::new();
     for (key, force) in after.services() {
         let revisions: BTreeSet<RevisionId> = after.of_service(key).map(|(.., alloc)| alloc.revision).collect();
         let others = revisions.into_iter().filter(|revision| *revision != force.revision);
         let others: Vec<_> = others.filter_map(|other| Some((other, after.at_revision(key, other)?))).collect();
-        let own: BTreeMap<RevisionId, Terms<'_>> =
-            others.iter().map(|(other, service)| (*other, Terms::of(&service.spec))).collect();
-        let wanted = Terms::of(&force.service.spec);
+        let own: BTreeMap<RevisionId, ConstraintSet<'_>> =
+            others.iter().map(|(other, service)| (*other, ConstraintSet::of(&service.spec))).collect();
+        let wanted = ConstraintSet::of(&force.service.spec);
         for (node, id, alloc) in after.of_service(key) {
             let header = after.nodes().get(&node).and_then(|known| known.header.as_deref());
             let own = own.get(&alloc.revision).filter(|_| !matches!(alloc.replica.slot, Slot::Node(_)));
@@ -227,7 +228,7 @@ fn end_unsuited(after: &mut View) {
     }
 }
 
-/// Ends all of which one at most may run, if too few voters are left to say who: its leases cannot be renewed.
+/// Removes all allocations that need a lease if too few voters are left to renew it.
 fn end_without_majority(after: &mut View, voters: &[NodeId]) {
     if has_majority(after, voters) {
         return;
@@ -240,14 +241,14 @@ fn end_without_majority(after: &mut View, voters: &[NodeId]) {
     }
 }
 
-/// Takes away what drained nodes run, so that it is placed elsewhere: all that. Jobs end there what they have begun.
+/// Removes and returns the allocations on drained nodes, so that they are placed elsewhere. Jobs stay to finish.
 fn end_leaving(after: &mut View) -> Vec<Claimed> {
     let leaves = |alloc: &Allocation| {
         let force = after.wanted(&alloc.replica);
         alloc.phase.is_live() && force.is_none_or(|force| force.service.mode.job().is_none())
     };
     let mut all: Vec<(NodeId, AllocId)> = Vec::new();
-    for node in after.drained().iter().filter(|node| after.stands(**node)) {
+    for node in after.drained().iter().filter(|node| after.is_up(**node)) {
         let claims = after.nodes().get(node).into_iter().flat_map(|known| &known.allocations);
         all.extend(claims.filter(|(_, alloc)| leaves(alloc)).map(|(id, _)| (*node, *id)));
     }
@@ -255,7 +256,7 @@ fn end_leaving(after: &mut View) -> Vec<Claimed> {
 }
 
 /// The nodes that `node=a,b` or `LABEL=value,...` names; at least one.
-fn selected(view: &View, which: &str) -> Result<Vec<NodeId>, RequestProblem> {
+fn select_nodes(view: &View, which: &str) -> Result<Vec<NodeId>, RequestProblem> {
     let (label, values) =
         which.split_once('=').ok_or_else(|| RequestProblem::InvalidSelector { text: which.into() })?;
     let mut found = Vec::new();
@@ -278,14 +279,14 @@ fn selected(view: &View, which: &str) -> Result<Vec<NodeId>, RequestProblem> {
 }
 
 fn node_named(view: &View, text: &str) -> Result<NodeId, RequestProblem> {
-    let means = |(id, known): &(&NodeId, &crate::view::Known)| {
+    let means = |(id, known): &(&NodeId, &crate::view::KnownNode)| {
         known.state != Some(MemberState::Left)
             && (id.to_string() == text || known.header.as_ref().is_some_and(|h| h.name.as_str() == text))
     };
     let mut found: Vec<NodeId> = view.nodes().iter().filter(means).map(|(id, _)| *id).collect();
     // A reinstalled host has the name of its dead predecessor.
-    if found.iter().any(|id| view.stands(*id)) {
-        found.retain(|id| view.stands(*id));
+    if found.iter().any(|id| view.is_up(*id)) {
+        found.retain(|id| view.is_up(*id));
     }
     match found.as_slice() {
         [one] => Ok(*one),
@@ -294,8 +295,8 @@ fn node_named(view: &View, text: &str) -> Result<NodeId, RequestProblem> {
     }
 }
 
-/// New nodes have names and ids that follow from the node that they are like and from how many came `before`, so that every
-/// node answers the same.
+/// Adds copies of a node. Their names and ids derive from that node and from the number added `before`, so every node
+/// gives the same answer.
 fn add(after: &mut View, like: &str, count: u32, before: usize) -> Result<Vec<NodeId>, RequestProblem> {
     let before = u32::try_from(before).unwrap_or(MAX_NEW);
     let all = before.saturating_add(count);
@@ -320,16 +321,16 @@ fn add(after: &mut View, like: &str, count: u32, before: usize) -> Result<Vec<No
     Ok(came)
 }
 
-/// Of one node, or of all that `zone=z` names.
+/// Sets a label on one node, or on all nodes that a selector such as `zone=z` matches.
 fn set_labels(after: &mut View, which: &str, label: &str, value: &str) -> Result<(), RequestProblem> {
-    let nodes = if which.contains('=') { selected(after, which)? } else { Vec::from([node_named(after, which)?]) };
+    let nodes = if which.contains('=') { select_nodes(after, which)? } else { Vec::from([node_named(after, which)?]) };
     nodes.into_iter().try_for_each(|node| set_label(after, node, label, value))
 }
 
 fn set_label(after: &mut View, id: NodeId, label: &str, value: &str) -> Result<(), RequestProblem> {
     let orders = after.orders_of(id);
     if orders.labels.contains_key(label) {
-        // An operator's label stands over the agent's, which shows again without it.
+        // An operator's label overrides the agent's, which applies again once it is removed.
         let mut orders = orders.clone();
         if value.is_empty() {
             orders.labels.remove(label);

@@ -21,7 +21,7 @@ use crate::view::View;
 const HOST: &str = "dunlin.invalid/";
 /// The longest name. Engines allow 255 characters with the host, and 128 for a tag.
 const MAX_NAME: usize = 200;
-/// The largest read-only file or folder that travels through the stores. Each start of a replica writes a copy of it.
+/// The largest read-only file or folder that is shipped through the stores. Each start of a replica writes a copy.
 pub const MAX_STORED_FILES: u64 = 256 << 20;
 
 /// An image in the nodes' stores. It displays as the reference for a specification.
@@ -55,7 +55,7 @@ pub(super) fn split(reference: &str) -> Option<(&str, &str)> {
 /// The name that an image has in the stores: `repository:tag`, with `_` for the colon of a registry's port.
 ///
 /// # Errors
-/// The text is no image name, or has a digest.
+/// The text is not an image name, or has a digest.
 pub fn store_name(written: &str) -> Result<String, ImageProblem> {
     let Reference { repository, tag, digest } = Reference::parse(written);
     let (repository, tag) = (short_name(repository).replace(':', "_"), tag.unwrap_or("latest"));
@@ -95,7 +95,7 @@ pub fn name_to_look_up(service: &Service, policy: Option<&PullPolicy>) -> Option
     store_name(unpinned(&service.spec).filter(|_| policy != Some(&PullPolicy::Always))?).ok()
 }
 
-/// Pins each service whose image's name is in the stores. `current` has the digest that was pushed last under each name.
+/// Pins each service whose image name is in the stores. `current` maps each name to the digest pushed last.
 pub fn pin(
     services: &mut BTreeMap<ServiceName, Service>,
     policies: &BTreeMap<ServiceName, PullPolicy>,
@@ -125,7 +125,7 @@ pub struct Presence {
 pub struct Member {
     /// Its name.
     pub name: String,
-    /// Its processor, if it has a container engine.
+    /// Its CPU architecture, if it has a container engine.
     pub engine: Option<String>,
 }
 
@@ -158,7 +158,7 @@ impl StoreFacts {
     #[must_use]
     pub fn new(view: &View) -> Self {
         let mut facts = Self::default();
-        for (node, known) in view.nodes().iter().filter(|(node, _)| view.stands(**node)) {
+        for (node, known) in view.nodes().iter().filter(|(node, _)| view.is_up(**node)) {
             let with_engine = known.header.as_deref().filter(|header| header.drivers.contains(&DriverKind::Docker));
             let engine = with_engine.map(|header| header.platform.arch.clone());
             facts.members.insert(*node, Member { name: node_name(view, *node), engine });
@@ -180,7 +180,7 @@ impl StoreFacts {
         facts
     }
 
-    /// The other live nodes in the order of an image, which is the same on all nodes (rendezvous hashing).
+    /// The other live nodes in an order that depends on the image and is the same on all nodes (rendezvous hashing).
     ///
     /// A node that has the image asks them in this order until one keeps a copy. So the first two nodes end up with
     /// copies, and a node that needs the image asks those first.
@@ -191,11 +191,11 @@ impl StoreFacts {
         peers
     }
 
-    /// Checks that some node can run an image. A cluster without any engine may get a fitting one later,
-    /// and an image of files names no processor.
+    /// Checks that some node can run an image. A cluster without engines passes, since it may get a suitable one later.
+    /// An image that only carries files has no architecture and passes too.
     ///
     /// # Errors
-    /// All engines are on other processors.
+    /// All engines have other architectures.
     pub fn check_architecture(&self, name: &str, architecture: &str) -> Result<(), ImageProblem> {
         let offered: BTreeSet<&str> = self.members.values().filter_map(|member| member.engine.as_deref()).collect();
         if architecture.is_empty() || offered.is_empty() || offered.contains(architecture) {
@@ -205,11 +205,11 @@ impl StoreFacts {
         Err(ImageProblem::WrongArchitecture { name: name.to_string(), built_for: architecture.to_string(), offered })
     }
 
-    /// True if a deploy should push an image that was built beside it.
+    /// True if a deploy should push an image that was built on the deploying host.
     ///
-    /// It does if the name was pushed before, or if an engine lacks the image. Images that were loaded on each host stay
-    /// as they are where a push could break a node: one that gave no answer, as it may have no store, or one that has its
-    /// own image for another processor.
+    /// It should if the name was pushed before, or if an engine lacks the image. Images that were loaded on each host
+    /// are left alone if a push could break a node. That is a node that did not answer, since it may have no store, or
+    /// one that has its own image for another architecture.
     #[must_use]
     pub fn should_push(&self, architecture: &str, answers: &BTreeMap<NodeId, Presence>) -> bool {
         if answers.values().any(|answer| answer.in_store) {
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn image_for_a_processor_that_no_engine_has_is_refused() {
+    fn image_for_an_architecture_that_no_engine_has_is_refused() {
         let facts = cluster(&[Some("amd64"), None]);
         assert_eq!(facts.check_architecture("web:1", "amd64"), Ok(()));
         assert!(facts.check_architecture("web:1", "arm64").is_err());

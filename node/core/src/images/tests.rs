@@ -1,6 +1,6 @@
-//! Which tags a deploy looks up, and what it makes of the answers.
+//! Tests which tags a deploy looks up, and how it applies the answers.
 
-use dunlin_gossip::model::{ContainerOption, Dependency, Mode, RevisionId, Until};
+use dunlin_gossip::model::{ContainerOption, Dependency, Mode, RevisionId, StartCondition};
 
 use super::*;
 
@@ -60,7 +60,7 @@ fn every_deploy_follows_the_tag_by_default() {
 }
 
 #[test]
-fn silent_registry_keeps_the_revision() {
+fn unreachable_registry_keeps_the_revision() {
     let pinning = running(Some("web:1@sha256:01"));
     let [mut online, mut offline] = [(); 2].map(|()| BTreeMap::from([(name("web"), service("web:1"))]));
     deploy(&pinning, &mut online, None, answer("sha256:01"));
@@ -77,7 +77,7 @@ fn digest_of_another_tag_is_not_kept() {
 }
 
 #[test]
-fn new_service_gets_the_digest_of_its_stack_while_the_registry_is_silent() {
+fn new_service_gets_the_digest_of_its_stack_while_the_registry_is_unreachable() {
     let mut services = BTreeMap::from([(name("worker"), service("web:1"))]);
     deploy(&running(Some("web:1@sha256:01")), &mut services, None, None);
     assert_eq!(digest(&services[&name("worker")].spec), Some("sha256:01"));
@@ -103,7 +103,7 @@ fn written_digest_and_policy_never_are_not_looked_up() {
 }
 
 #[test]
-fn policy_missing_keeps_what_runs() {
+fn policy_missing_keeps_the_running_image() {
     let missing = Some(PullPolicy::Missing);
     assert_eq!(pin(&running(Some("web:1@sha256:01")), "web:1", missing, answer("sha256:02")).0, "web:1@sha256:01");
     assert_eq!(pin(&running(Some("web:1")), "web:1", missing, answer("sha256:02")).0, "web:1");
@@ -136,7 +136,7 @@ fn new_digest_restarts_dependents_that_ask_for_it() {
     let after = |first: &str, restarts: bool| {
         let mut service = service("own@sha256:00");
         let revision = restarts.then_some(RevisionId(1));
-        service.spec.depends_on.push(Dependency { service: name(first), until: Until::Started, revision });
+        service.spec.depends_on.push(Dependency { service: name(first), until: StartCondition::Started, revision });
         service
     };
     let [old, new] = ["sha256:01", "sha256:02"].map(|digest| {

@@ -1,10 +1,11 @@
-//! Work that runs to completion: when an own slot has ended for good, what is said of it, and what that opens for others.
+//! Jobs, which run to completion: records that an own slot has finished, and opens the next slots.
 //!
-//! A slot's end is a fact that its owner writes once and that outlives it: a node that dies takes nothing back that was done.
-//! Until the fact is known, the claim's own record says the same. So a slot is run at least once, and after its end is
-//! known not again; two nodes that could not hear each other may both run it, and then either end counts.
+//! The owner of a slot writes one [`SlotResult`] record for it. The record outlives the node, so finished work stays
+//! finished when the node dies. Until the record arrives, the claim's phase carries the same information. A slot
+//! therefore runs at least once, and never again once its finish is known. Two partitioned nodes may both run it, and
+//! then either finish counts.
 //!
-//! Never: an end that nobody saw, a slot that begins out of its turn.
+//! This module never records a finish that no node observed, and never starts a slot out of turn.
 
 pub mod cron;
 
@@ -16,71 +17,71 @@ use alloc::vec::Vec;
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::model::{
-    AllocId, Asker, Finish, Job, Mode, Phase, ReplicaKey, Service, ServiceKey, ServiceName, Slot, StackName,
+    AllocId, Job, Mode, Phase, ReplicaKey, Requester, Service, ServiceKey, ServiceName, Slot, SlotResult, StackName,
 };
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{RecordId, codec};
 
-use crate::allocation::state::Cue;
-use crate::allocation::{Own, Verdict, earliest};
+use crate::allocation::state::Trigger;
+use crate::allocation::{OwnAllocation, Verdict, earliest};
 use crate::contract::{AllocationEvent, DesiredEvent, Exit, Outputs};
 use crate::engine::Node;
 use crate::snapshot::Batch;
 
-/// Ends that one batch tells of, or takes away.
+/// The most finish records that one batch writes or deletes.
 const SLICE: usize = 128;
-/// An end that could not be written is written after this, and so are further slices of those that are taken away.
-const AGAIN: Duration = Duration::from_secs(1);
-/// Between an end and the next slot's turn, as long as it takes to spread, within these bounds: until others hold the end of
-/// the claim as well, each has a plan of its own for that slot, and several would begin it.
-const OPENING: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
-/// Ends that count no more are looked for after this, and taken away once they are as old: what makes them void may have come
-/// to us before it came to others.
-const SWEEP: Duration = Duration::from_secs(60);
+/// The delay before a refused write is retried, and between two batches of deletions.
+const RETRY: Duration = Duration::from_secs(1);
+/// The bounds of the pause between a finish and the next slot's turn. The pause lets the end of the claim spread. Until
+/// it has, nodes plan the next slot differently, and several would start it.
+const OPENING_PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
+/// The delay before a sweep for void finish records, and their minimum age for deletion. The record that voids them may
+/// reach other nodes later than this one.
+const SWEEP_DELAY: Duration = Duration::from_secs(60);
 
-/// What is to be done about jobs.
+/// The pending work for jobs.
 #[derive(Clone, Debug)]
 pub(crate) struct Jobs {
-    /// Own claims of whose end we have told.
-    told: BTreeSet<AllocId>,
-    /// Jobs of which a slot has ended, and when the next may begin for it.
+    /// Own claims whose finish record has been written.
+    reported: BTreeSet<AllocId>,
+    /// Jobs with a newly finished slot, and when their next slot may start.
     opening: BTreeMap<ServiceKey, Instant>,
-    look_at: Option<Instant>,
+    check_at: Option<Instant>,
     sweep_at: Option<Instant>,
 }
 
 impl Jobs {
     pub(crate) fn new(now: Instant) -> Self {
-        Self { told: BTreeSet::new(), opening: BTreeMap::new(), look_at: None, sweep_at: Some(now + SWEEP) }
+        Self { reported: BTreeSet::new(), opening: BTreeMap::new(), check_at: None, sweep_at: Some(now + SWEEP_DELAY) }
     }
 
-    /// Something of ours may have ended.
-    pub(crate) fn look(&mut self, now: Instant) {
-        self.look_at = earliest(self.look_at, Some(now));
+    /// Schedules a check for own slots that have finished.
+    pub(crate) fn schedule_check(&mut self, now: Instant) {
+        self.check_at = earliest(self.check_at, Some(now));
     }
 
-    /// Ends may count no more.
-    pub(crate) fn sweep(&mut self, now: Instant) {
-        self.sweep_at = self.sweep_at.or(Some(now + SWEEP));
+    /// Schedules a sweep for void finish records.
+    pub(crate) fn schedule_sweep(&mut self, now: Instant) {
+        self.sweep_at = self.sweep_at.or(Some(now + SWEEP_DELAY));
     }
 
     pub(crate) fn next(&self) -> Option<Instant> {
-        earliest(earliest(self.look_at, self.sweep_at), self.opening.values().min().copied())
+        earliest(earliest(self.check_at, self.sweep_at), self.opening.values().min().copied())
     }
 }
 
 impl Node {
-    /// A slot is finished, or its end is no longer held.
+    /// Handles a finish record that was written or deleted.
     pub(crate) fn on_finish(&mut self, replica: &ReplicaKey, now: Instant) {
-        self.jobs.sweep(now);
+        self.jobs.schedule_sweep(now);
         self.scheduler.mark(replica.clone());
         let service = &replica.service;
-        self.crons.look(service);
-        self.release_followers(Some(service));
+        self.crons.mark(service);
+        self.release_dependents(Some(service));
         let Some(force) = self.view.services().get(service).cloned() else { return };
         let Some(job) = force.service.mode.job() else { return };
         if job.parallelism > 0 {
-            let pause = self.gossip.spread_time().clamp(OPENING.0, OPENING.1);
+            let pause = self.gossip.spread_time().clamp(OPENING_PAUSE.0, OPENING_PAUSE.1);
             self.jobs.opening.entry(service.clone()).or_insert(now + pause);
         }
         let Some(finish) = self.view.finish(replica) else { return };
@@ -102,11 +103,11 @@ impl Node {
         } else if tally.failed == 1 && !finish.succeeded && !force.service.mode.is_global() {
             self.log.service(service, DesiredEvent::JobFailed);
         }
-        // What waits may have no turn any more.
+        // A waiting slot may have lost its turn.
         self.scheduler.sweep(now);
     }
 
-    /// The next slots of jobs, for those that have ended.
+    /// Marks the next slots of the jobs whose pause after a finish has passed.
     fn open_slots(&mut self, now: Instant) {
         let due = self.jobs.opening.iter().filter(|(_, at)| **at <= now);
         let due: Vec<ServiceKey> = due.map(|(service, _)| service.clone()).collect();
@@ -123,8 +124,8 @@ impl Node {
         }
     }
 
-    /// The moment at which an own slot of a job has had its time; counted from its first start here.
-    pub(crate) fn job_overdue(&mut self, id: AllocId, now: Instant, out: &mut Outputs) {
+    /// Fails an own slot of a job whose timeout has expired. The timeout counts from the first start on this node.
+    pub(crate) fn enforce_job_timeout(&mut self, id: AllocId, now: Instant, out: &mut Outputs) {
         let Some(own) = self.owned.map.get_mut(&id) else { return };
         if own.overdue || own.killing || own.expires.is_none_or(|at| at > now) {
             return;
@@ -136,71 +137,71 @@ impl Node {
             }
             Phase::Pending if own.attempt > 0 => {
                 own.overdue = true;
-                own.record.detail = format!("{}{}", own.late_text(), own.record.detail);
-                own.step(Cue::EndBadly);
-                self.touched(id, now, true);
-                self.jobs.look(now);
+                own.record.detail = format!("{}{}", own.timeout_prefix(), own.record.detail);
+                own.step(Trigger::ExitFailed);
+                self.on_own_changed(id, now, true);
+                self.jobs.schedule_check(now);
             }
             Phase::Pending | Phase::Starting | Phase::Stopping | Phase::Exited | Phase::Failed => {}
         }
     }
 
-    /// Tells of own slots that have ended, and takes away what counts no more.
-    pub(crate) fn tend_jobs(&mut self, now: Instant, wall: Wall) {
-        if self.failed || self.leaving.is_some() || !self.start.is_adopted() {
+    /// Opens due slots, records the own slots that have finished, and deletes void finish records.
+    pub(crate) fn update_jobs(&mut self, now: Instant, wall: Wall) {
+        if self.failed || self.leaving.is_some() || !self.startup.is_adopted() {
             return;
         }
         self.open_slots(now);
-        if self.jobs.look_at.is_some_and(|at| at <= now) {
-            self.jobs.look_at = None;
-            self.tell_ends(now, wall);
+        if self.jobs.check_at.is_some_and(|at| at <= now) {
+            self.jobs.check_at = None;
+            self.publish_finishes(now, wall);
         }
         if self.jobs.sweep_at.is_some_and(|at| at <= now) {
             self.jobs.sweep_at = None;
-            self.drop_void_ends(now, wall);
+            self.delete_void_finishes(now, wall);
         }
     }
 
-    fn tell_ends(&mut self, now: Instant, wall: Wall) {
+    fn publish_finishes(&mut self, now: Instant, wall: Wall) {
         let owned = &self.owned.map;
-        self.jobs.told.retain(|id| owned.contains_key(id));
+        self.jobs.reported.retain(|id| owned.contains_key(id));
         let ended = owned.iter().filter(|(id, own)| {
-            matches!(own.record.phase, Phase::Exited | Phase::Failed) && !self.jobs.told.contains(*id)
+            matches!(own.record.phase, Phase::Exited | Phase::Failed) && !self.jobs.reported.contains(*id)
         });
         let offset = self.gossip.clock_offset().unwrap_or(0);
-        let due: Vec<(AllocId, Finish)> =
-            ended.filter_map(|(id, own)| Some((*id, self.end_of(own, wall, offset)?))).take(SLICE).collect();
+        let due: Vec<(AllocId, SlotResult)> =
+            ended.filter_map(|(id, own)| Some((*id, self.finish_record(own, wall, offset)?))).take(SLICE).collect();
         if due.is_empty() || planted(Bug::EndUntold) {
             return;
         }
         let batch = due.iter().map(|(_, finish)| (RecordId::finish(&finish.replica), Some(codec::encode(finish))));
-        let written = self.gossip.tell(now, wall, batch.collect(), &mut self.gouts);
+        let written = self.gossip.write_internal(now, wall, batch.collect(), &mut self.gossip_out);
         if written.is_ok() {
             let is_more = due.len() == SLICE;
-            self.jobs.told.extend(due.into_iter().map(|(id, _)| id));
+            self.jobs.reported.extend(due.into_iter().map(|(id, _)| id));
             if is_more {
-                self.jobs.look(now);
+                self.jobs.schedule_check(now);
             }
         } else {
-            self.jobs.look(now + AGAIN);
+            self.jobs.schedule_check(now + RETRY);
         }
     }
 
-    /// What is to be told of an own claim that has ended; none if it is known, or means nothing now. By so many
-    /// milliseconds most clocks are ahead of ours.
-    fn end_of(&self, own: &Own, wall: Wall, offset: i64) -> Option<Finish> {
+    /// The finish record for an own claim that has ended. None if the finish is already known or no longer relevant.
+    /// `offset` is how many milliseconds the cluster's median clock is ahead of this node's.
+    fn finish_record(&self, own: &OwnAllocation, wall: Wall, offset: i64) -> Option<SlotResult> {
         let record = &own.record;
         let force = self.view.wanted(&record.replica)?;
         force.service.mode.job()?;
         let succeeded = record.phase == Phase::Exited;
         let is_known = self.view.finish(&record.replica).is_some_and(|known| known.succeeded || !succeeded);
-        let is_other = record.revision != force.revision || !self.view.is_of_this_run(record);
+        let is_other = record.revision != force.revision || !self.view.is_current_run(record);
         if is_known || (is_other && !matches!(record.replica.slot, Slot::Run(..))) {
             return None;
         }
-        // Others compare it with when runs are due.
-        let by_most = |clock: Wall| Wall(clock.0.saturating_add_signed(offset));
-        Some(Finish {
+        // Use the cluster's clock, because other nodes compare these times with cron schedules.
+        let cluster_time = |clock: Wall| Wall(clock.0.saturating_add_signed(offset));
+        Some(SlotResult {
             replica: record.replica.clone(),
             revision: record.revision,
             epoch: record.epoch,
@@ -208,23 +209,23 @@ impl Node {
             node: self.me,
             code: own.code,
             detail: record.detail.clone(),
-            began: by_most(record.since),
-            at: by_most(wall),
+            began: cluster_time(record.since),
+            at: cluster_time(wall),
         })
     }
 
-    /// Takes away ends that count no more, if that is ours to do: of the members that are alive the first does it.
-    fn drop_void_ends(&mut self, now: Instant, wall: Wall) {
-        let newest = Hlc::from_wall(Wall(wall.0.saturating_sub(SWEEP.as_secs() * 1_000)));
+    /// Deletes void finish records, if this node has the lowest id of all live members.
+    fn delete_void_finishes(&mut self, now: Instant, wall: Wall) {
+        let newest = Hlc::from_wall(Wall(wall.0.saturating_sub(SWEEP_DELAY.as_secs() * 1_000)));
         let is_gone = |slot: Slot| matches!(slot, Slot::Node(node) if self.gossip.roster().is_removed(node));
-        // None is void before the end of its stack's first wave.
+        // A finish cannot be void while its stack's first wave is in progress, so check again later.
         if self.view.waves().next().is_some() {
-            self.jobs.sweep(now);
+            self.jobs.schedule_sweep(now);
         }
-        let mut void = self.view.void_ends(is_gone, newest);
+        let mut void = self.view.stale_finishes(is_gone, newest);
         let Some(first) = void.next() else { return };
-        self.jobs.sweep(now);
-        if !self.is_first_alive() {
+        self.jobs.schedule_sweep(now);
+        if !self.is_lowest_live_member() {
             return;
         }
         let old = core::iter::once(first).chain(void).filter(|(_, hlc)| *hlc < newest);
@@ -233,15 +234,15 @@ impl Node {
             return;
         }
         let is_more = old.len() == SLICE;
-        // A node that may not write now does it with the next sweep.
-        let written = self.gossip.write(now, wall, &Asker::default(), old, &mut self.gouts);
+        // If the write is refused, the next sweep retries it.
+        let written = self.gossip.write(now, wall, &Requester::default(), old, &mut self.gossip_out);
         if is_more && written.is_ok() {
-            self.jobs.sweep_at = Some(now + AGAIN);
+            self.jobs.sweep_at = Some(now + RETRY);
         }
     }
 
-    /// The services of a deploy, with what makes their jobs begin anew or go on. A job that failed is tried again by the same
-    /// deploy; what of it has finished stays so.
+    /// Returns the services of a deploy with the timestamps that make each job start over or continue. Repeating a
+    /// deploy retries the failed slots of a job and keeps the slots that succeeded.
     pub(crate) fn begin_jobs(
         &self,
         stack: &StackName,
@@ -254,11 +255,11 @@ impl Node {
             let revision = self.rollout_editor().revision_of_bytes(&key, &codec::encode(service));
             let cron = service.mode.cron().copied();
             let Some(job) = service.mode.job_mut() else { continue };
-            let asked = self.view.asked(&key).filter(|(asked, _)| *asked == revision);
-            // Of a run as it was to be before nothing is begun any more.
+            let asked = self.view.last_written(&key).filter(|(asked, _)| *asked == revision);
+            // A cron job starts over if its number of completions changes, so that no slot of an earlier run starts.
             let is_same = |held: &&Job| held.completions == job.completions || cron.is_none();
             let keeps_time = |mode: &Mode| match (mode.cron(), &cron) {
-                (Some(held), Some(cron)) => held.keeps_time_with(cron),
+                (Some(held), Some(cron)) => held.has_same_schedule(cron),
                 (None, None) => true,
                 (Some(_), None) | (None, Some(_)) => false,
             };
@@ -266,7 +267,7 @@ impl Node {
             let held = held.filter(is_same);
             let stamp = if cron.is_some() { stamp } else { self.snapshot().stamp_after_claims(&key, stamp) };
             job.since = held.map_or(stamp, |held| held.since);
-            // What failed of slots that were not wanted for a while is tried again as well.
+            // Slots that had failed before a scale-down are retried when the job grows again.
             let is_done_with = |held: &&Job| cron.is_some() || held.completions >= job.completions;
             let has_failed = cron.is_none() && self.view.tally(&key).failed > 0;
             job.again = held.filter(is_done_with).filter(|_| !has_failed).map_or(stamp, |held| held.again);
@@ -275,41 +276,41 @@ impl Node {
     }
 }
 
-impl Own {
-    /// The job that it works on.
+impl OwnAllocation {
+    /// The job that this allocation runs.
     pub(crate) fn job(&self) -> Option<&Job> {
         self.service.as_ref()?.mode.job()
     }
 
-    /// What a job makes of the end of a run: it is done, is tried again, or has failed for good.
+    /// Adjusts the restart verdict for a job: the slot has succeeded, is retried, or has failed permanently.
     pub(crate) fn job_verdict(&mut self, verdict: Verdict, exit: Exit) -> Verdict {
         let Some(job) = self.job() else { return verdict };
         let limit = job.backoff_limit;
         match exit {
             Exit::Code(code) => self.code = Some(code),
-            // As shells tell it.
+            // Shells report a signal as 128 plus its number.
             Exit::Signal(signal) => self.code = Some(signal.saturating_add(128)),
             Exit::OutOfMemory => self.code = Some(128 + 9),
             Exit::Lost => {}
         }
         match verdict {
             _ if exit.is_success() => Verdict::Final(true),
-            Verdict::Again(_) if self.overdue || self.record.restarts >= limit => Verdict::Final(false),
-            // It is the job's limit that counts, and no other node is a better one.
+            Verdict::Restart(_) if self.overdue || self.record.restarts >= limit => Verdict::Final(false),
+            // Fail the slot instead of moving it: the job would do no better on another node.
             Verdict::Exhausted => Verdict::Final(false),
-            Verdict::Again(_) | Verdict::Final(_) => verdict,
+            Verdict::Restart(_) | Verdict::Final(_) => verdict,
         }
     }
 
-    /// Stands before how a run ended whose time was over.
-    pub(crate) fn late_text(&self) -> String {
+    /// The prefix for the exit description of a run that timed out. Empty otherwise.
+    pub(crate) fn timeout_prefix(&self) -> String {
         let limit = self.job().and_then(|job| job.timeout).filter(|_| self.overdue);
         limit.map_or_else(String::new, |limit| format!("not done within {} s: ", limit.as_secs()))
     }
 
-    /// It runs, for the first time as far as we know: its time counts from here, or, after another agent's start, from when
-    /// it was claimed.
-    pub(crate) fn time_job(&mut self, now: Instant, spent: Duration) {
+    /// Starts the job's timeout, unless it is already running. `spent` is zero for a new run, and the time since the
+    /// claim for an adopted one.
+    pub(crate) fn start_job_timer(&mut self, now: Instant, spent: Duration) {
         if let Some(timeout) = self.job().and_then(|job| job.timeout) {
             self.expires.get_or_insert_with(|| now + timeout.saturating_sub(spent));
         }

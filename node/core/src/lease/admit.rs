@@ -1,4 +1,4 @@
-//! Before a deploy: what cannot keep the promise of one at most is refused, and its author learns what the promise costs.
+//! Checks a deploy with `partition: majority`: refuses modes that cannot run at most once, and warns of the cost.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -27,7 +27,7 @@ pub(crate) fn check(stack: &StackName, services: &BTreeMap<ServiceName, Service>
 }
 
 impl Node {
-    /// What the author of a deploy should know of the voters.
+    /// A warning that tells the author of a deploy how many voters its services depend on.
     pub(crate) fn voters_warning(&self, services: &BTreeMap<ServiceName, Service>) -> Option<String> {
         let first = services.iter().find(|(_, service)| service.spec.prefer == Prefer::Majority);
         let (name, _) = first?;
@@ -51,14 +51,14 @@ impl Node {
         ))
     }
 
-    /// What people should know who remove a voter without whom no majority can ever be there again.
-    pub(crate) fn majority_lost_with(&self, node: NodeId) -> Option<String> {
+    /// A warning if removing this node leaves too few voters to ever form a majority again.
+    pub(crate) fn majority_loss_warning(&self, node: NodeId) -> Option<String> {
         let deciders = self.voters().deciders();
         let (left, of) = (self.count_left(deciders, Some(node)), deciders.len());
         (deciders.contains(&node) && left < VoterList::majority(of)).then(|| {
             format!(
-                "no majority of the voters is left ({left} of {of}), nor will there be one again: what has partition: \
-                 majority runs nowhere until `dunlin node new-voters` names others"
+                "no majority of the voters is left ({left} of {of}): services with partition: majority \
+                 cannot run until `dunlin node new-voters` names new voters"
             )
         })
     }

@@ -1,19 +1,21 @@
-//! The list of voters: which change it needs, and how the voters agree on one.
+//! Decides which change the list of voters needs, and how the voters agree on it.
 //!
-//! Each version is one decree of Paxos among the voters of the version before. Who wants a change asks them for promises (which
-//! are the lease on the list: a voter promises to one node at a time), takes over what any of them has accepted already, and
-//! proposes; the change is chosen once a majority of the old list's [deciders](VoterList::deciders) and one of the new list have
-//! it on disk, and only then written into the replicated state, where everybody learns it. A promise is on disk before it is
-//! given, so that a voter that boots keeps lower ballots out as before. How long it lasts is in memory alone: who has booted
-//! accepts nothing before it promises anew, so that whoever accepts has promised to that ballot and to no higher one since.
+//! Each version is one Paxos decree among the voters of the previous version. A proposer collects promises, adopts any
+//! list that a voter has accepted already, and proposes. A voter promises to one node at a time, so the promises act as
+//! a lease on the list. The change is chosen once a majority of the old list's [deciders](VoterList::deciders) and a
+//! majority of the new list have it on disk. Only then is it written to the replicated state.
 //!
-//! **Nobody waits for ever.** Promises that are too few for one author may be those that another lacks. So whoever gets
-//! nowhere asks no more for longer than they last, and the next one who asks finds them free.
+//! A promise is on disk before it is sent, so a voter still refuses lower ballots after a boot. Its expiry is in memory
+//! only, so after a boot a voter accepts nothing until it has promised again. A voter that accepts has therefore
+//! promised that ballot, and no higher one since.
 //!
-//! **Never two lists apart.** A version adds or removes one node, so majorities of two that follow each other share a voter, who
-//! grants a replica once. A version after them may share nobody with the first: so before it is proposed, a majority of
-//! the deciders of the second must know the second. One of these is in every majority of the first, and refuses the
-//! first from then on; and every grant made before must be over.
+//! **No proposer waits forever.** Two proposers may each hold promises that the other needs. One that makes no progress
+//! therefore backs off until its promises have expired, and the next one finds the voters free.
+//!
+//! **Only two consecutive lists are in use.** A version adds or removes one node, so majorities of consecutive lists
+//! share a voter, which grants a replica only once. A third list may share no voter with the first. Before it is
+//! proposed, a majority of the second list's deciders must know the second list, and all earlier grants must have
+//! expired. Every majority of the first list includes one of these deciders, which refuses the first list from then on.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -22,29 +24,29 @@ use dunlin_gossip::id::{Generation, NodeId};
 use dunlin_gossip::model::{Accepted, Ballot, MAX_VOTERS, Promised, VoterList};
 use dunlin_gossip::time::Instant;
 
-use super::terms::{LEASE, LIST_PAUSE, STUCK};
-use super::word::Why;
+use super::message::RefuseReason;
+use super::terms::{LEASE, LIST_PAUSE, STUCK_AFTER};
 
-/// How a node is doing, as far as voting is concerned.
+/// Whether a node is suitable as a voter.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Fitness {
     /// It may vote.
     Fit,
-    /// It is not heard, for now.
+    /// It does not answer at the moment.
     Silent,
-    /// It has been down for long, or shall be emptied: another one should vote, if there is one.
+    /// It has been down for long, or is drained. Another node should replace it if possible.
     Unfit,
     /// It left, was removed or forgotten.
     Gone,
 }
 
-/// The node to add to a list, or to take out of it; none if it is as it should be.
+/// The node to add to a list or remove from it. None if the list needs no change.
 ///
-/// Gone voters go. Unfit ones are replaced by nodes that are fit; a lone voter only after the next has come. The list grows up to
-/// [`MAX_VOTERS`], but not to an even number and no further: of four voters three must be there, as of five.
+/// Gone voters are removed. Unfit voters are replaced by fit nodes; a sole voter only after its successor was added.
+/// The list grows to [`MAX_VOTERS`] but does not stay at an even size: four voters need three present, just as five do.
 ///
-/// `fit` are all who are fit, in the order in which they are asked. Two who do not vote yet are enough, so that a large
-/// flock is not looked through.
+/// `fit` yields all fit nodes in order of preference. It is read only up to the second non-voter, so that a large
+/// cluster is not scanned.
 pub(crate) fn next_change(
     list: &VoterList,
     fitness: impl Fn(NodeId) -> Fitness,
@@ -68,29 +70,30 @@ pub(crate) fn next_change(
     least.filter(|_| size.is_multiple_of(2))
 }
 
-/// With a promise the disk gets room for so many higher ballots: an author asks anew every 2 s, and answers that waited for
-/// a slow disk each time would all come too late. A guess: where it has many leases, these use up hundreds a second.
-const AHEAD: u64 = 1 << 16;
+/// A promise on disk covers this many higher ballots. A proposer retries every 2 s, and replies that waited for a slow
+/// disk each time would all be too late. The value is a guess: a node with many leases uses hundreds of ballots a
+/// second.
+const BALLOTS_AHEAD: u64 = 1 << 16;
 
-/// What a node has promised and accepted.
+/// The Paxos acceptor: what a node has promised and accepted.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Acceptor {
-    /// The highest ballot that it has answered, and until when nobody else gets a promise.
+    /// The highest ballot that it has answered, and until when it promises to no other node.
     promised: Option<(Ballot, Instant)>,
-    /// What its disk has of that.
-    kept: Promised,
+    /// The promise that is on disk.
+    persisted: Promised,
     accepted: Option<Accepted>,
-    /// The newest version that it knows as chosen.
+    /// The newest version that it knows to be chosen.
     learnt: u64,
 }
 
 impl Acceptor {
-    /// One that boots, with what its disk has.
-    pub(crate) fn new(kept: Promised, accepted: Option<Accepted>) -> Self {
-        let last = Ballot { number: kept.up_to, node: NodeId([u8::MAX; 16]), generation: Generation(u64::MAX) };
-        // Earlier builds put no promises on disk.
+    /// Restores an acceptor from disk after a boot.
+    pub(crate) fn new(persisted: Promised, accepted: Option<Accepted>) -> Self {
+        let last = Ballot { number: persisted.up_to, node: NodeId([u8::MAX; 16]), generation: Generation(u64::MAX) };
+        // A disk from an earlier build may have an accepted list but no promise.
         let highest = accepted.as_ref().map_or(last, |accepted| accepted.ballot.max(last));
-        Self { promised: Some((highest, Instant::ZERO)), kept, accepted, learnt: 0 }
+        Self { promised: Some((highest, Instant::ZERO)), persisted, accepted, learnt: 0 }
     }
 
     /// The number of the highest ballot that it has answered.
@@ -102,21 +105,21 @@ impl Acceptor {
         self.accepted.as_ref()
     }
 
-    pub(crate) const fn kept(&self) -> Promised {
-        self.kept
+    pub(crate) const fn persisted(&self) -> Promised {
+        self.persisted
     }
 
-    /// What has to be on disk before a promise to this ballot is given; none if it is.
-    pub(crate) fn to_keep(&self, ballot: Ballot) -> Option<Promised> {
-        (ballot.number > self.kept.up_to).then(|| Promised { up_to: ballot.number.saturating_add(AHEAD) })
+    /// The record to persist before promising this ballot. None if the disk covers it already.
+    pub(crate) fn promise_to_persist(&self, ballot: Ballot) -> Option<Promised> {
+        (ballot.number > self.persisted.up_to).then(|| Promised { up_to: ballot.number.saturating_add(BALLOTS_AHEAD) })
     }
 
-    /// It is on disk.
-    pub(crate) const fn keep(&mut self, promised: Promised) {
-        self.kept = promised;
+    /// Records that a promise is on disk.
+    pub(crate) const fn record_persisted(&mut self, promised: Promised) {
+        self.persisted = promised;
     }
 
-    /// A list of this version is known as chosen: what was accepted of it or of an earlier one is history. True if that was so.
+    /// Records that a version is chosen, and forgets an accepted list up to that version. True if it forgot one.
     pub(crate) fn learn(&mut self, version: u64) -> bool {
         self.learnt = self.learnt.max(version);
         let is_over = self.accepted.as_ref().is_some_and(|accepted| accepted.list.version <= version);
@@ -126,29 +129,34 @@ impl Acceptor {
         is_over
     }
 
-    /// Somebody would change the list of a version. The answer waits for the disk, if there is anything
-    /// [`to_keep`](Self::to_keep).
-    pub(crate) fn prepare(&mut self, version: u64, ballot: Ballot, now: Instant) -> Result<Option<&Accepted>, Why> {
-        // The list after it is chosen, and what was accepted of that is forgotten: an author who does not know it yet
-        // must not hear that there was nothing.
+    /// Handles a request for a promise about the list that follows `version`. The reply must wait for the disk if
+    /// [`promise_to_persist`](Self::promise_to_persist) returns a record.
+    pub(crate) fn prepare(
+        &mut self,
+        version: u64,
+        ballot: Ballot,
+        now: Instant,
+    ) -> Result<Option<&Accepted>, RefuseReason> {
+        // The next list is chosen, and this acceptor has forgotten what it accepted. A proposer that does not know that
+        // list yet must not conclude that nothing was accepted.
         if version < self.learnt {
-            return Err(Why::List(self.learnt));
+            return Err(RefuseReason::List(self.learnt));
         }
         if let Some((other, until)) = self.promised {
             if until > now && other.node != ballot.node {
-                return Err(Why::Held(other.node));
+                return Err(RefuseReason::Held(other.node));
             }
-            // Also once that promise is over: a few may have accepted a list under it, and whoever asks later takes
-            // over what was accepted under the highest ballot. That has to be what is chosen now.
+            // This applies even after the promise has expired. A minority may have accepted a list under it, and later
+            // proposers adopt the list with the highest ballot. That must be the list that is chosen now.
             if ballot < other {
-                return Err(Why::Ballot(other.number));
+                return Err(RefuseReason::Ballot(other.number));
             }
         }
         self.promised = Some((ballot, now + LEASE));
         Ok(self.accepted.as_ref())
     }
 
-    /// Somebody proposes a list. True if it is to be put on disk; the answer follows then.
+    /// Handles a proposal. True if it is accepted; the caller replies once it is on disk.
     pub(crate) fn propose(&mut self, ballot: Ballot, list: &VoterList, now: Instant) -> bool {
         let is_promised = self.promised.is_some_and(|(promised, until)| promised == ballot && until > now);
         if is_promised {
@@ -158,14 +166,14 @@ impl Acceptor {
     }
 }
 
-/// What the author of a change does next.
+/// The next action of a proposer.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Step {
-    /// Ask for promises under this ballot.
+    /// Request promises under this ballot.
     Prepare(Ballot),
-    /// Propose this.
+    /// Propose this list.
     Propose(Ballot, VoterList),
-    /// It is chosen: write it down for everybody.
+    /// The list is chosen: publish it.
     Chosen(VoterList),
 }
 
@@ -176,13 +184,13 @@ enum Stage {
     Proposing { ballot: Ballot, list: VoterList, deciders: Vec<NodeId>, accepts: BTreeSet<NodeId>, until: Instant },
 }
 
-/// A change that this node wants.
+/// The Paxos proposer: this node's attempt to change the list.
 #[derive(Clone, Debug)]
 pub(crate) struct Proposer {
     stage: Stage,
-    /// The version of the list that is to change, and when all that was granted under the one before the last is over.
+    /// The version to change, and when all grants under the version before it have expired.
     settled: Option<(u64, Instant)>,
-    /// Since when it asks and gets nowhere.
+    /// Since when it has made no progress.
     stuck: Option<Instant>,
 }
 
@@ -191,39 +199,40 @@ impl Proposer {
         Self { stage: Stage::Idle, settled: None, stuck: None }
     }
 
-    /// Begins anew, under a new ballot.
+    /// Starts a round under a new ballot.
     pub(crate) fn prepare(&mut self, ballot: Ballot, now: Instant) -> Step {
         self.stage = Stage::Preparing { ballot, promises: BTreeMap::new() };
         self.stuck.get_or_insert(now);
         Step::Prepare(ballot)
     }
 
-    /// Nothing is left by now of what was granted before this version.
+    /// Records that all grants from before this version have expired.
     pub(crate) const fn settle(&mut self, version: u64, now: Instant) {
         self.settled = Some((version, now));
     }
 
-    /// It is not wanted any more, or not now.
+    /// Abandons the change.
     pub(crate) fn stop(&mut self) {
         (self.stage, self.stuck) = (Stage::Idle, None);
     }
 
-    /// It asks no more for a while. What it has proposed stands: disks may take longer than it has patience.
-    pub(crate) fn let_go(&mut self) {
+    /// Stops collecting promises. A proposal stays open, because slow disks may still accept it.
+    pub(crate) fn back_off(&mut self) {
         self.stuck = None;
         if matches!(self.stage, Stage::Preparing { .. }) {
             self.stage = Stage::Idle;
         }
     }
 
-    /// True if it has asked for long, and too many have promised to others, are not reached or do not accept.
+    /// True if it has made no progress for long: too many voters have promised to others, are unreachable or do not
+    /// accept.
     pub(crate) fn is_stuck(&self, now: Instant) -> bool {
-        self.stuck.is_some_and(|since| since + STUCK <= now)
+        self.stuck.is_some_and(|since| since + STUCK_AFTER <= now)
     }
 
-    /// Somebody promises, knows the list of a version, and has accepted another. What follows, if that was enough; `next` is what
-    /// this node would propose.
-    pub(crate) fn promised(
+    /// Records a promise from a node that knows version `known` and may have accepted a list. Returns the next step
+    /// once there are enough promises. `next` builds the list that this node would propose.
+    pub(crate) fn on_promise(
         &mut self,
         list: &VoterList,
         (from, ballot): (NodeId, Ballot),
@@ -241,17 +250,16 @@ impl Proposer {
         let versions: Vec<u64> = of_deciders.map(|(known, _)| *known).collect();
         let most = VoterList::majority(list.deciders().len());
         let before = self.settled.filter(|(version, _)| *version == list.version);
-        // Of whom most have promised to nobody else, that one gets on; once it may propose they have to accept, too.
+        // Promises from a majority count as progress while earlier grants expire. After that, only acceptance does.
         let may_propose = before.is_some_and(|(_, free)| now >= free);
         if !may_propose && versions.len() >= most {
             self.stuck = None;
         }
-        // Who knows a later list has promised nothing about this one.
+        // A node that knows another version has promised nothing about this one.
         //
-        // The next list may share nobody with `previous`, so by then nobody may get a lease under that one. For this it
-        // is enough that those of `previous` who do not know this list are fewer than a majority of it: whoever knows
-        // this list refuses the older one for good. They are fewer as soon as a majority of the deciders knows it,
-        // which shares a voter with every majority of `previous`. So nobody else of `previous` has to answer.
+        // The next list may share no voter with `previous`, so by then no node may get a lease under `previous`. A node
+        // that knows this list refuses the older one forever. A majority of the deciders shares a voter with every
+        // majority of `previous`, so it is enough that they know this list. No other old voter has to answer.
         if versions.iter().filter(|known| **known == list.version).count() < most {
             return None;
         }
@@ -263,12 +271,12 @@ impl Proposer {
         let follows = |accepted: &&Accepted| accepted.list.version == list.version + 1;
         let all = promises.values().filter_map(|(_, accepted)| accepted.as_ref()).filter(follows);
         let begun = all.max_by_key(|accepted| accepted.ballot).map(|accepted| accepted.list.clone());
-        // Who has promised nothing accepts nothing, and what others accept meanwhile has to be proposed ever after.
+        // A node accepts only after it has promised. A list that only a minority accepts would be proposed forever.
         let can_be_chosen = |next: &VoterList| {
             let has_promised = |node: &&NodeId| promises.get(*node).is_some_and(|(known, _)| *known == list.version);
             next.voters.iter().filter(has_promised).count() >= VoterList::majority(next.voters.len())
         };
-        // A lone voter alone writes the list after its own: while it has not, nobody can know that one as chosen.
+        // Only a sole voter can publish the next list. Until it does, no node knows it as chosen, so it may drop it.
         let begun = begun.filter(|begun| list.voters.len() > 1 || can_be_chosen(begun));
         let next = begun.or_else(next).filter(can_be_chosen)?;
         let (deciders, accepts) = (list.deciders().to_vec(), BTreeSet::new());
@@ -276,11 +284,11 @@ impl Proposer {
         Some(Step::Propose(ballot, next))
     }
 
-    /// Somebody has it on disk. What follows, if that was enough.
-    pub(crate) fn accepted(&mut self, from: NodeId, ballot: Ballot, version: u64, now: Instant) -> Option<Step> {
+    /// Records that a node has the proposal on disk. Returns the next step once enough nodes have.
+    pub(crate) fn on_accept(&mut self, from: NodeId, ballot: Ballot, version: u64, now: Instant) -> Option<Step> {
         let Stage::Proposing { ballot: mine, list, deciders, accepts, until } = &mut self.stage else { return None };
-        // Voters of earlier builds who have booted since may have agreed on something else, under a lower ballot: words
-        // that were on their way for that long must not decide against it.
+        // Ignore replies that arrive after the promises have expired. Voters of earlier builds may have booted since,
+        // and agreed on another list under a lower ballot.
         if *mine != ballot || version != list.version || now >= *until {
             return None;
         }
@@ -293,8 +301,8 @@ impl Proposer {
     }
 }
 
-/// Everybody who has a say in whether a list is chosen.
-pub(crate) fn concerned(list: &VoterList) -> BTreeSet<NodeId> {
+/// All nodes that vote on whether a list is chosen: its voters and the previous ones.
+pub(crate) fn participants(list: &VoterList) -> BTreeSet<NodeId> {
     list.voters.iter().chain(&list.previous).copied().collect()
 }
 
@@ -324,18 +332,18 @@ mod tests {
     #[test]
     fn the_list_grows_to_seven_and_only_to_odd_numbers() {
         assert_eq!(change(&[1], &[1], &[]), None);
-        assert_eq!(change(&[1], &[1, 2], &[]), None, "two voters bear no more than one");
+        assert_eq!(change(&[1], &[1, 2], &[]), None, "two voters tolerate no more failures than one");
         assert_eq!(change(&[1], &[1, 2, 3], &[]), Some(2));
         assert_eq!(change(&[1, 2], &[1, 2, 3], &[]), Some(3));
-        assert_eq!(change(&[1, 2], &[1, 2], &[]), Some(2), "and back, if there is nobody else after all");
+        assert_eq!(change(&[1, 2], &[1, 2], &[]), Some(2), "it shrinks again if there is no third node");
         assert_eq!(change(&[1, 2, 3], &[1, 2, 3, 4], &[]), None);
         assert_eq!(change(&[1, 2, 3, 4, 5, 6, 7], &[1, 2, 3, 4, 5, 6, 7, 8, 9], &[]), None);
         assert_eq!(change(&[1, 2, 3, 4], &[1, 3, 4], &[(2, Fitness::Silent)]), Some(2));
     }
 
     #[test]
-    fn who_is_gone_goes_and_who_is_unfit_is_replaced() {
-        assert_eq!(change(&[1, 2, 3], &[1, 3], &[]), Some(2), "not rostered any more");
+    fn gone_voter_is_removed_and_unfit_voter_is_replaced() {
+        assert_eq!(change(&[1, 2, 3], &[1, 3], &[]), Some(2), "no longer on the roster");
         assert_eq!(change(&[1, 2, 3], &[1, 3], &[(2, Fitness::Gone)]), Some(2));
         assert_eq!(change(&[1, 2, 3], &[1, 3], &[(2, Fitness::Unfit)]), None, "nobody could take its place");
         assert_eq!(change(&[1, 2, 3], &[1, 3], &[(2, Fitness::Silent)]), None);
@@ -345,33 +353,33 @@ mod tests {
         assert_eq!(change(&[1], &[], &[]), None);
     }
 
-    /// A voter's answer, once its disk has the promise.
-    fn answer(voter: &mut Acceptor, ballot: Ballot, now: Instant) -> Result<Option<Accepted>, Why> {
+    /// A voter's reply to a request for a promise, after the promise is on disk.
+    fn answer(voter: &mut Acceptor, ballot: Ballot, now: Instant) -> Result<Option<Accepted>, RefuseReason> {
         let accepted = voter.prepare(1, ballot, now)?.cloned();
-        voter.to_keep(ballot).into_iter().for_each(|promised| voter.keep(promised));
+        voter.promise_to_persist(ballot).into_iter().for_each(|promised| voter.record_persisted(promised));
         Ok(accepted)
     }
 
-    /// It boots, and has what its disk has.
+    /// Reboots a voter, which keeps only what is on its disk.
     fn boot(voter: &mut Acceptor) {
-        *voter = Acceptor::new(voter.kept(), voter.accepted().cloned());
+        *voter = Acceptor::new(voter.persisted(), voter.accepted().cloned());
     }
 
-    /// A network of words that are lost, doubled and overtaken, of nodes that boot, and of authors who each want another
-    /// list and count ballots for themselves: whatever happens, no two lists of one version are chosen.
+    /// A model with lost, duplicated and reordered messages, and with nodes that reboot. Each proposer wants a
+    /// different list and counts its own ballots. No two lists of one version may be chosen.
     struct World {
         rng: Rng,
         now: Instant,
         base: VoterList,
         acceptors: Vec<Acceptor>,
         proposers: Vec<(u8, Proposer, VoterList)>,
-        inbox: Vec<Letter>,
+        inbox: Vec<Envelope>,
         ballots: [u64; 3],
         chosen: Vec<VoterList>,
     }
 
     #[derive(Clone)]
-    enum Letter {
+    enum Envelope {
         Prepare(u8, Ballot),
         Promise(u8, Ballot, Option<Accepted>),
         Propose(u8, Ballot, VoterList),
@@ -396,9 +404,9 @@ mod tests {
 
         fn step(&mut self, which: usize, step: Step) {
             match step {
-                Step::Prepare(ballot) => self.inbox.extend((0..6).map(|n| Letter::Prepare(n, ballot))),
+                Step::Prepare(ballot) => self.inbox.extend((0..6).map(|n| Envelope::Prepare(n, ballot))),
                 Step::Propose(ballot, list) => {
-                    self.inbox.extend((0..6).map(|n| Letter::Propose(n, ballot, list.clone())));
+                    self.inbox.extend((0..6).map(|n| Envelope::Propose(n, ballot, list.clone())));
                 }
                 Step::Chosen(list) => {
                     self.chosen.push(list);
@@ -407,36 +415,36 @@ mod tests {
             }
         }
 
-        fn deliver(&mut self, letter: Letter) {
+        fn deliver(&mut self, letter: Envelope) {
             let of = |ballot: &Ballot| usize::from(ballot.node.0[0]);
             match letter {
-                Letter::Prepare(n, ballot) => match answer(&mut self.acceptors[usize::from(n)], ballot, self.now) {
-                    Ok(accepted) => self.inbox.push(Letter::Promise(n, ballot, accepted)),
-                    Err(Why::Ballot(number)) => {
+                Envelope::Prepare(n, ballot) => match answer(&mut self.acceptors[usize::from(n)], ballot, self.now) {
+                    Ok(accepted) => self.inbox.push(Envelope::Promise(n, ballot, accepted)),
+                    Err(RefuseReason::Ballot(number)) => {
                         let last = &mut self.ballots[of(&ballot)];
                         *last = number.max(*last);
                     }
                     Err(_) => {}
                 },
-                Letter::Propose(n, ballot, list) => {
+                Envelope::Propose(n, ballot, list) => {
                     if self.acceptors[usize::from(n)].propose(ballot, &list, self.now) {
-                        self.inbox.push(Letter::Accept(n, ballot));
+                        self.inbox.push(Envelope::Accept(n, ballot));
                     }
                 }
-                Letter::Promise(n, ballot, accepted) => {
+                Envelope::Promise(n, ballot, accepted) => {
                     let (mut base, now, which) = (self.base.clone(), self.now, of(&ballot));
                     if which == 2 {
-                        // This author is of an earlier build, which needs a majority of all voters.
+                        // This proposer runs an earlier build, which needs a majority of all voters.
                         base.previous.clear();
                     }
                     let (_, proposer, next) = &mut self.proposers[which];
                     let next = next.clone();
-                    let step = proposer.promised(&base, (node(n), ballot), 1, accepted, || Some(next), now);
+                    let step = proposer.on_promise(&base, (node(n), ballot), 1, accepted, || Some(next), now);
                     step.into_iter().for_each(|step| self.step(which, step));
                 }
-                Letter::Accept(n, ballot) => {
+                Envelope::Accept(n, ballot) => {
                     let which = of(&ballot);
-                    let step = self.proposers[which].1.accepted(node(n), ballot, 2, self.now);
+                    let step = self.proposers[which].1.on_accept(node(n), ballot, 2, self.now);
                     step.into_iter().for_each(|step| self.step(which, step));
                 }
             }
@@ -471,7 +479,7 @@ mod tests {
         }
     }
 
-    /// How often each of three authors changes this list first. No other change is chosen beside it.
+    /// Counts how often each of three proposers wins, and asserts that each run chooses only one list.
     fn wins(base: &VoterList, seeds: u64) -> [u32; 3] {
         let mut wins = [0; 3];
         for seed in 0..seeds {
@@ -482,21 +490,21 @@ mod tests {
             }
             if let Some(first) = world.chosen.first() {
                 let which = world.proposers.iter().position(|(.., next)| next == first);
-                wins[which.expect("somebody wanted it")] += 1;
+                wins[which.expect("a proposer wanted it")] += 1;
             }
         }
         wins
     }
 
     #[test]
-    fn of_changes_at_once_one_wins() {
+    fn concurrent_proposers_choose_one_list() {
         let five = VoterList { version: 1, previous: Vec::new(), ..list(&[0, 1, 2, 3, 4]) };
         let wins = wins(&five, 4_000);
         assert!(wins.iter().all(|count| *count > 50), "{wins:?}");
     }
 
     #[test]
-    fn one_wins_also_where_the_newest_voter_has_no_say() {
+    fn concurrent_proposers_choose_one_list_when_newest_voter_is_no_decider() {
         for before in [&[0][..], &[0, 1, 2]] {
             let newest = u8::try_from(before.len()).unwrap_or(0);
             let grown = VoterList { version: 1, ..list(before).toggled(node(newest)) };
@@ -505,60 +513,60 @@ mod tests {
         }
     }
 
-    /// The list that the first four nodes are to change.
+    /// A list of the first four nodes.
     fn four() -> VoterList {
         VoterList { version: 1, previous: Vec::new(), ..list(&[0, 1, 2, 3]) }
     }
 
-    /// An author asks all of these four but the one whom it would have out of the list; only some accept what it
-    /// proposes. What that is, and whether it is chosen.
+    /// A proposer tries to remove `out` from the four voters. The other three promise, and only those in `accepting`
+    /// accept. Returns the proposed list, and whether it was chosen.
     fn attempt(
         voters: &mut [Acceptor],
         (author, number): (u8, u64),
         out: u8,
         accepting: &[u8],
         ms: u64,
-    ) -> Result<(VoterList, bool), Why> {
+    ) -> Result<(VoterList, bool), RefuseReason> {
         let ballot = Ballot { number, node: node(author), generation: Generation(1) };
         let (base, mut proposer, now) = (four(), Proposer::new(), Instant::from_millis(ms));
         let mut step = proposer.prepare(ballot, now);
         for n in (0..4).filter(|n| *n != out) {
             let accepted = answer(&mut voters[usize::from(n)], ballot, now)?;
             let next = || Some(base.toggled(node(out)));
-            step = proposer.promised(&base, (node(n), ballot), 1, accepted, next, now).unwrap_or(step);
+            step = proposer.on_promise(&base, (node(n), ballot), 1, accepted, next, now).unwrap_or(step);
         }
         let Step::Propose(_, list) = step else { panic!("all have promised: {step:?}") };
         let mut is_chosen = false;
         for n in accepting {
             assert!(voters[usize::from(*n)].propose(ballot, &list, now));
-            is_chosen |= proposer.accepted(node(*n), ballot, 2, now).is_some();
+            is_chosen |= proposer.on_accept(node(*n), ballot, 2, now).is_some();
         }
         Ok((list, is_chosen))
     }
 
     #[test]
-    fn a_promise_that_is_over_still_keeps_lower_ballots_out() {
+    fn expired_promise_still_refuses_lower_ballots() {
         let mut voters = alloc::vec![Acceptor::default(); 4];
         let mut propose = |author, number, out, accepting: &[u8], ms| {
             attempt(&mut voters, (author, number), out, accepting, ms).map(|(list, _)| list)
         };
         let (first, second) = (four().toggled(node(1)), four().toggled(node(0)));
         assert_eq!(propose(0, 1_000, 1, &[0], 1_000), Ok(first));
-        assert_eq!(propose(1, 5, 0, &[1, 2, 3], 12_000), Err(Why::Ballot(1_000)));
+        assert_eq!(propose(1, 5, 0, &[1, 2, 3], 12_000), Err(RefuseReason::Ballot(1_000)));
         assert_eq!(propose(1, 1_001, 0, &[1, 2, 3], 14_000), Ok(second.clone()));
-        assert_eq!(propose(0, 1_002, 1, &[0, 2, 3], 25_000), Ok(second), "whatever the first author had begun");
+        assert_eq!(propose(0, 1_002, 1, &[0, 2, 3], 25_000), Ok(second), "the first proposer adopts the chosen list");
     }
 
     #[test]
-    fn one_list_is_chosen_though_all_voters_boot_between_two_authors() {
+    fn one_list_is_chosen_when_all_voters_reboot_between_proposers() {
         let (mut voters, mut chosen) = (alloc::vec![Acceptor::default(); 4], Vec::new());
         let mut decide = |author, mut number, out, accepting: &[u8], ms| {
-            // Who hears of a higher ballot asks again above it.
+            // A proposer that learns of a higher ballot retries above it.
             let (list, is_chosen) = loop {
                 match attempt(&mut voters, (author, number), out, accepting, ms) {
                     Ok(done) => break done,
-                    Err(Why::Ballot(higher)) => number = higher + 1,
-                    Err(why) => panic!("nobody else asks: {why:?}"),
+                    Err(RefuseReason::Ballot(higher)) => number = higher + 1,
+                    Err(why) => panic!("there is no other proposer: {why:?}"),
                 }
             };
             chosen.extend(is_chosen.then_some(list));
@@ -567,25 +575,25 @@ mod tests {
         };
         decide(0, 1_000, 1, &[0], 1_000);
         decide(1, 5, 0, &[1, 2, 3], 12_000);
-        // It would take over what was accepted under the highest ballot.
+        // This proposer adopts the list that was accepted under the highest ballot.
         decide(0, 1_001, 1, &[0, 2, 3], 25_000);
         let second = four().toggled(node(0));
         assert_eq!(chosen, [second.clone(), second]);
     }
 
     #[test]
-    fn what_is_accepted_keeps_lower_ballots_out_after_a_boot() {
+    fn accepted_list_refuses_lower_ballots_after_a_boot() {
         let ballot = |number| Ballot { number, node: node(1), generation: Generation(1) };
         let accepted = Accepted { ballot: ballot(9), list: list(&[1, 2, 3]).toggled(node(9)) };
-        // As an earlier build left it, which put no promises on disk.
+        // This is the disk of an earlier build, which did not persist promises.
         let mut acceptor = Acceptor::new(Promised::default(), Some(accepted.clone()));
         let now = Instant::from_millis(1_000);
-        assert_eq!(acceptor.prepare(4, ballot(8), now), Err(Why::Ballot(9)));
+        assert_eq!(acceptor.prepare(4, ballot(8), now), Err(RefuseReason::Ballot(9)));
         assert_eq!(acceptor.prepare(4, ballot(10), now), Ok(Some(&accepted)));
     }
 
     #[test]
-    fn who_lacks_promises_or_is_not_accepted_is_stuck_after_two_rounds() {
+    fn proposer_without_promises_or_accepts_is_stuck_after_two_rounds() {
         let (base, mut proposer) = (list(&[1, 2, 3]), Proposer::new());
         let mut was_stuck = |number, ms, promise: &[u8]| {
             let ballot = Ballot { number, node: node(1), generation: Generation(1) };
@@ -594,7 +602,7 @@ mod tests {
             let _prepare = proposer.prepare(ballot, now);
             for n in promise {
                 let next = || Some(base.toggled(node(3)));
-                let _step = proposer.promised(&base, (node(*n), ballot), 4, None, next, now);
+                let _step = proposer.on_promise(&base, (node(*n), ballot), 4, None, next, now);
             }
             is_stuck
         };
@@ -607,7 +615,7 @@ mod tests {
     }
 
     #[test]
-    fn who_accepts_after_the_author_let_go_counts_as_long_as_promises_last() {
+    fn accepts_after_backoff_count_until_promises_expire() {
         let base = VoterList { version: 1, previous: Vec::new(), ..list(&[1, 2, 3]) };
         let ballot = Ballot { number: 1, node: node(1), generation: Generation(1) };
         let (next, now) = (base.toggled(node(9)), Instant::from_millis(1_000));
@@ -615,15 +623,15 @@ mod tests {
             let mut proposer = Proposer::new();
             let _prepare = proposer.prepare(ballot, now);
             for n in [1, 2, 3] {
-                let _step = proposer.promised(&base, (node(n), ballot), 1, None, || Some(next.clone()), now);
+                let _step = proposer.on_promise(&base, (node(n), ballot), 1, None, || Some(next.clone()), now);
             }
-            proposer.let_go();
-            let steps = [1, 2, 3].map(|n| proposer.accepted(node(n), ballot, 2, Instant::from_millis(ms)));
+            proposer.back_off();
+            let steps = [1, 2, 3].map(|n| proposer.on_accept(node(n), ballot, 2, Instant::from_millis(ms)));
             assert_eq!(steps, [None, None, is_chosen.then(|| Step::Chosen(next.clone()))]);
         }
     }
 
-    /// What the first node proposes once these promised: it began to add or remove one node, and wants another now.
+    /// The list that node 1 proposes after these promises. It had begun to toggle node `begun`, and now wants `wanted`.
     fn proposed(base: &VoterList, (begun, wanted): (u8, u8), promises: &[u8]) -> Option<VoterList> {
         let ballot = |number| Ballot { number, node: node(1), generation: Generation(1) };
         let (mut proposer, now) = (Proposer::new(), Instant::from_millis(1_000));
@@ -632,7 +640,7 @@ mod tests {
             let accepted = Accepted { ballot: ballot(1), list: base.toggled(node(begun)) };
             let accepted = Some(accepted).filter(|_| *n == 1 && begun != wanted);
             let next = || Some(base.toggled(node(wanted)));
-            match proposer.promised(base, (node(*n), ballot(2)), base.version, accepted, next, now)? {
+            match proposer.on_promise(base, (node(*n), ballot(2)), base.version, accepted, next, now)? {
                 Step::Propose(_, list) => Some(list),
                 Step::Prepare(_) | Step::Chosen(_) => None,
             }
@@ -642,20 +650,20 @@ mod tests {
     #[test]
     fn a_list_is_proposed_once_a_majority_of_it_has_promised() {
         let lone = VoterList::first(node(1));
-        assert_eq!(proposed(&lone, (2, 2), &[1]), None, "the second may have booted only just, and be lost for good");
+        assert_eq!(proposed(&lone, (2, 2), &[1]), None, "the second node has not promised, and may be lost");
         assert_eq!(proposed(&lone, (2, 2), &[1, 2]), Some(lone.toggled(node(2))));
     }
 
     #[test]
-    fn a_second_voter_that_is_lost_keeps_the_first_from_nothing() {
+    fn lost_second_voter_does_not_block_the_first() {
         let two = VoterList { version: 1, ..list(&[1]).toggled(node(2)) };
         assert_eq!(proposed(&two, (3, 3), &[1, 3]), Some(two.toggled(node(3))), "the third takes its place");
         assert_eq!(proposed(&two, (2, 2), &[1]), Some(two.toggled(node(2))), "there is no third");
-        assert_eq!(proposed(&two, (3, 3), &[2, 3]), None, "the first may have granted what they would grant");
+        assert_eq!(proposed(&two, (3, 3), &[2, 3]), None, "the first voter may have grants outstanding");
     }
 
     #[test]
-    fn only_a_lone_voter_gives_up_what_it_has_begun() {
+    fn only_a_sole_voter_drops_an_accepted_list() {
         let lone = VoterList::first(node(1));
         assert_eq!(proposed(&lone, (2, 3), &[1, 2]), Some(lone.toggled(node(2))));
         assert_eq!(proposed(&lone, (2, 3), &[1, 3]), Some(lone.toggled(node(3))), "the second is lost");
@@ -664,26 +672,30 @@ mod tests {
     }
 
     #[test]
-    fn who_knows_the_next_list_promises_nothing_about_what_follows_the_last() {
+    fn acceptor_that_knows_the_next_list_refuses_the_previous_version() {
         let ballot = |number| Ballot { number, node: node(1), generation: Generation(1) };
         let (mut acceptor, now) = (Acceptor::default(), Instant::from_millis(1_000));
         assert_eq!(acceptor.prepare(4, ballot(1), now), Ok(None));
         assert!(acceptor.propose(ballot(1), &list(&[1, 2, 3]).toggled(node(9)), now));
-        assert!(acceptor.learn(5), "what it has accepted is history");
-        assert_eq!(acceptor.prepare(4, ballot(2), now), Err(Why::List(5)), "but it has accepted something");
+        assert!(acceptor.learn(5), "it forgets the accepted list");
+        assert_eq!(
+            acceptor.prepare(4, ballot(2), now),
+            Err(RefuseReason::List(5)),
+            "it must not report that it accepted nothing"
+        );
         assert_eq!(acceptor.prepare(5, ballot(3), now), Ok(None));
     }
 
-    /// One who votes at times.
+    /// A node that is a voter in some versions of the list.
     #[derive(Clone)]
     struct Peer {
-        /// It hears of no list any more and answers no author, but grants on under the list that it knows.
+        /// True if it learns no more lists and answers no proposer, but still grants under the list that it knows.
         is_silent: bool,
         /// The lists that it has known, and since when.
         known: Vec<(u64, Instant)>,
     }
 
-    /// How many voters of the list before this one may have granted a replica under it, or still grant it.
+    /// Counts the voters of the previous list that may still grant under it, or have a grant outstanding.
     fn grantors(list: &VoterList, peers: &[Peer], now: Instant) -> usize {
         let refuses = |(known, since): &(u64, Instant)| *known >= list.version && *since + LEASE <= now;
         let may_grant = |NodeId([n, ..]): &&NodeId| !peers[usize::from(*n)].known.iter().any(refuses);
@@ -691,7 +703,7 @@ mod tests {
     }
 
     #[test]
-    fn no_list_comes_while_the_one_before_the_last_could_grant_whoever_is_lost() {
+    fn no_list_is_proposed_while_the_previous_list_could_still_grant() {
         let mut halves = 0;
         for seed in 0..500 {
             let (mut rng, mut now) = (Seed(seed).split("lists").rng(), Instant::from_millis(100_000));
@@ -714,7 +726,7 @@ mod tests {
                 let _prepare = proposer.prepare(ballot, now);
                 let promise = |(n, peer): (u8, &Peer)| {
                     let known = peer.known.last().map_or(0, |(known, _)| *known);
-                    proposer.promised(&last, (node(n), ballot), known, None, || next.clone(), now)
+                    proposer.on_promise(&last, (node(n), ballot), known, None, || next.clone(), now)
                 };
                 let step = (0_u8..).zip(&peers).filter(|(_, peer)| !peer.is_silent).find_map(promise);
                 let Some(Step::Propose(_, list)) = step else { continue };
@@ -722,7 +734,7 @@ mod tests {
                 assert!(may_grant < VoterList::majority(of), "seed {seed}: {may_grant} may grant under {last:?}");
                 halves += usize::from(of > 0 && 2 * may_grant == of);
                 let both = VoterList::majority(list.voters.len()) + VoterList::majority(list.previous.len());
-                assert!(both > concerned(&list).len(), "seed {seed}: majorities of {list:?} share nobody");
+                assert!(both > participants(&list).len(), "seed {seed}: majorities of {list:?} share nobody");
                 last = list;
             }
         }
@@ -730,7 +742,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_waits_until_grants_under_the_one_before_the_last_are_over() {
+    fn proposal_waits_until_grants_under_the_previous_list_expire() {
         let base = list(&[1, 2, 3]);
         let mut proposer = Proposer::new();
         let next = || Some(list(&[1, 2, 3]).toggled(node(9)));
@@ -738,14 +750,14 @@ mod tests {
             let ballot = Ballot { number, node: node(1), generation: Generation(1) };
             let _prepare = proposer.prepare(ballot, Instant::from_millis(ms));
             let promise = |(n, known): (u8, u64)| {
-                proposer.promised(&base, (node(n), ballot), known, None, next, Instant::from_millis(ms))
+                proposer.on_promise(&base, (node(n), ballot), known, None, next, Instant::from_millis(ms))
             };
             (1..).zip(known).filter_map(promise).next()
         };
         assert_eq!(ask(1, 1_000, [4, 3, 3]), None, "most do not know it yet");
-        assert_eq!(ask(2, 2_000, [4, 4, 3]), None, "from now on it counts");
+        assert_eq!(ask(2, 2_000, [4, 4, 3]), None, "the pause begins now");
         assert_eq!(ask(3, 12_000, [4, 4, 3]), None);
         assert!(matches!(ask(4, 13_000, [4, 4, 4]), Some(Step::Propose(..))));
-        assert_eq!(ask(5, 14_000, [4, 5, 5]), None, "who knows a later list promises nothing about this one");
+        assert_eq!(ask(5, 14_000, [4, 5, 5]), None, "promises under a later list do not count");
     }
 }

@@ -1,22 +1,30 @@
-//! Replicas of which one at most may run: leases from voters, and the voters themselves (P6).
+//! Leases for replicas that must run at most once (P6), and the voters that grant them.
 //!
-//! A node claims and starts such a replica only while it holds unexpired grants of more than half of the voters; what it runs has
-//! the lease's end as its deadline, at which its keeper kills it, agent alive or not. The halves are pure and know nothing of each
-//! other: [`voter`] grants, [`lease`] asks and counts, [`list`] decides who votes, [`terms`] is the arithmetic, [`word`] the bytes. Here they
-//! meet the node: `owner` for its replicas, `voters` for the list, `anew` for one that people ask for.
+//! A node claims and starts such a replica only while it holds unexpired grants from a majority of the voters. The
+//! keeper kills the workload when the lease expires, even if the agent is dead.
 //!
-//! Never: a grant to two nodes at a time; a lease counted from anything but the sending of its request; a request answered under a
-//! list that this node knows to be replaced.
+//! | module | job |
+//! |---|---|
+//! | `voter` | Grants leases. |
+//! | `protocol` | Requests a lease and counts the grants. |
+//! | `list` | Agrees on the list of voters. |
+//! | [`terms`] | Defines the durations. |
+//! | `message` | Encodes the messages. |
+//! | `owner`, `voters` | Connect leases and the list of voters to the node. |
+//! | `admit`, `reset` | Check a deploy; name new voters at an operator's request. |
+//!
+//! A voter never grants a replica to two nodes at a time, or under a list that it knows to be replaced. An owner always
+//! counts its lease from the moment it sent the request.
 
 pub(crate) mod admit;
-mod anew;
 mod list;
+mod message;
 mod owner;
 mod protocol;
+mod reset;
 pub mod terms;
 mod voter;
 mod voters;
-mod word;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -30,77 +38,77 @@ use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Record, RecordId};
 
 use list::{Acceptor, Proposer, Step};
-use protocol::{Ask, Lease};
+use message::{Key, Message, RefuseReason};
+use protocol::{Lease, VoteRequest};
 use voter::Voter;
-use word::{Key, Why, Word};
 
 use crate::allocation::earliest;
 use crate::contract::{Outputs, WaitReason};
 use crate::engine::Node;
 
-/// Rounds of words that this node says to itself in one call; it is voter and owner at once.
+/// The most rounds of messages that this node sends to itself in one call. It can be both voter and owner.
 const MAX_ROUNDS: usize = 8;
 
-/// A list that was accepted and is on its way to the disk.
+/// An accepted list that is being written to disk.
 #[derive(Clone, Copy, Debug)]
-struct Accepting {
+struct PendingAccept {
     ballot: Ballot,
     version: u64,
     seq: Option<PersistSeq>,
 }
 
-/// A promise about the list that is on its way to the disk, and whom to answer then.
+/// A promise about the list that is being written to disk. The author of the ballot gets the reply afterwards.
 #[derive(Clone, Copy, Debug)]
-struct Promising {
+struct PendingPromise {
     ballot: Ballot,
     version: u64,
     promised: Promised,
     seq: Option<PersistSeq>,
 }
 
-/// Everything that a node knows and holds of leases.
+/// The state of a node as a voter and as an owner of leases.
 #[derive(Clone, Debug)]
-pub(crate) struct Majority {
+pub(crate) struct LeaseState {
     voter: Voter,
     /// The newest list; version 0 while there is none.
     list: VoterList,
-    /// The version of the list that is on this disk: under it this node grants, and under no other.
+    /// The version of the list on disk. This node grants under no other.
     on_disk: u64,
-    /// The newest list is on the disk once this request is.
+    /// The version of the newest list, and the persist request after which it is on disk.
     barrier: Option<(u64, PersistSeq)>,
-    /// Voters have begun anew, and grant nothing before.
-    quiet: Instant,
+    /// After a reset of the voters, this node grants nothing before this time.
+    quiet_until: Instant,
     acceptor: Acceptor,
-    promising: Option<Promising>,
-    accepting: Option<Accepting>,
-    /// What the boot before had promised and accepted is to be said anew.
-    say_again: bool,
+    promising: Option<PendingPromise>,
+    accepting: Option<PendingAccept>,
+    /// True until this boot has republished the promise and the accepted list of the last boot.
+    must_republish: bool,
     proposer: Proposer,
-    /// A list that somebody has begun to make.
+    /// A list that this or another node has proposed, and that is not known to be chosen.
     begun: Option<VoterList>,
-    /// Since when the list ought to change.
-    wanting: Option<Instant>,
-    /// How often this node has let go of the present list.
-    let_gos: usize,
-    look_at: Option<Instant>,
+    /// Since when the list has needed a change. After a backoff, when the backoff ends.
+    change_due: Option<Instant>,
+    /// How often this node has backed off from changing the current list.
+    backoffs: usize,
+    check_at: Option<Instant>,
     down_since: BTreeMap<NodeId, Instant>,
     leases: BTreeMap<ReplicaKey, Lease>,
     ballots: u64,
-    outbox: BTreeMap<NodeId, Vec<Word>>,
+    outbox: BTreeMap<NodeId, Vec<Message>>,
 }
 
 /// The newest list that a state holds.
 fn newest(state: &State) -> VoterList {
     let lists = state.siblings(&RecordId::voters()).iter().filter_map(Record::read_as::<VoterList>);
-    lists.filter(VoterList::is_sound).max().unwrap_or_default()
+    lists.filter(VoterList::is_valid).max().unwrap_or_default()
 }
 
-impl Majority {
+impl LeaseState {
     pub(crate) fn new(state: &State, me: NodeId, now: Instant) -> Self {
         let list = newest(state);
-        // A boot must not cut it short. By the last stamp on the disk at least so much of it is over.
+        // A boot must not shorten the quiet period. The last stamp on disk shows how much of it has certainly passed.
         let since = Duration::from_millis(state.clock().wall().0.saturating_sub(list.version));
-        let quiet = if list.is_anew() { now + terms::ANEW.saturating_sub(since) } else { Instant::ZERO };
+        let quiet_until = if list.is_reset() { now + terms::RESET_QUIET.saturating_sub(since) } else { Instant::ZERO };
         let accepted = state.value(&RecordId::accepted(me)).and_then(Record::read_as);
         let promised = state.value(&RecordId::promised(me)).and_then(Record::read_as);
         let mut acceptor = Acceptor::new(promised.unwrap_or_default(), accepted);
@@ -109,16 +117,16 @@ impl Majority {
             voter: Voter::new(now),
             on_disk: list.version,
             barrier: None,
-            quiet,
-            say_again: true,
+            quiet_until,
+            must_republish: true,
             acceptor,
             promising: None,
             accepting: None,
             proposer: Proposer::new(),
             begun: None,
-            wanting: None,
-            let_gos: 0,
-            look_at: Some(now),
+            change_due: None,
+            backoffs: 0,
+            check_at: Some(now),
             down_since: BTreeMap::new(),
             leases: BTreeMap::new(),
             ballots: 0,
@@ -132,23 +140,23 @@ impl Majority {
         &self.list
     }
 
-    /// When something is due.
-    pub(crate) fn next(&self) -> Option<Instant> {
+    /// When the next timer expires.
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let leases = self.leases.values().map(Lease::next).min();
-        earliest(leases, self.look_at)
+        earliest(leases, self.check_at)
     }
 
-    /// Something about who is there changed: the list may have to.
-    pub(crate) fn look(&mut self, at: Instant) {
-        self.look_at = earliest(self.look_at, Some(at));
+    /// Schedules a check of the list of voters, because membership has changed.
+    pub(crate) fn schedule_check(&mut self, at: Instant) {
+        self.check_at = earliest(self.check_at, Some(at));
     }
 
-    fn say(&mut self, to: NodeId, word: Word) {
-        self.outbox.entry(to).or_default().push(word);
+    fn send(&mut self, to: NodeId, message: Message) {
+        self.outbox.entry(to).or_default().push(message);
     }
 
-    /// The batch with what was promised and accepted goes to the disk by this request.
-    pub(crate) fn published(&mut self, seq: PersistSeq) {
+    /// Records the persist request that writes the pending promise and accepted list.
+    pub(crate) fn record_publish(&mut self, seq: PersistSeq) {
         if let Some(promising) = self.promising.as_mut().filter(|promising| promising.seq.is_none()) {
             promising.seq = Some(seq);
         }
@@ -165,32 +173,32 @@ impl Node {
         self.majority.list()
     }
 
-    /// Who has the lease of a replica that runs here, as a voter said on whose grant this node still counted.
+    /// The node that holds the lease of a local replica, as reported by a voter whose grant this node still counted.
     #[must_use]
     pub fn lost_lease_to(&self, replica: &ReplicaKey) -> Option<NodeId> {
         self.majority.leases.get(replica)?.lost_to
     }
 
-    /// True if so many voters are there, as far as this node knows, that somebody could get a lease.
+    /// True if enough voters are up to grant a lease, as far as this node knows.
     pub(crate) fn has_majority(&self) -> bool {
         let voters = &self.voters().voters;
-        self.count_there(voters) >= VoterList::majority(voters.len())
+        self.count_up(voters) >= VoterList::majority(voters.len())
     }
 
-    /// True if so many are there that the list of voters can change.
+    /// True if enough deciders are up to change the list of voters.
     fn can_change_voters(&self) -> bool {
         let deciders = self.voters().deciders();
-        self.count_there(deciders) >= VoterList::majority(deciders.len())
+        self.count_up(deciders) >= VoterList::majority(deciders.len())
     }
 
-    fn count_there(&self, nodes: &[NodeId]) -> usize {
-        nodes.iter().filter(|node| **node == self.me || self.view.stands(**node)).count()
+    fn count_up(&self, nodes: &[NodeId]) -> usize {
+        nodes.iter().filter(|node| **node == self.me || self.view.is_up(**node)).count()
     }
 
-    /// Why nobody can get a lease now, if too few voters are there.
-    pub(crate) fn lacks_majority(&self) -> Option<WaitReason> {
+    /// The reason why no node can get a lease, if too few voters are up.
+    pub(crate) fn majority_wait_reason(&self) -> Option<WaitReason> {
         let voters = &self.voters().voters;
-        let (present, of) = (self.count_there(voters), voters.len());
+        let (present, of) = (self.count_up(voters), voters.len());
         match of {
             0 => Some(WaitReason::NoVoters),
             _ if self.has_majority() => None,
@@ -204,133 +212,134 @@ impl Node {
         Ballot { number: self.majority.ballots, node: self.me, generation: self.gossip.generation() }
     }
 
-    /// Another ballot was higher.
-    fn outbid(&mut self, number: u64) {
-        // Foreign numbers are no reason to run out of them.
+    /// Makes the next ballot higher than `number`.
+    fn raise_ballot(&mut self, number: u64) {
+        // Cap the number, so that another node cannot exhaust the counter.
         self.majority.ballots = self.majority.ballots.max(number.min(u64::MAX / 2));
     }
 
-    /// How far epochs may go that voters agree to now.
+    /// The highest epoch to request from the voters now.
     fn epochs_ahead(&self, wall: Wall) -> u64 {
         let clock = self.gossip.state().clock().max(Hlc::from_wall(wall));
         Hlc::from_wall(clock.wall().plus(terms::EPOCHS_AHEAD)).0
     }
 
-    /// A member says something.
-    pub(crate) fn on_word(&mut self, from: NodeId, packet: &[u8], now: Instant, wall: Wall, out: &mut Outputs) {
-        for word in word::read(packet) {
+    /// Handles a packet of lease messages from a member.
+    pub(crate) fn on_lease_packet(&mut self, from: NodeId, packet: &[u8], now: Instant, wall: Wall, out: &mut Outputs) {
+        for message in message::decode_packet(packet) {
             out.cost += 1;
-            self.heed(from, word, now, wall, out);
+            self.handle_message(from, message, now, wall, out);
         }
     }
 
-    fn heed(&mut self, from: NodeId, word: Word, now: Instant, wall: Wall, out: &mut Outputs) {
-        // A request is its author's own, and an answer is to one of this node's.
-        match &word {
-            Word::Prepare { ballot, .. }
-            | Word::Propose { ballot, .. }
-            | Word::Release { ballot, .. }
-            | Word::ListPrepare { ballot, .. }
-            | Word::ListPropose { ballot, .. }
+    fn handle_message(&mut self, from: NodeId, message: Message, now: Instant, wall: Wall, out: &mut Outputs) {
+        // Drop a request whose ballot is not the sender's, and a reply whose ballot is not from this boot.
+        match &message {
+            Message::Prepare { ballot, .. }
+            | Message::Propose { ballot, .. }
+            | Message::Release { ballot, .. }
+            | Message::ListPrepare { ballot, .. }
+            | Message::ListPropose { ballot, .. }
                 if ballot.node != from =>
             {
                 return;
             }
-            Word::Promise { ballot, .. }
-            | Word::Accept { ballot, .. }
-            | Word::Refuse { ballot, .. }
-            | Word::ListPromise { ballot, .. }
-            | Word::ListAccept { ballot, .. }
-            | Word::ListRefuse { ballot, .. }
+            Message::Promise { ballot, .. }
+            | Message::Accept { ballot, .. }
+            | Message::Refuse { ballot, .. }
+            | Message::ListPromise { ballot, .. }
+            | Message::ListAccept { ballot, .. }
+            | Message::ListRefuse { ballot, .. }
                 if ballot.node != self.me || ballot.generation != self.gossip.generation() =>
             {
                 return;
             }
             _ => {}
         }
-        match word {
-            Word::Prepare { list, key, ballot } => {
-                let vote = self.serves(list, now).and_then(|()| self.majority.voter.prepare(key, ballot, now));
+        match message {
+            Message::Prepare { list, key, ballot } => {
+                let vote = self.check_may_vote(list, now).and_then(|()| self.majority.voter.prepare(key, ballot, now));
                 let answer = match vote {
-                    Ok(bound) => Word::Promise { key, ballot, bound },
-                    Err(why) => Word::Refuse { key, ballot, why },
+                    Ok(bound) => Message::Promise { key, ballot, bound },
+                    Err(why) => Message::Refuse { key, ballot, why },
                 };
-                self.majority.say(from, answer);
+                self.majority.send(from, answer);
             }
-            Word::Propose { list, key, ballot, bound } => {
-                let vote = self.serves(list, now).and_then(|()| self.majority.voter.propose(key, ballot, bound, now));
+            Message::Propose { list, key, ballot, bound } => {
+                let vote =
+                    self.check_may_vote(list, now).and_then(|()| self.majority.voter.propose(key, ballot, bound, now));
                 let answer = match vote {
-                    Ok(()) => Word::Accept { key, ballot },
-                    Err(why) => Word::Refuse { key, ballot, why },
+                    Ok(()) => Message::Accept { key, ballot },
+                    Err(why) => Message::Refuse { key, ballot, why },
                 };
-                self.majority.say(from, answer);
+                self.majority.send(from, answer);
             }
-            Word::Release { key, ballot } => self.majority.voter.release(key, ballot),
-            Word::Promise { key, ballot, bound } => self.on_promise(from, key, ballot, bound, now, wall),
-            Word::Accept { key, ballot } => self.on_accept(from, key, ballot, now, out),
-            Word::Refuse { key, ballot, why } => self.on_refuse(from, key, ballot, why, now, out),
-            Word::Yield { key } => self.on_yield(from, key, now, out),
-            Word::ListPrepare { version, ballot } => self.on_list_prepare(from, version, ballot, now),
-            Word::ListPropose { ballot, list } => self.on_list_propose(from, ballot, &list, now),
-            Word::ListPromise { ballot, known, accepted } => {
+            Message::Release { key, ballot } => self.majority.voter.release(key, ballot),
+            Message::Promise { key, ballot, bound } => self.on_promise(from, key, ballot, bound, now, wall),
+            Message::Accept { key, ballot } => self.on_accept(from, key, ballot, now, out),
+            Message::Refuse { key, ballot, why } => self.on_refuse(from, key, ballot, why, now, out),
+            Message::Yield { key } => self.on_yield(from, key, now, out),
+            Message::ListPrepare { version, ballot } => self.on_list_prepare(from, version, ballot, now),
+            Message::ListPropose { ballot, list } => self.on_list_propose(from, ballot, &list, now),
+            Message::ListPromise { ballot, known, accepted } => {
                 self.on_list_promise(from, ballot, known, accepted, now, wall);
             }
-            Word::ListAccept { ballot, version } => self.on_list_accept(from, ballot, version, now, wall),
-            Word::ListRefuse { ballot, known: _, why } => match why {
-                Why::Ballot(number) => self.outbid(number),
-                // Nor has it promised anything to another.
-                Why::Booted => self.on_list_promise(from, ballot, 0, None, now, wall),
-                Why::Held(_) | Why::List(_) | Why::Full => {}
+            Message::ListAccept { ballot, version } => self.on_list_accept(from, ballot, version, now, wall),
+            Message::ListRefuse { ballot, known: _, why } => match why {
+                RefuseReason::Ballot(number) => self.raise_ballot(number),
+                // A voter that has just booted has promised nothing to another node either.
+                RefuseReason::Booted => self.on_list_promise(from, ballot, 0, None, now, wall),
+                RefuseReason::Held(_) | RefuseReason::List(_) | RefuseReason::Full => {}
             },
         }
     }
 
-    /// Whether this node votes under a version of the list.
-    fn serves(&self, version: u64, now: Instant) -> Result<(), Why> {
+    /// Checks that this node may vote under a version of the list.
+    fn check_may_vote(&self, version: u64, now: Instant) -> Result<(), RefuseReason> {
         let majority = &self.majority;
         let is_newest = version == majority.list.version && version == majority.on_disk;
         let votes = is_newest && majority.list.voters.contains(&self.me) && !self.failed;
         if !votes {
-            return Err(Why::List(majority.list.version));
+            return Err(RefuseReason::List(majority.list.version));
         }
-        if now < majority.quiet { Err(Why::Booted) } else { Ok(()) }
+        if now < majority.quiet_until { Err(RefuseReason::Booted) } else { Ok(()) }
     }
 
-    /// Does what is due, and says what has to be said.
-    pub(crate) fn tend_majority(&mut self, now: Instant, wall: Wall, out: &mut Outputs) {
-        if !self.start.is_adopted() || self.left {
+    /// Handles expired timers and sends the queued messages.
+    pub(crate) fn update_leases(&mut self, now: Instant, wall: Wall, out: &mut Outputs) {
+        if !self.startup.is_adopted() || self.left {
             return;
         }
-        self.tend_voters(now, wall);
-        self.tend_leases(now, wall, out);
+        self.maintain_voters(now, wall);
+        self.maintain_leases(now, wall, out);
         if self.majority.outbox.is_empty() {
             return;
         }
         for _ in 0..MAX_ROUNDS {
-            let Some(words) = self.majority.outbox.remove(&self.me) else { break };
-            words.into_iter().for_each(|word| self.heed(self.me, word, now, wall, out));
+            let Some(messages) = self.majority.outbox.remove(&self.me) else { break };
+            messages.into_iter().for_each(|message| self.handle_message(self.me, message, now, wall, out));
         }
-        for (to, words) in core::mem::take(&mut self.majority.outbox) {
-            for packet in word::packets(&words) {
-                self.gossip.send_word(wall, to, &packet, &mut self.gouts);
+        for (to, messages) in core::mem::take(&mut self.majority.outbox) {
+            for packet in message::encode_packets(&messages) {
+                self.gossip.send_direct(wall, to, &packet, &mut self.gossip_out);
             }
         }
     }
 
-    /// Puts a step about the list into words.
-    fn list_step(&mut self, step: Step, now: Instant, wall: Wall) {
+    /// Carries out a step of a change to the list.
+    fn run_list_step(&mut self, step: Step, now: Instant, wall: Wall) {
         match step {
             Step::Prepare(ballot) => {
                 let next = self.next_list(now).into_iter().chain(self.majority.begun.clone());
-                let all: BTreeSet<NodeId> = next.flat_map(|list| list::concerned(&list)).collect();
+                let all: BTreeSet<NodeId> = next.flat_map(|list| list::participants(&list)).collect();
                 let version = self.majority.list.version;
                 for node in all {
-                    self.majority.say(node, Word::ListPrepare { version, ballot });
+                    self.majority.send(node, Message::ListPrepare { version, ballot });
                 }
             }
             Step::Propose(ballot, list) => {
-                for node in list::concerned(&list) {
-                    self.majority.say(node, Word::ListPropose { ballot, list: list.clone() });
+                for node in list::participants(&list) {
+                    self.majority.send(node, Message::ListPropose { ballot, list: list.clone() });
                 }
                 self.majority.begun = Some(list);
             }
@@ -338,15 +347,15 @@ impl Node {
         }
     }
 
-    /// Puts what a lease asks into words.
-    fn ask_voters(&mut self, key: Key, ask: Ask) {
+    /// Queues a lease request for every voter.
+    fn ask_voters(&mut self, key: Key, ask: VoteRequest) {
         let list = self.majority.list.version;
         for node in self.majority.list.voters.clone() {
-            let word = match ask {
-                Ask::Prepare(ballot) => Word::Prepare { list, key, ballot },
-                Ask::Propose(ballot, bound) => Word::Propose { list, key, ballot, bound },
+            let message = match ask {
+                VoteRequest::Prepare(ballot) => Message::Prepare { list, key, ballot },
+                VoteRequest::Propose(ballot, bound) => Message::Propose { list, key, ballot, bound },
             };
-            self.majority.say(node, word);
+            self.majority.send(node, message);
         }
     }
 }

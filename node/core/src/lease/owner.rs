@@ -1,4 +1,5 @@
-//! Leases of this node's own replicas: sought before a claim, renewed while there is one, and obeyed.
+//! The leases of this node's replicas: it acquires one before a claim, renews it, and stops the replica before it
+//! expires.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -10,44 +11,45 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, Ballot, Epoch, Phase, Prefer, ReplicaKey, VoterList};
 use dunlin_gossip::time::{Instant, Wall};
 
+use super::message::{Key, Message, RefuseReason};
 use super::protocol::Lease;
-use super::terms::{ANEW, LEASE, PATIENCE, START_LEAST, STOP_AHEAD, TOGETHER};
-use super::word::{Key, Why, Word};
-use crate::allocation::Own;
+use super::terms::{BATCH_WINDOW, LEASE, MIN_TO_START, REQUEST_TIMEOUT, RESET_QUIET, STOP_AHEAD};
+use crate::allocation::OwnAllocation;
 use crate::claims::rules;
 use crate::contract::{ClaimEvent, DriverCommand, Output, Outputs, WaitReason};
 use crate::engine::Node;
 use crate::text::node_name;
 use crate::view::View;
 
-/// Who looks for a lease without a claim gives it back after so long without asking for it again.
-const WANTED: core::time::Duration = core::time::Duration::from_secs(3);
+/// A lease without a claim is released once the scheduler has not asked for it for this long.
+const UNCLAIMED_TIMEOUT: core::time::Duration = core::time::Duration::from_secs(3);
 
-impl Own {
+impl OwnAllocation {
     /// True if it may run only under a lease.
     pub(crate) fn is_leased(&self) -> bool {
         self.spec().is_some_and(|spec| spec.prefer == Prefer::Majority)
     }
 }
 
-/// What a replica's lease is on.
+/// The key of a replica's lease.
 fn key(replica: &ReplicaKey) -> Key {
     Key(hash64(format!("{replica}").as_bytes()))
 }
 
 impl Node {
-    /// Looks for the lease that a claim of this replica needs; true if it is held, or none is needed. The replica is looked at
-    /// again once it is.
-    pub(crate) fn seeks_lease(&mut self, replica: &ReplicaKey, prefer: Prefer, now: Instant) -> bool {
+    /// Requests the lease that a claim of this replica needs. True if it is held or not needed. Otherwise the scheduler
+    /// retries the replica once the lease is granted.
+    pub(crate) fn acquire_lease(&mut self, replica: &ReplicaKey, prefer: Prefer, now: Instant) -> bool {
         if prefer != Prefer::Majority {
             return true;
         }
         let lease = self.majority.leases.entry(replica.clone()).or_insert_with(|| Lease::new(key(replica), now));
-        lease.wanted = now + WANTED;
-        lease.until().is_some_and(|until| until >= now + START_LEAST)
+        lease.wanted = now + UNCLAIMED_TIMEOUT;
+        lease.until().is_some_and(|until| until >= now + MIN_TO_START)
     }
 
-    /// The epoch of a new claim; of what may run only under a lease above all that anybody was granted, and granted to this node.
+    /// The epoch of a new claim. Under a lease it must exceed all earlier grants and lie within this node's; none if
+    /// not.
     pub(crate) fn leased_epoch(&self, replica: &ReplicaKey, prefer: Prefer, epoch: Epoch) -> Option<Epoch> {
         if prefer != Prefer::Majority {
             return Some(epoch);
@@ -57,23 +59,23 @@ impl Node {
         (epoch.0 <= lease.bound()).then_some(epoch)
     }
 
-    /// Until when an own allocation may run; none if it must not be started now.
-    pub(crate) fn lease_of(&self, id: AllocId, now: Instant) -> Option<Instant> {
+    /// Until when an own allocation may run. None if it must not start now.
+    pub(crate) fn lease_to_start(&self, id: AllocId, now: Instant) -> Option<Instant> {
         let own = self.owned.map.get(&id)?;
-        let runs = |other: &AllocId| *other != id && self.owned.map.get(other).is_some_and(Own::may_run);
+        let runs = |other: &AllocId| *other != id && self.owned.map.get(other).is_some_and(OwnAllocation::may_run);
         let until = self.majority.leases.get(&own.record.replica)?.until()?;
         let is_alone = !self.snapshot().own_of(&own.record.replica).iter().any(runs);
-        (until >= now + START_LEAST && is_alone).then_some(until)
+        (until >= now + MIN_TO_START && is_alone).then_some(until)
     }
 
-    /// When an own allocation's lease ends, for its driver.
-    pub(crate) fn lease_end(&self, own: &Own) -> Option<Instant> {
+    /// The lease deadline that the driver gets for an own allocation.
+    pub(crate) fn lease_end(&self, own: &OwnAllocation) -> Option<Instant> {
         let lease = self.majority.leases.get(&own.record.replica).filter(|_| own.is_leased())?;
         if planted(Bug::KeeperUntold) { None } else { Some(lease.until().unwrap_or(Instant::ZERO)) }
     }
 
-    /// Nothing of an own allocation is left: if it was the replica's last, its lease is given back.
-    pub(crate) fn lease_over(&mut self, replica: &ReplicaKey) {
+    /// Releases the lease of a replica once this node has no allocation of it left.
+    pub(crate) fn release_lease_if_unused(&mut self, replica: &ReplicaKey) {
         if !self.snapshot().own_of(replica).is_empty() {
             return;
         }
@@ -85,11 +87,11 @@ impl Node {
     fn release(&mut self, key: Key) {
         let ballot = self.next_ballot();
         for node in self.majority.list.voters.clone() {
-            self.majority.say(node, Word::Release { key, ballot });
+            self.majority.send(node, Message::Release { key, ballot });
         }
     }
 
-    fn leased(&mut self, key: Key) -> Option<(ReplicaKey, &mut Lease)> {
+    fn find_lease(&mut self, key: Key) -> Option<(ReplicaKey, &mut Lease)> {
         let mut leases = self.majority.leases.iter_mut();
         leases.find(|(_, lease)| lease.key == key).map(|(replica, lease)| (replica.clone(), lease))
     }
@@ -97,16 +99,16 @@ impl Node {
     pub(super) fn on_promise(&mut self, from: NodeId, key: Key, ballot: Ballot, bound: u64, now: Instant, wall: Wall) {
         let list = self.majority.list.clone();
         let ahead = self.epochs_ahead(wall);
-        let Some((_, lease)) = self.leased(key) else { return };
-        let ask = lease.promised(&list, (from, ballot), bound, ahead, now);
+        let Some((_, lease)) = self.find_lease(key) else { return };
+        let ask = lease.on_promise(&list, (from, ballot), bound, ahead, now);
         ask.into_iter().for_each(|ask| self.ask_voters(key, ask));
     }
 
     pub(super) fn on_accept(&mut self, from: NodeId, key: Key, ballot: Ballot, now: Instant, out: &mut Outputs) {
         let list = self.majority.list.clone();
-        let Some((replica, lease)) = self.leased(key) else { return };
+        let Some((replica, lease)) = self.find_lease(key) else { return };
         let was_held = lease.is_held(now);
-        if !lease.accepted(&list, from, ballot, now) {
+        if !lease.on_accept(&list, from, ballot, now) {
             return;
         }
         let until = lease.until().unwrap_or(now);
@@ -130,28 +132,28 @@ impl Node {
         from: NodeId,
         key: Key,
         ballot: Ballot,
-        why: Why,
+        why: RefuseReason,
         now: Instant,
         out: &mut Outputs,
     ) {
-        if let Why::Ballot(number) = why {
-            self.outbid(number);
+        if let RefuseReason::Ballot(number) = why {
+            self.raise_ballot(number);
         }
-        let Some((replica, lease)) = self.leased(key) else { return };
+        let Some((replica, lease)) = self.find_lease(key) else { return };
         lease.refused = Some(why);
-        let Why::Held(owner) = why else { return };
-        if lease.loses_to(from, ballot, owner, now) && !planted(Bug::LossUnheeded) {
+        let RefuseReason::Held(owner) = why else { return };
+        if lease.on_held_by(from, ballot, owner, now) && !planted(Bug::LossUnheeded) {
             lease.give_up();
             return self.lose_lease(&replica, owner, now, out);
         }
-        // A node that shall be emptied keeps what it has until another one would take it.
+        // A drained node keeps its lease until another node requests it.
         if owner != self.me && ballot.node == self.me && self.view.is_drained(owner) {
-            self.majority.say(owner, Word::Yield { key });
+            self.majority.send(owner, Message::Yield { key });
         }
     }
 
-    /// Another node has the lease on which this one counted, and may run the replica already: what runs here is killed, whatever it
-    /// was told before.
+    /// Kills the local allocations of a replica, whatever deadline their keeper has. Another node holds the lease and
+    /// may be running the replica already.
     fn lose_lease(&mut self, replica: &ReplicaKey, owner: NodeId, now: Instant, out: &mut Outputs) {
         for id in self.snapshot().own_of(replica) {
             let Some(own) = self.owned.map.get_mut(&id).filter(|own| own.is_leased()) else { continue };
@@ -164,48 +166,48 @@ impl Node {
         }
     }
 
-    /// Another node would take a replica. It gets it if this node is to be emptied.
+    /// Handles another node's request for a replica. This node stops the replica if it is drained and the other is not.
     pub(super) fn on_yield(&mut self, from: NodeId, key: Key, now: Instant, out: &mut Outputs) {
         if !self.view.is_drained(self.me) || self.view.is_drained(from) {
             return;
         }
-        let Some((replica, _)) = self.leased(key) else { return };
+        let Some((replica, _)) = self.find_lease(key) else { return };
         for id in self.snapshot().own_of(&replica) {
             self.stop(id, &format!("its node is drained, and {from:?} asks for it"), now, out);
         }
     }
 
-    /// Renews what is due, gives back what nobody needs, and stops what cannot be renewed before its keeper kills it.
-    pub(super) fn tend_leases(&mut self, now: Instant, wall: Wall, out: &mut Outputs) {
+    /// Renews the leases that are due, releases unneeded ones, and stops replicas whose lease is about to expire.
+    pub(super) fn maintain_leases(&mut self, now: Instant, wall: Wall, out: &mut Outputs) {
         if self.majority.leases.values().all(|lease| lease.next() > now) {
             return;
         }
-        let due = self.majority.leases.iter().filter(|(_, lease)| lease.next() <= now + TOGETHER);
+        let due = self.majority.leases.iter().filter(|(_, lease)| lease.next() <= now + BATCH_WINDOW);
         let due: Vec<ReplicaKey> = due.map(|(replica, _)| replica.clone()).collect();
         let ahead = self.epochs_ahead(wall);
         for replica in due {
-            self.obey_lease(&replica, now, out);
+            self.enforce_lease(&replica, now, out);
             let has_claim = !self.snapshot().own_of(&replica).is_empty();
             let Some(lease) = self.majority.leases.get(&replica) else { continue };
             if !has_claim && lease.wanted < now {
-                self.lease_over(&replica);
+                self.release_lease_if_unused(&replica);
                 continue;
             }
             let ballot = self.next_ballot();
             let list = self.majority.list.clone();
             let Some(lease) = self.majority.leases.get_mut(&replica) else { continue };
             if list.voters.is_empty() {
-                lease.put_off(now + PATIENCE);
+                lease.postpone(now + REQUEST_TIMEOUT);
                 continue;
             }
-            let ask = lease.ask(&list, ballot, ahead, now);
+            let ask = lease.next_request(&list, ballot, ahead, now);
             let key = lease.key;
             self.ask_voters(key, ask);
         }
     }
 
-    /// Stops what its lease does not cover for long enough.
-    fn obey_lease(&mut self, replica: &ReplicaKey, now: Instant, out: &mut Outputs) {
+    /// Stops the allocations of a replica whose lease is about to expire or was never granted.
+    fn enforce_lease(&mut self, replica: &ReplicaKey, now: Instant, out: &mut Outputs) {
         let Some(lease) = self.majority.leases.get(replica) else { return };
         let end = lease.until().map_or(lease.since + LEASE, |until| until - STOP_AHEAD);
         if end > now {
@@ -221,7 +223,7 @@ impl Node {
         }
     }
 
-    /// What runs here from before this boot needs its lease again.
+    /// Requests the leases of the allocations that this boot has adopted.
     pub(crate) fn resume_leases(&mut self, now: Instant) {
         let leased = self.owned.map.values().filter(|own| own.is_leased());
         let replicas: Vec<ReplicaKey> = leased.map(|own| own.record.replica.clone()).collect();
@@ -230,8 +232,8 @@ impl Node {
         }
     }
 
-    /// What its leases are like, for people.
-    pub(crate) fn lease_texts(&self, now: Instant) -> Vec<String> {
+    /// Describes each lease of this node for users.
+    pub(crate) fn describe_leases(&self, now: Instant) -> Vec<String> {
         let text = |(replica, lease): (&ReplicaKey, &Lease)| {
             let of = self.majority.list.voters.len();
             let granted = lease.granted_by(now).len();
@@ -243,8 +245,8 @@ impl Node {
                 None => {
                     let needed = VoterList::majority(of);
                     format!(
-                        "{replica}: looked for; {granted} of {of} voters grant it, {needed} must{}",
-                        why(&self.view, lease.refused)
+                        "{replica}: requested; granted by {granted} of {of} voters, needs {needed}{}",
+                        describe_refusal(&self.view, lease.refused)
                     )
                 }
             }
@@ -252,23 +254,26 @@ impl Node {
         self.majority.leases.iter().map(text).collect()
     }
 
-    /// Why a replica that waits has no lease, as far as this node was told.
-    pub(crate) fn lease_trouble(&self, replica: &ReplicaKey) -> Option<WaitReason> {
+    /// Why a waiting replica has no lease, according to the last refusal.
+    pub(crate) fn lease_wait_reason(&self, replica: &ReplicaKey) -> Option<WaitReason> {
         let lease = self.majority.leases.get(replica)?;
         let refused = lease.refused?;
-        Some(WaitReason::LeaseRefused { detail: why(&self.view, Some(refused)) })
+        Some(WaitReason::LeaseRefused { detail: describe_refusal(&self.view, Some(refused)) })
     }
 }
 
-fn why(view: &View, refused: Option<Why>) -> String {
+fn describe_refusal(view: &View, refused: Option<RefuseReason>) -> String {
     match refused {
         None => String::new(),
-        Some(Why::Booted) => {
-            format!("; a voter has just started or was just named, and grants nothing for up to {} s", ANEW.as_secs())
+        Some(RefuseReason::Booted) => {
+            format!(
+                "; a voter has just started or was just named, and grants nothing for up to {} s",
+                RESET_QUIET.as_secs()
+            )
         }
-        Some(Why::Held(node)) => format!("; {} has it", node_name(view, node)),
-        Some(Why::Ballot(_)) => "; another node asks for it too".to_string(),
-        Some(Why::List(version)) => format!("; a voter knows version {version} of the voters"),
-        Some(Why::Full) => "; a voter keeps as many grants as it can".to_string(),
+        Some(RefuseReason::Held(node)) => format!("; {} has it", node_name(view, node)),
+        Some(RefuseReason::Ballot(_)) => "; another node asks for it too".to_string(),
+        Some(RefuseReason::List(version)) => format!("; a voter has version {version} of the list of voters"),
+        Some(RefuseReason::Full) => "; a voter has reached its limit of grants".to_string(),
     }
 }

@@ -1,8 +1,8 @@
-//! An owner's side of a lease: what it asks the voters, and until when it holds their grants.
+//! The owner's side of a lease: which requests it sends, and until when it holds the grants.
 //!
-//! The lease counts from the *sending* of a request: each grant is held from then for [`HELD`], and the lease until the moment up
-//! to which a majority of one version of the list is held. Nothing here ever makes it longer than that; another version of the
-//! list begins to count from nothing, beside what is still held under the one before.
+//! Each grant counts for [`HELD`] from the *sending* of its request. The lease lasts while the grants of a majority of
+//! one version of the list count, and never longer. A new version of the list starts without grants, but the lease from
+//! the previous version stays valid until it expires.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
@@ -13,23 +13,23 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Ballot, VoterList};
 use dunlin_gossip::time::{Duration, Instant};
 
-use super::terms::{HELD, PATIENCE, RENEW, STOP_AHEAD};
-use super::word::{Key, Why};
+use super::message::{Key, RefuseReason};
+use super::terms::{HELD, RENEW, REQUEST_TIMEOUT, STOP_AHEAD};
 
-/// Requests that an answer may still come to.
+/// The most requests that may be waiting for a reply.
 const MAX_OPEN: usize = 8;
 
-/// What to ask the voters.
+/// A request to the voters.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Ask {
-    /// A promise.
+pub(crate) enum VoteRequest {
+    /// Requests a promise.
     Prepare(Ballot),
-    /// A grant, or a longer one.
+    /// Requests a grant or its renewal, for epochs up to a bound.
     Propose(Ballot, u64),
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Proposed {
+struct Proposal {
     ballot: Ballot,
     sent: Instant,
     bound: u64,
@@ -45,28 +45,28 @@ struct Accept {
 #[derive(Clone, Debug)]
 pub(crate) struct Lease {
     pub(crate) key: Key,
-    /// Of which version of the list the votes below are.
+    /// The version of the list to which the votes below belong.
     list: u64,
     prepared: Option<Ballot>,
     promises: BTreeMap<NodeId, u64>,
-    proposed: VecDeque<Proposed>,
+    proposed: VecDeque<Proposal>,
     accepts: BTreeMap<NodeId, Accept>,
-    /// What each voter granted last, under whatever list: upon which request, and until when that counts.
+    /// Each voter's last grant under any list: its ballot, and until when it counts.
     grants: BTreeMap<NodeId, (Ballot, Instant)>,
     until: Option<Instant>,
     /// The highest epoch that a majority granted.
     bound: u64,
-    /// The highest epoch that another may have been granted.
+    /// The highest epoch that another node may have been granted.
     known: u64,
     next: Instant,
     tries: u64,
-    /// Why a voter refused last.
-    pub(crate) refused: Option<Why>,
-    /// Who has it instead, as a voter said on whose grant we still counted.
+    /// The reason for the last refusal.
+    pub(crate) refused: Option<RefuseReason>,
+    /// The node that holds the lease instead, as reported by a voter whose grant this node still counted.
     pub(crate) lost_to: Option<NodeId>,
-    /// Since when it is asked for.
+    /// When this node first requested the lease.
     pub(crate) since: Instant,
-    /// Without a claim it is given back then.
+    /// The lease is released at this time if the replica has no claim here.
     pub(crate) wanted: Instant,
 }
 
@@ -92,7 +92,7 @@ impl Lease {
         }
     }
 
-    /// Until when it is held, or was.
+    /// When the lease expires or has expired.
     pub(crate) const fn until(&self) -> Option<Instant> {
         self.until
     }
@@ -101,38 +101,38 @@ impl Lease {
         self.until.is_some_and(|until| until > now)
     }
 
-    /// The highest epoch that anybody may have had: a new claim is above it.
+    /// The highest epoch that any node may have had. A new claim must be above it.
     pub(crate) const fn known(&self) -> u64 {
         self.known
     }
 
-    /// The highest epoch that a claim under it may have.
+    /// The highest epoch that a claim under this lease may have.
     pub(crate) const fn bound(&self) -> u64 {
         self.bound
     }
 
-    /// When it is to be asked for again.
+    /// When the next request is due.
     pub(crate) const fn next(&self) -> Instant {
         self.next
     }
 
-    /// There is nobody to ask before then.
-    pub(crate) const fn put_off(&mut self, at: Instant) {
+    /// Postpones the next request, because there are no voters.
+    pub(crate) const fn postpone(&mut self, at: Instant) {
         self.next = at;
     }
 
-    /// Asks at once.
-    pub(crate) fn hurry(&mut self, now: Instant) {
+    /// Makes the next request due at once.
+    pub(crate) fn make_due(&mut self, now: Instant) {
         self.next = self.next.min(now);
     }
 
-    /// The voters who hold it for us.
+    /// The voters whose grants still count.
     pub(crate) fn granted_by(&self, now: Instant) -> Vec<NodeId> {
         self.accepts.iter().filter(|(_, accept)| accept.until > now).map(|(node, _)| *node).collect()
     }
 
-    /// What to ask now, under the next ballot; `ahead` is how far epochs may go.
-    pub(crate) fn ask(&mut self, list: &VoterList, ballot: Ballot, ahead: u64, now: Instant) -> Ask {
+    /// Returns the request to send now under `ballot`. `ahead` is the highest epoch to request.
+    pub(crate) fn next_request(&mut self, list: &VoterList, ballot: Ballot, ahead: u64, now: Instant) -> VoteRequest {
         self.follow(list);
         let stop = self.until.map(|until| until - STOP_AHEAD).filter(|stop| *stop > now).unwrap_or(Instant::MAX);
         if self.is_held(now) {
@@ -141,21 +141,21 @@ impl Lease {
         }
         self.promises.clear();
         self.prepared = Some(ballot);
-        // Two nodes that ask in step would keep each other out for good.
-        let step = PATIENCE.saturating_mul(1 + u32::try_from(self.tries.min(3)).unwrap_or(0));
-        let chance = mix(mix(ballot.node.short(), ballot.number), self.tries) % ms(step);
-        self.next = stop.min(now + PATIENCE + Duration::from_millis(chance));
+        // Add jitter: two nodes that retry in lockstep would block each other forever.
+        let step = REQUEST_TIMEOUT.saturating_mul(1 + u32::try_from(self.tries.min(3)).unwrap_or(0));
+        let jitter = mix(mix(ballot.node.short(), ballot.number), self.tries) % ms(step);
+        self.next = stop.min(now + REQUEST_TIMEOUT + Duration::from_millis(jitter));
         self.tries += 1;
-        Ask::Prepare(ballot)
+        VoteRequest::Prepare(ballot)
     }
 
-    fn propose(&mut self, ballot: Ballot, ahead: u64, now: Instant) -> Ask {
+    fn propose(&mut self, ballot: Ballot, ahead: u64, now: Instant) -> VoteRequest {
         let bound = ahead.max(self.known.saturating_add(1)).max(self.bound);
         if self.proposed.len() == MAX_OPEN {
             self.proposed.pop_front();
         }
-        self.proposed.push_back(Proposed { ballot, sent: now, bound });
-        Ask::Propose(ballot, bound)
+        self.proposed.push_back(Proposal { ballot, sent: now, bound });
+        VoteRequest::Propose(ballot, bound)
     }
 
     fn follow(&mut self, list: &VoterList) {
@@ -169,15 +169,15 @@ impl Lease {
         }
     }
 
-    /// A voter promises. What to ask next, once a majority has.
-    pub(crate) fn promised(
+    /// Records a voter's promise. Returns the next request once a majority has promised.
+    pub(crate) fn on_promise(
         &mut self,
         list: &VoterList,
         (from, ballot): (NodeId, Ballot),
         bound: u64,
         ahead: u64,
         now: Instant,
-    ) -> Option<Ask> {
+    ) -> Option<VoteRequest> {
         if self.list != list.version || self.prepared != Some(ballot) || !list.voters.contains(&from) {
             return None;
         }
@@ -190,8 +190,8 @@ impl Lease {
         Some(self.propose(ballot, ahead, now))
     }
 
-    /// A voter grants. True if it is held for longer now.
-    pub(crate) fn accepted(&mut self, list: &VoterList, from: NodeId, ballot: Ballot, now: Instant) -> bool {
+    /// Records a voter's grant. True if it extends the lease.
+    pub(crate) fn on_accept(&mut self, list: &VoterList, from: NodeId, ballot: Ballot, now: Instant) -> bool {
         if self.list != list.version || !list.voters.contains(&from) {
             return false;
         }
@@ -221,9 +221,10 @@ impl Lease {
         true
     }
 
-    /// A voter says that another has it. True if we still count on an earlier grant of that voter: by its clock this is over, so ours
-    /// stood still, as on a virtual machine that was suspended. Any other voter may hold it for somebody who never got a majority.
-    pub(crate) fn loses_to(&mut self, from: NodeId, ballot: Ballot, owner: NodeId, now: Instant) -> bool {
+    /// Handles a voter's report that another node holds the lease. True if this node still counts an earlier grant of
+    /// that voter. The grant has then expired on the voter's clock, so this node's clock stood still, as on a suspended
+    /// virtual machine. A report from any other voter proves nothing: the other node may never have had a majority.
+    pub(crate) fn on_held_by(&mut self, from: NodeId, ballot: Ballot, owner: NodeId, now: Instant) -> bool {
         let is_lost = self.grants.get(&from).is_some_and(|(granted, until)| *granted < ballot && *until > now);
         if is_lost {
             self.lost_to = Some(owner);
@@ -231,7 +232,7 @@ impl Lease {
         is_lost
     }
 
-    /// Nothing that was granted before counts any more.
+    /// Discards all grants.
     pub(crate) fn give_up(&mut self) {
         self.proposed.clear();
         self.accepts.clear();
@@ -269,67 +270,69 @@ mod tests {
     #[test]
     fn a_lease_counts_from_its_request_and_needs_a_majority() {
         let (list, mut lease) = (list(), Lease::new(Key(7), at(1_000)));
-        let Ask::Prepare(first) = lease.ask(&list, ballot(1, 9), 50, at(1_000)) else {
+        let VoteRequest::Prepare(first) = lease.next_request(&list, ballot(1, 9), 50, at(1_000)) else {
             panic!("a promise comes first")
         };
-        assert_eq!(lease.promised(&list, (node(1), first), 90, 50, at(1_100)), None);
-        assert_eq!(lease.promised(&list, (node(8), first), 0, 50, at(1_100)), None, "no voter");
-        let asked = lease.promised(&list, (node(3), first), 10, 50, at(1_200));
-        assert_eq!(asked, Some(Ask::Propose(first, 91)), "above what anybody was granted");
-        assert!(!lease.accepted(&list, node(1), first, at(4_000)));
-        assert!(!lease.accepted(&list, node(1), first, at(4_000)), "one voter counts once");
+        assert_eq!(lease.on_promise(&list, (node(1), first), 90, 50, at(1_100)), None);
+        assert_eq!(lease.on_promise(&list, (node(8), first), 0, 50, at(1_100)), None, "no voter");
+        let asked = lease.on_promise(&list, (node(3), first), 10, 50, at(1_200));
+        assert_eq!(asked, Some(VoteRequest::Propose(first, 91)), "above what anybody was granted");
+        assert!(!lease.on_accept(&list, node(1), first, at(4_000)));
+        assert!(!lease.on_accept(&list, node(1), first, at(4_000)), "one voter counts once");
         assert!(!lease.is_held(at(4_000)));
-        assert!(lease.accepted(&list, node(2), first, at(5_000)));
+        assert!(lease.on_accept(&list, node(2), first, at(5_000)));
         assert_eq!((lease.until(), lease.bound(), lease.known()), (Some(at(1_200) + HELD), 91, 90));
-        let Ask::Propose(second, _) = lease.ask(&list, ballot(2, 9), 99, at(6_000)) else { panic!("a renewal") };
-        assert!(!lease.accepted(&list, node(3), second, at(6_100)), "another majority is the old one");
-        assert!(lease.accepted(&list, node(2), second, at(6_200)));
+        let VoteRequest::Propose(second, _) = lease.next_request(&list, ballot(2, 9), 99, at(6_000)) else {
+            panic!("a renewal")
+        };
+        assert!(!lease.on_accept(&list, node(3), second, at(6_100)), "one renewal does not extend the lease");
+        assert!(lease.on_accept(&list, node(2), second, at(6_200)));
         assert_eq!(lease.until(), Some(at(6_000) + HELD));
         let next = list.toggled(node(4));
-        let _renewal = lease.ask(&next, ballot(3, 9), 99, at(7_000));
-        assert!(!lease.accepted(&list, node(1), second, at(7_100)), "that was another list");
-        assert!(lease.is_held(at(7_100)), "what was granted under it still holds");
+        let _renewal = lease.next_request(&next, ballot(3, 9), 99, at(7_000));
+        assert!(!lease.on_accept(&list, node(1), second, at(7_100)), "that was another list");
+        assert!(lease.is_held(at(7_100)), "the lease from the previous list is still valid");
     }
 
     #[test]
-    fn a_lease_is_lost_by_the_word_of_a_voter_on_whom_it_counts() {
+    fn lease_is_lost_when_a_granting_voter_reports_another_holder() {
         let (mut list, mut lease) = (list(), Lease::new(Key(7), at(1_000)));
-        let _promise = lease.ask(&list, ballot(1, 9), 50, at(1_000));
-        assert_eq!(lease.promised(&list, (node(1), ballot(1, 9)), 0, 50, at(1_000)), None);
-        assert!(lease.promised(&list, (node(2), ballot(1, 9)), 0, 50, at(1_000)).is_some());
-        assert!(!lease.accepted(&list, node(1), ballot(1, 9), at(1_100)));
-        assert!(lease.accepted(&list, node(2), ballot(1, 9), at(1_100)));
-        let _renewal = lease.ask(&list, ballot(2, 9), 50, at(3_000));
-        assert!(!lease.loses_to(node(3), ballot(2, 9), node(8), at(3_100)), "it never granted it to us");
-        assert!(!lease.loses_to(node(1), ballot(1, 9), node(8), at(3_100)), "it granted that very request");
+        let _promise = lease.next_request(&list, ballot(1, 9), 50, at(1_000));
+        assert_eq!(lease.on_promise(&list, (node(1), ballot(1, 9)), 0, 50, at(1_000)), None);
+        assert!(lease.on_promise(&list, (node(2), ballot(1, 9)), 0, 50, at(1_000)).is_some());
+        assert!(!lease.on_accept(&list, node(1), ballot(1, 9), at(1_100)));
+        assert!(lease.on_accept(&list, node(2), ballot(1, 9), at(1_100)));
+        let _renewal = lease.next_request(&list, ballot(2, 9), 50, at(3_000));
+        assert!(!lease.on_held_by(node(3), ballot(2, 9), node(8), at(3_100)), "it never granted it to us");
+        assert!(!lease.on_held_by(node(1), ballot(1, 9), node(8), at(3_100)), "it granted that very request");
         assert!(
-            !lease.loses_to(node(1), ballot(2, 9), node(8), at(1_000) + HELD),
-            "its grant is over by our clock, too"
+            !lease.on_held_by(node(1), ballot(2, 9), node(8), at(1_000) + HELD),
+            "its grant has expired on the owner's clock too"
         );
         assert_eq!((lease.lost_to, lease.is_held(at(3_100))), (None, true));
-        // Whoever was away for so long that the voters changed still knows who granted it.
+        // The owner remembers its grants even if the list of voters changed while it was suspended.
         list = list.toggled(node(4));
-        let _renewal = lease.ask(&list, ballot(3, 9), 50, at(3_200));
-        assert!(lease.loses_to(node(1), ballot(3, 9), node(8), at(3_300)));
+        let _renewal = lease.next_request(&list, ballot(3, 9), 50, at(3_200));
+        assert!(lease.on_held_by(node(1), ballot(3, 9), node(8), at(3_300)));
         lease.give_up();
         assert_eq!((lease.lost_to, lease.is_held(at(3_300))), (Some(node(8)), false));
     }
 
     #[test]
-    fn a_voter_grants_to_one_and_forgets_only_by_booting() {
+    fn voter_grants_to_one_node_until_expiry_or_release() {
         let mut voter = Voter::new(at(0));
-        assert_eq!(voter.prepare(Key(1), ballot(1, 1), at(9_999)), Err(Why::Booted));
+        assert_eq!(voter.prepare(Key(1), ballot(1, 1), at(9_999)), Err(RefuseReason::Booted));
         assert_eq!(voter.prepare(Key(1), ballot(1, 1), at(10_000)), Ok(0));
         assert_eq!(voter.prepare(Key(1), ballot(2, 2), at(10_000)), Ok(0));
-        assert_eq!(voter.propose(Key(1), ballot(1, 1), 5, at(10_001)), Err(Why::Ballot(2)));
+        assert_eq!(voter.propose(Key(1), ballot(1, 1), 5, at(10_001)), Err(RefuseReason::Ballot(2)));
         assert_eq!(voter.propose(Key(1), ballot(2, 2), 5, at(10_002)), Ok(()));
         assert_eq!([9_999, 10_002, 20_002].map(|ms| voter.is_idle(at(ms))), [false, false, true]);
-        assert_eq!(voter.prepare(Key(1), ballot(9, 1), at(20_001)), Err(Why::Held(node(2))));
+        assert_eq!(voter.prepare(Key(1), ballot(9, 1), at(20_001)), Err(RefuseReason::Held(node(2))));
         assert_eq!(voter.propose(Key(2), ballot(9, 1), 5, at(20_001)), Ok(()), "another replica");
         voter.release(Key(1), ballot(1, 2));
-        assert_eq!(voter.prepare(Key(1), ballot(9, 1), at(20_001)), Err(Why::Held(node(2))), "an old release");
+        assert_eq!(voter.prepare(Key(1), ballot(9, 1), at(20_001)), Err(RefuseReason::Held(node(2))), "an old release");
         assert_eq!(voter.prepare(Key(1), ballot(9, 1), at(20_002)), Ok(5), "expired; its epochs are remembered");
-        assert_eq!(voter.propose(Key(1), ballot(3, 2), 6, at(20_003)), Err(Why::Ballot(9)));
+        assert_eq!(voter.propose(Key(1), ballot(3, 2), 6, at(20_003)), Err(RefuseReason::Ballot(9)));
         assert_eq!(voter.propose(Key(1), ballot(9, 1), 7, at(20_003)), Ok(()));
         voter.release(Key(1), ballot(10, 1));
         assert_eq!(voter.prepare(Key(1), ballot(11, 2), at(20_004)), Ok(7));

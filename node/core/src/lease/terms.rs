@@ -1,47 +1,47 @@
-//! The arithmetic of leases, all of it, with its relations checked by the compiler.
+//! All durations of leases. The compiler checks the relations between them.
 //!
-//! A voter grants a replica to one node for [`LEASE`], from the moment at which it takes the request, on its own clock. The owner
-//! counts from the moment at which it *sent* that request, on its own clock, and less: [`HELD`]. Both clocks go on while a host
-//! sleeps. The grant begins after the owner's count, so the owner's ends first if its clock is not much slower than the voter's:
-//! that is what [`DRIFT`] and [`MARGIN`] are for. At the end of HELD a keeper sends SIGKILL, which takes at most [`KILL`].
+//! A voter grants a replica for [`LEASE`], counted on its own clock from when it receives the request. The owner counts
+//! the shorter [`HELD`] on its own clock from when it *sent* the request. Both clocks keep running while a host sleeps.
+//! So the owner's lease expires first unless its clock is much slower, which [`DRIFT`] and [`MARGIN`] allow for. When
+//! it expires, the keeper sends SIGKILL, which takes at most [`KILL`].
 
 use dunlin_gossip::time::Duration;
 
-/// A grant lasts so long. Longer: a dead owner's replica waits longer for the next; shorter: more messages, and an agent has less
-/// time to come back before its work is killed.
+/// How long a grant lasts. A longer one delays failover. A shorter one needs more messages, and gives a restarting
+/// agent less time before its workloads are killed.
 pub const LEASE: Duration = Duration::from_secs(10);
-/// Clocks run at most so many hundredths too fast or too slow.
+/// The largest error of a clock's rate, in percent.
 pub const DRIFT: u64 = 1;
-/// What is left over for the other clock's drift, and for the kill.
+/// The reserve for the drift of the other clock and for the kill.
 pub const MARGIN: Duration = Duration::from_millis(600);
-/// An owner counts a grant for so long: (1 - drift) x lease - margin.
+/// How long an owner counts a grant: (1 - drift) x lease - margin.
 pub const HELD: Duration = Duration::from_millis(ms(LEASE) * (100 - DRIFT) / 100 - ms(MARGIN));
-/// From the end of what is held to the end of the last process.
+/// The longest time from the expiry of a lease to the exit of the last process.
 pub const KILL: Duration = Duration::from_millis(500);
-/// An owner asks again after so long.
+/// The interval between renewals.
 pub const RENEW: Duration = Duration::from_secs(2);
-/// Who is due within so long is asked for in the same packet.
-pub const TOGETHER: Duration = Duration::from_millis(250);
-/// A request that was not answered by then is made anew.
-pub const PATIENCE: Duration = Duration::from_secs(1);
-/// An agent that cannot renew begins to stop its work so long before the keeper kills it.
+/// Requests that are due within this time are sent in the same packet.
+pub const BATCH_WINDOW: Duration = Duration::from_millis(250);
+/// The timeout after which an unanswered request is retried.
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+/// An agent that cannot renew a lease stops the workload this long before the keeper would kill it.
 pub const STOP_AHEAD: Duration = Duration::from_secs(2);
-/// Nothing is started that has not so much left.
-pub const START_LEAST: Duration = Duration::from_secs(4);
-/// Before voters change once more, every grant under the list before the present one must be over.
+/// A workload starts only if its lease has at least this much time left.
+pub const MIN_TO_START: Duration = Duration::from_secs(4);
+/// The pause before the next change of voters, in which all grants under the previous list expire.
 pub const LIST_PAUSE: Duration = Duration::from_millis(ms(LEASE) + ms(MARGIN));
-/// Voters that begin anew grant nothing for so long. In the first half of it all who are there hear of them, and grant
-/// nothing more under any list before; at the end of the second whatever was granted before is over.
-pub const ANEW: Duration = Duration::from_millis(2 * ms(LEASE));
-/// A voter that is down for so long is replaced, where another node can vote.
-pub const DOWN_LONG: Duration = Duration::from_secs(60);
-/// A voter who may propose a change waits so long for each one before it.
+/// After a reset, the new voters grant nothing for this long. In the first half, all live nodes learn of the reset and
+/// stop granting under earlier lists. In the second half, the earlier grants expire.
+pub const RESET_QUIET: Duration = Duration::from_millis(2 * ms(LEASE));
+/// A voter that is down for this long is replaced, if another node can vote.
+pub const REPLACE_AFTER: Duration = Duration::from_secs(60);
+/// Before it proposes a change, a voter waits this long for each live voter before it.
 pub const TURN: Duration = Duration::from_secs(5);
-/// Who asks to change the voters for so long and gets nowhere lets go of what it was promised: two rounds.
-pub const STUCK: Duration = Duration::from_secs(4);
-/// It asks no more for so long, by which its promises are over, and those of all who let go with it.
-pub const LET_GO: Duration = Duration::from_secs(12);
-/// Epochs are agreed upon so far ahead, so that a claim need not ask anew.
+/// A proposer that makes no progress for this long (two rounds) backs off.
+pub const STUCK_AFTER: Duration = Duration::from_secs(4);
+/// How long a proposer backs off. Its promises expire in this time, as do those of others that backed off with it.
+pub const BACKOFF: Duration = Duration::from_secs(12);
+/// An owner requests epochs this far ahead of its clock, so that a claim needs no further request.
 pub const EPOCHS_AHEAD: Duration = Duration::from_secs(60);
 
 /// Milliseconds.
@@ -49,19 +49,19 @@ pub(super) const fn ms(time: Duration) -> u64 {
     time.as_secs() * 1_000 + time.subsec_millis() as u64
 }
 
-// The slowest owner's count, and the kill, end before the fastest voter's grant.
+// The slowest owner's lease and the kill end before the fastest voter's grant.
 const _: () = assert!(
     ms(HELD) * 100 * (100 + DRIFT) + ms(KILL) * (100 - DRIFT) * (100 + DRIFT) < ms(LEASE) * 100 * (100 - DRIFT)
 );
-// What is asked for together is not asked for twice.
-const _: () = assert!(ms(RENEW) > ms(TOGETHER));
+// Batching never sends the same request twice.
+const _: () = assert!(ms(RENEW) > ms(BATCH_WINDOW));
 // Two renewals in a row may be lost, and the third answered late, before anything is stopped.
-const _: () = assert!(3 * ms(RENEW) + ms(PATIENCE) < ms(HELD) - ms(STOP_AHEAD));
-// What has just been started is not stopped before a renewal was tried.
-const _: () = assert!(ms(START_LEAST) >= ms(STOP_AHEAD) + ms(RENEW) && ms(START_LEAST) < ms(HELD));
-// One lost packet is no reason to let go; who does so a round later than others holds nothing any more when they return.
-const _: () = assert!(ms(STUCK) >= 2 * ms(RENEW) && ms(LET_GO) >= ms(LEASE) + ms(RENEW));
-// Who follows a voter that began anew may not have heard of that, and has a majority without it after the second change.
-const _: () = assert!(2 * ms(LIST_PAUSE) > ms(ANEW));
+const _: () = assert!(3 * ms(RENEW) + ms(REQUEST_TIMEOUT) < ms(HELD) - ms(STOP_AHEAD));
+// A workload that has just started is not stopped before one renewal was tried.
+const _: () = assert!(ms(MIN_TO_START) >= ms(STOP_AHEAD) + ms(RENEW) && ms(MIN_TO_START) < ms(HELD));
+// One lost packet causes no backoff. A proposer that backs off one round late holds no promise when the others return.
+const _: () = assert!(ms(STUCK_AFTER) >= 2 * ms(RENEW) && ms(BACKOFF) >= ms(LEASE) + ms(RENEW));
+// Later voters may not know of a reset. They form a majority on their own only after two changes, which outlast it.
+const _: () = assert!(2 * ms(LIST_PAUSE) > ms(RESET_QUIET));
 // The fastest proposer's pause outlasts the slowest voter's grant.
 const _: () = assert!(ms(LIST_PAUSE) * (100 - DRIFT) > ms(LEASE) * (100 + DRIFT));

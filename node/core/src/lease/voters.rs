@@ -1,8 +1,8 @@
-//! Who votes: this node's part in keeping the list.
+//! This node's part in maintaining the list of voters.
 //!
-//! The first node of a cluster writes the first list, with itself. After that a voter who sees that the list ought to change asks
-//! the others, the first of those that are alive before the rest; who gets nowhere makes way for a while. Everybody
-//! learns a new list from the replicated state; a node grants under it once it has it on disk.
+//! The first node of a cluster writes the first list, with itself as the only voter. After that, the live voters take
+//! turns to propose a needed change, and one that makes no progress backs off. All nodes learn a new list from the
+//! replicated state, and grant under it once it is on their disk.
 
 use alloc::vec::Vec;
 
@@ -10,29 +10,29 @@ use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::contract::{MemberState, PersistSeq};
 use dunlin_gossip::hash::mix;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{Accepted, Asker, Ballot, Promised, VoterList};
+use dunlin_gossip::model::{Accepted, Ballot, Promised, Requester, VoterList};
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{RecordId, codec};
 
 use super::list::{Fitness, next_change};
-use super::terms::{ANEW, DOWN_LONG, LET_GO, RENEW, TURN, ms};
-use super::word::{Why, Word};
-use super::{Accepting, Promising, newest};
+use super::message::{Message, RefuseReason};
+use super::terms::{BACKOFF, RENEW, REPLACE_AFTER, RESET_QUIET, TURN, ms};
+use super::{PendingAccept, PendingPromise, newest};
 use crate::contract::NodeEvent;
 use crate::engine::Node;
 
 impl Node {
-    /// A member's state changed.
-    pub(crate) fn majority_member(&mut self, node: NodeId, state: MemberState, now: Instant) {
+    /// Records a member's new state.
+    pub(crate) fn on_member_for_leases(&mut self, node: NodeId, state: MemberState, now: Instant) {
         match state {
             MemberState::Down => drop(self.majority.down_since.entry(node).or_insert(now)),
             MemberState::Alive => drop(self.majority.down_since.remove(&node)),
             MemberState::Suspect | MemberState::Left => {}
         }
-        self.majority.look(now);
+        self.majority.schedule_check(now);
     }
 
-    /// The register of the voters changed.
+    /// Handles a change to the register of the voters.
     pub(crate) fn on_voter_list(&mut self, now: Instant, wall: Wall) {
         let list = newest(self.gossip.state());
         if list <= self.majority.list {
@@ -43,39 +43,39 @@ impl Node {
             self.owned.staged.insert(RecordId::accepted(self.me), None);
         }
         self.log.node(self.me, NodeEvent::VotersChanged { count: list.voters.len(), version: list.version });
-        // Everything merged so far is on disk once a request after it is.
-        let seq = self.gossip.publish(now, wall, Vec::new(), &mut self.gouts);
+        // An empty batch acts as a barrier: once it is on disk, so is everything merged before it.
+        let seq = self.gossip.publish(now, wall, Vec::new(), &mut self.gossip_out);
         self.majority.barrier = Some((list.version, seq));
-        if list.is_anew() {
-            self.majority.quiet = now + ANEW;
+        if list.is_reset() {
+            self.majority.quiet_until = now + RESET_QUIET;
         }
         self.majority.list = list;
-        self.majority.wanting = None;
-        self.majority.let_gos = 0;
+        self.majority.change_due = None;
+        self.majority.backoffs = 0;
         self.majority.begun = None;
         self.majority.proposer.stop();
-        self.majority.look(now);
-        self.majority.leases.values_mut().for_each(|lease| lease.hurry(now));
+        self.majority.schedule_check(now);
+        self.majority.leases.values_mut().for_each(|lease| lease.make_due(now));
     }
 
-    /// The disk has this much.
-    pub(crate) fn majority_durable(&mut self, upto: PersistSeq, now: Instant) {
+    /// Continues the work that waited for the persist requests up to `upto`.
+    pub(crate) fn on_durable_for_leases(&mut self, upto: PersistSeq, now: Instant) {
         if let Some((version, _)) = self.majority.barrier.take_if(|(_, seq)| *seq <= upto) {
             self.majority.on_disk = version;
-            // Under the list before only this node could grant anything: what it has not granted need not end.
+            // If this node was the only voter and has no grant outstanding, the next change need not wait.
             let majority = &mut self.majority;
-            if majority.list.previous == [self.me] && majority.quiet <= now && majority.voter.is_idle(now) {
+            if majority.list.previous == [self.me] && majority.quiet_until <= now && majority.voter.is_idle(now) {
                 majority.proposer.settle(version, now);
             }
         }
-        let is_there = |accepting: &mut Accepting| accepting.seq.is_some_and(|seq| seq <= upto);
-        if let Some(Accepting { ballot, version, .. }) = self.majority.accepting.take_if(is_there) {
-            self.majority.say(ballot.node, Word::ListAccept { ballot, version });
+        let is_durable = |accepting: &mut PendingAccept| accepting.seq.is_some_and(|seq| seq <= upto);
+        if let Some(PendingAccept { ballot, version, .. }) = self.majority.accepting.take_if(is_durable) {
+            self.majority.send(ballot.node, Message::ListAccept { ballot, version });
         }
-        let is_there = |promising: &mut Promising| promising.seq.is_some_and(|seq| seq <= upto);
-        if let Some(Promising { ballot, version, promised, .. }) = self.majority.promising.take_if(is_there) {
-            self.majority.acceptor.keep(promised);
-            // As if it were asked now: it may know another list since, or have accepted something.
+        let is_durable = |promising: &mut PendingPromise| promising.seq.is_some_and(|seq| seq <= upto);
+        if let Some(PendingPromise { ballot, version, promised, .. }) = self.majority.promising.take_if(is_durable) {
+            self.majority.acceptor.record_persisted(promised);
+            // Handle the request again: this node may have learnt or accepted another list meanwhile.
             self.on_list_prepare(ballot.node, version, ballot, now);
         }
     }
@@ -83,57 +83,57 @@ impl Node {
     pub(super) fn on_list_prepare(&mut self, from: NodeId, version: u64, ballot: Ballot, now: Instant) {
         let known = self.majority.on_disk;
         let vote = match known {
-            // Who is asked under a list that it does not know has nothing to promise yet.
+            // This node does not have that list on disk, so it promises nothing yet.
             _ if known != version => Ok(None),
-            _ if now < self.majority.voter.free_from() => Err(Why::Booted),
+            _ if now < self.majority.voter.free_from() => Err(RefuseReason::Booted),
             _ => self.majority.acceptor.prepare(version, ballot, now).map(|accepted| accepted.cloned()),
         };
-        if known == version && vote.is_ok() && self.has_to_keep(version, ballot) {
+        if known == version && vote.is_ok() && self.persist_promise(version, ballot) {
             return;
         }
-        let word = match vote {
-            Ok(accepted) => Word::ListPromise { ballot, known, accepted },
-            Err(why) => Word::ListRefuse { ballot, known, why },
+        let message = match vote {
+            Ok(accepted) => Message::ListPromise { ballot, known, accepted },
+            Err(why) => Message::ListRefuse { ballot, known, why },
         };
-        self.majority.say(from, word);
+        self.majority.send(from, message);
     }
 
-    /// True if a promise is not on disk yet. It goes there, and its author is answered then.
-    fn has_to_keep(&mut self, version: u64, ballot: Ballot) -> bool {
-        let Some(promised) = self.majority.acceptor.to_keep(ballot) else { return false };
-        // What is on its way may have room for this one.
-        let has_room = |promising: &&mut Promising| ballot.number <= promising.promised.up_to;
+    /// Starts to persist a promise if necessary. True if the reply has to wait for the disk.
+    fn persist_promise(&mut self, version: u64, ballot: Ballot) -> bool {
+        let Some(promised) = self.majority.acceptor.promise_to_persist(ballot) else { return false };
+        // A write in progress may cover this ballot already.
+        let has_room = |promising: &&mut PendingPromise| ballot.number <= promising.promised.up_to;
         if let Some(promising) = self.majority.promising.as_mut().filter(has_room) {
             (promising.ballot, promising.version) = (ballot, version);
             return true;
         }
         self.owned.staged.insert(RecordId::promised(self.me), Some(codec::encode(&promised)));
-        self.majority.promising = Some(Promising { ballot, version, promised, seq: None });
+        self.majority.promising = Some(PendingPromise { ballot, version, promised, seq: None });
         true
     }
 
-    /// What the boot before had promised and accepted is void with that boot, unless this one says it as well.
-    fn say_votes_again(&mut self) {
+    /// Republishes the promise and the accepted list of the last boot, whose records become void with that boot.
+    fn republish_votes(&mut self) {
         let acceptor = &self.majority.acceptor;
         let accepted = acceptor.accepted().map(|accepted| (RecordId::accepted(self.me), codec::encode(accepted)));
-        let promised = Some(acceptor.kept()).filter(|promised| *promised != Promised::default());
+        let promised = Some(acceptor.persisted()).filter(|promised| *promised != Promised::default());
         let promised = promised.map(|promised| (RecordId::promised(self.me), codec::encode(&promised)));
         for (id, payload) in accepted.into_iter().chain(promised) {
-            // What waits to be published by now is newer.
+            // A record that is staged already is newer.
             self.owned.staged.entry(id).or_insert(Some(payload));
         }
     }
 
     pub(super) fn on_list_propose(&mut self, from: NodeId, ballot: Ballot, list: &VoterList, now: Instant) {
         let known = self.majority.on_disk;
-        let follows = list.version == known + 1 && list.previous == self.majority.list.voters && list.is_sound();
+        let follows = list.version == known + 1 && list.previous == self.majority.list.voters && list.is_valid();
         let is_known = known == self.majority.list.version;
         if follows && is_known && self.majority.acceptor.propose(ballot, list, now) {
             let accepted = codec::encode(&Accepted { ballot, list: list.clone() });
             self.owned.staged.insert(RecordId::accepted(self.me), Some(accepted));
-            self.majority.accepting = Some(Accepting { ballot, version: list.version, seq: None });
+            self.majority.accepting = Some(PendingAccept { ballot, version: list.version, seq: None });
         } else {
-            self.majority.say(from, Word::ListRefuse { ballot, known, why: Why::List(known) });
+            self.majority.send(from, Message::ListRefuse { ballot, known, why: RefuseReason::List(known) });
         }
     }
 
@@ -151,26 +151,26 @@ impl Node {
         if let Some(accepted) = accepted.as_ref().filter(|accepted| accepted.list.version == list.version + 1) {
             self.majority.begun = Some(accepted.list.clone());
         }
-        let step = self.majority.proposer.promised(&list, (from, ballot), known, accepted, || next, now);
-        step.into_iter().for_each(|step| self.list_step(step, now, wall));
+        let step = self.majority.proposer.on_promise(&list, (from, ballot), known, accepted, || next, now);
+        step.into_iter().for_each(|step| self.run_list_step(step, now, wall));
     }
 
     pub(super) fn on_list_accept(&mut self, from: NodeId, ballot: Ballot, version: u64, now: Instant, wall: Wall) {
-        let step = self.majority.proposer.accepted(from, ballot, version, now);
-        step.into_iter().for_each(|step| self.list_step(step, now, wall));
+        let step = self.majority.proposer.on_accept(from, ballot, version, now);
+        step.into_iter().for_each(|step| self.run_list_step(step, now, wall));
     }
 
-    /// Tells everybody what was chosen. If this does not reach the disk, the next one who asks finds it accepted.
+    /// Publishes a chosen list. If the write is lost, the next proposer finds the list among the accepted ones.
     pub(super) fn write_list(&mut self, list: &VoterList, now: Instant, wall: Wall) {
         let batch = Vec::from([(RecordId::voters(), Some(codec::encode(list)))]);
-        if let Err(error) = self.gossip.write(now, wall, &Asker::default(), batch, &mut self.gouts) {
+        if let Err(error) = self.gossip.write(now, wall, &Requester::default(), batch, &mut self.gossip_out) {
             self.log.node(self.me, NodeEvent::VotersUnchanged { error });
         }
     }
 
-    /// How a member in this state is doing, as this node sees it.
+    /// The fitness of a member to vote, as this node sees it.
     fn fitness(&self, node: NodeId, state: MemberState, now: Instant) -> Fitness {
-        let is_long = |since: &Instant| *since + DOWN_LONG <= now || planted(Bug::VotersUnasked);
+        let is_long = |since: &Instant| *since + REPLACE_AFTER <= now || planted(Bug::VotersUnasked);
         match state {
             MemberState::Left => Fitness::Gone,
             _ if self.view.is_drained(node) => Fitness::Unfit,
@@ -180,7 +180,7 @@ impl Node {
         }
     }
 
-    /// The list that ought to follow the present one.
+    /// The list that should follow the current one. None if no change is needed.
     pub(super) fn next_list(&self, now: Instant) -> Option<VoterList> {
         let list = &self.majority.list;
         if list.version == 0 {
@@ -199,9 +199,9 @@ impl Node {
         let fit = self.gossip.members().filter(|(node, state)| self.fitness(*node, *state, now) == Fitness::Fit);
         let fit = fit.map(|(node, _)| node);
         let change = if let [lone] = list.deciders() {
-            // There is no other author, who might reach a node that does not answer this one: the next one is asked.
+            // No other proposer could reach a node that does not answer, so try the next node after each backoff.
             let mut others: Vec<NodeId> = fit.filter(|node| node != lone).collect();
-            let first = self.majority.let_gos % others.len().max(1);
+            let first = self.majority.backoffs % others.len().max(1);
             others.rotate_left(first);
             next_change(list, fitness, others.into_iter())
         } else {
@@ -210,12 +210,12 @@ impl Node {
         change.map(|node| list.toggled(node))
     }
 
-    /// Whether it is this node that writes the first list.
+    /// True if this node has to write the first list.
     fn is_first(&self) -> bool {
         self.majority.list.version == 0 && self.gossip.roster().founder() == Some(self.me)
     }
 
-    /// Voters that are alive and come before this one, if it has a say in the next list as well.
+    /// Counts the live deciders before this node. None if this node is no decider.
     fn voters_before(&self) -> Option<u32> {
         let voters = self.majority.list.deciders();
         let at = voters.binary_search(&self.me).ok()?;
@@ -224,67 +224,67 @@ impl Node {
         u32::try_from(before).ok()
     }
 
-    /// Keeps the list as it ought to be.
-    pub(super) fn tend_voters(&mut self, now: Instant, wall: Wall) {
-        if core::mem::take(&mut self.majority.say_again) {
-            self.say_votes_again();
+    /// Proposes a change to the list of voters when one is needed and it is this node's turn.
+    pub(super) fn maintain_voters(&mut self, now: Instant, wall: Wall) {
+        if core::mem::take(&mut self.majority.must_republish) {
+            self.republish_votes();
         }
-        if self.majority.look_at.is_none_or(|at| at > now) {
+        if self.majority.check_at.is_none_or(|at| at > now) {
             return;
         }
-        self.majority.look_at = None;
-        // There is another look once all there is was copied.
-        if self.failed || self.leaving.is_some() || !self.start.may_claim(now) {
+        self.majority.check_at = None;
+        // The end of the full copy triggers another check.
+        if self.failed || self.leaving.is_some() || !self.startup.may_claim(now) {
             return;
         }
         if self.is_first() {
-            // Who had to drop what it held may have named voters long ago: the copy that it owes itself tells.
-            if !self.gossip.owes_copy() {
+            // A node that dropped its state may have written a list long ago, so wait until its copy is complete.
+            if !self.gossip.needs_copy() {
                 self.write_list(&VoterList::first(self.me), now, wall);
             }
-            return self.majority.look(now + TURN);
+            return self.majority.schedule_check(now + TURN);
         }
-        let long = self.majority.down_since.values().map(|since| *since + DOWN_LONG).filter(|at| *at > now).min();
-        // Who does not vote has no word in it, and need not look at everybody. Where too few voters are there, promises come
-        // to nothing, and would be in the way of others once a flock that fell apart is whole again.
+        let long = self.majority.down_since.values().map(|since| *since + REPLACE_AFTER).filter(|at| *at > now).min();
+        // Only a decider computes the next list, which examines all members. Without a majority, promises are useless
+        // and would block other proposers once the partition heals.
         let before = self.voters_before().filter(|_| self.can_change_voters() || planted(Bug::VotersUnasked));
         let next = before.and_then(|_| self.next_list(now));
         let (Some(next), Some(before)) = (next, before) else {
-            // Who has let go does not come back the sooner for it.
-            self.majority.wanting = self.majority.wanting.filter(|since| *since > now);
+            // A backoff in progress stays in force.
+            self.majority.change_due = self.majority.change_due.filter(|since| *since > now);
             self.majority.begun = None;
             self.majority.proposer.stop();
-            long.into_iter().for_each(|at| self.majority.look(at));
+            long.into_iter().for_each(|at| self.majority.schedule_check(at));
             return;
         };
-        let since = *self.majority.wanting.get_or_insert(now);
+        let since = *self.majority.change_due.get_or_insert(now);
         let turn = since + TURN.saturating_mul(before);
         if turn > now {
-            return self.majority.look(turn);
+            return self.majority.schedule_check(turn);
         }
         if self.majority.proposer.is_stuck(now) {
-            return self.let_go(now);
+            return self.back_off(now);
         }
-        self.majority.look(now + RENEW);
+        self.majority.schedule_check(now + RENEW);
         if planted(Bug::VotersUnasked) {
             return self.write_list(&next, now, wall);
         }
-        // A lower one would be refused, by this node too, and cost a round.
-        self.outbid(self.majority.acceptor.highest());
+        // A lower ballot would be refused, even by this node, and waste a round.
+        self.raise_ballot(self.majority.acceptor.highest());
         let ballot = self.next_ballot();
         let step = self.majority.proposer.prepare(ballot, now);
-        self.list_step(step, now, wall);
+        self.run_list_step(step, now, wall);
     }
 
-    /// Makes way: others may lack just the promises that this node has. It asks again once they are over, in its turn;
-    /// chance parts those who would do so in step.
-    fn let_go(&mut self, now: Instant) {
-        let chance = mix(self.me.short(), self.majority.ballots) % ms(RENEW);
-        let again = now + LET_GO + Duration::from_millis(chance);
-        self.majority.proposer.let_go();
-        self.majority.let_gos += 1;
-        self.majority.wanting = Some(again);
-        self.majority.look(again);
+    /// Backs off, because another proposer may need the promises that this node holds. It retries in its turn once they
+    /// have expired. Jitter separates proposers that would retry in lockstep.
+    fn back_off(&mut self, now: Instant) {
+        let jitter = mix(self.me.short(), self.majority.ballots) % ms(RENEW);
+        let again = now + BACKOFF + Duration::from_millis(jitter);
+        self.majority.proposer.back_off();
+        self.majority.backoffs += 1;
+        self.majority.change_due = Some(again);
+        self.majority.schedule_check(again);
     }
 }
 
@@ -297,32 +297,32 @@ mod tests {
 
     use super::*;
     use crate::contract::{DriverEvent, Input, Output, Outputs};
-    use crate::test_node::{WALL, alone};
+    use crate::test_node::{WALL, single_node};
 
     const ME: NodeId = NodeId([1; 16]);
     const AUTHOR: NodeId = NodeId([2; 16]);
 
-    /// The list of voters, as it lies on a disk.
-    fn named(list: &VoterList) -> Record {
+    /// The record of a list of voters.
+    fn list_record(list: &VoterList) -> Record {
         let (author, hlc) = (Actor { node: AUTHOR, generation: Generation(1) }, Hlc::from_wall(WALL));
-        let stamp = Context { author, asker: Asker::default(), seen: Vec::from([(author, hlc.0)]), below: 0 };
+        let stamp = Context { author, asker: Requester::default(), seen: Vec::from([(author, hlc.0)]), below: 0 };
         Record::write(RecordId::voters(), stamp.into(), hlc, Some(&codec::encode(list)))
     }
 
-    /// A voter boots, with this on its disk besides the list of voters, and speaks to the others for the first time.
+    /// Boots a voter with the list and this promise on its disk, and lets it publish for the first time.
     fn booted(before: Option<Promised>) -> (Node, Outputs) {
-        let mut records = Vec::from([named(&VoterList::first(ME).toggled(AUTHOR))]);
+        let mut records = Vec::from([list_record(&VoterList::first(ME).toggled(AUTHOR))]);
         let (stamp, hlc) = (Stamp::Sequence { generation: Generation(1), sequence: 1 }, Hlc::from_wall(WALL));
-        let said = before.map(|promised| codec::encode(&promised));
-        records.extend(said.map(|said| Record::write(RecordId::promised(ME), stamp, hlc, Some(&said))));
-        let (mut node, mut out) = (alone(records), Outputs::default());
+        let payload = before.map(|promised| codec::encode(&promised));
+        records.extend(payload.map(|payload| Record::write(RecordId::promised(ME), stamp, hlc, Some(&payload))));
+        let (mut node, mut out) = (single_node(records), Outputs::default());
         let adopted = Input::Driver(DriverEvent::Adopted(Vec::new()));
         node.handle(Instant::from_millis(1_001), WALL, adopted, &mut out);
         (node, out)
     }
 
-    /// What goes to a disk of promises, and by which request.
-    fn kept(out: &Outputs) -> Option<(PersistSeq, Promised)> {
+    /// The promise that the outputs write to disk, and its persist request.
+    fn persisted_promise(out: &Outputs) -> Option<(PersistSeq, Promised)> {
         out.list.iter().find_map(|output| {
             let Output::Gossip(GossipOutput::Persist { seq, ops }) = output else { return None };
             let read = |op: &PersistOp| match op {
@@ -335,42 +335,42 @@ mod tests {
     }
 
     #[test]
-    fn who_boots_just_after_it_began_anew_grants_no_sooner_for_that() {
+    fn boot_after_voter_reset_does_not_shorten_the_quiet_period() {
         let grants = |version, ms| {
-            let node = alone(Vec::from([named(&VoterList::anew(ME, version))]));
-            node.serves(version, Instant::from_millis(ms)).is_ok()
+            let node = single_node(Vec::from([list_record(&VoterList::reset(ME, version))]));
+            node.check_may_vote(version, Instant::from_millis(ms)).is_ok()
         };
         // It boots at 1 s.
         assert_eq!([20_999, 21_000].map(|ms| grants(WALL.0, ms)), [false, true]);
         assert_eq!([8_999, 9_000].map(|ms| grants(WALL.0 - 12_000, ms)), [false, true]);
-        assert!(grants(WALL.0 - 60_000, 1_000), "that is long over");
+        assert!(grants(WALL.0 - 60_000, 1_000), "the quiet period is long over");
     }
 
     #[test]
-    fn a_promise_is_given_once_it_is_on_disk_and_outlasts_boots() {
+    fn promise_is_sent_once_on_disk_and_survives_a_boot() {
         let ballot = |number| Ballot { number, node: AUTHOR, generation: Generation(1) };
         let promise = |number| {
-            let word = Word::ListPromise { ballot: ballot(number), known: 2, accepted: None };
-            Some(Vec::from([word]))
+            let message = Message::ListPromise { ballot: ballot(number), known: 2, accepted: None };
+            Some(Vec::from([message]))
         };
         let now = Instant::from_millis(20_000);
         let (mut node, mut out) = booted(None);
-        assert_eq!(kept(&out), None);
+        assert_eq!(persisted_promise(&out), None);
         node.on_list_prepare(AUTHOR, 2, ballot(8), now);
         node.on_list_prepare(AUTHOR, 2, ballot(9), now);
         assert_eq!(node.majority.outbox.remove(&AUTHOR), None, "a power cut now would undo it");
         node.handle(now, WALL, Input::Deadline, &mut out);
-        let (seq, promised) = kept(&out).expect("it goes to the disk");
-        node.gossip.handle(now, WALL, GossipInput::Persisted(seq), &mut node.gouts);
-        node.drain(now, WALL, &mut out);
-        assert_eq!(node.majority.outbox.remove(&AUTHOR), promise(9), "the last that was asked for");
+        let (seq, promised) = persisted_promise(&out).expect("it goes to the disk");
+        node.gossip.handle(now, WALL, GossipInput::Persisted(seq), &mut node.gossip_out);
+        node.process_gossip(now, WALL, &mut out);
+        assert_eq!(node.majority.outbox.remove(&AUTHOR), promise(9), "only the last request is answered");
         node.on_list_prepare(AUTHOR, 2, ballot(10), now);
-        assert_eq!(node.majority.outbox.remove(&AUTHOR), promise(10), "there is room for more");
-        // What the boot before said is void once this one has spoken.
+        assert_eq!(node.majority.outbox.remove(&AUTHOR), promise(10), "the promise on disk covers higher ballots");
+        // The records of the last boot become void, so the new boot must republish the promise.
         let (mut node, out) = booted(Some(promised));
-        assert_eq!(kept(&out).map(|(_, promised)| promised), Some(promised));
+        assert_eq!(persisted_promise(&out).map(|(_, promised)| promised), Some(promised));
         node.on_list_prepare(AUTHOR, 2, ballot(9), now);
-        let refusal = Word::ListRefuse { ballot: ballot(9), known: 2, why: Why::Ballot(promised.up_to) };
+        let refusal = Message::ListRefuse { ballot: ballot(9), known: 2, why: RefuseReason::Ballot(promised.up_to) };
         assert_eq!(node.majority.outbox.remove(&AUTHOR), Some(Vec::from([refusal])));
     }
 }

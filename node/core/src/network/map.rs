@@ -10,7 +10,7 @@ use dunlin_network::{Host, Location, Membership, NetworkMap, PortAlias, Replica,
 
 use super::Namespace;
 use crate::view::network::{readiness, subnet_claims};
-use crate::view::{Known, View};
+use crate::view::{KnownNode, View};
 
 /// A deploy refuses cycles of `network_mode: service:`, but a rollback of one service can close one.
 const MAX_PEER_CHAIN: usize = 8;
@@ -30,7 +30,7 @@ pub(crate) fn build(view: &View) -> Option<NetworkMap> {
     Some(NetworkMap { pools, hosts, services })
 }
 
-fn host(view: &View, node: NodeId, known: &Known) -> Option<Host> {
+fn host(view: &View, node: NodeId, known: &KnownNode) -> Option<Host> {
     let header = known.stated()?;
     let claimed = subnet_claims(Some(header)).iter().map(|claim| claim.subnet);
     let (subnets, lost_subnets) = claimed.partition(|subnet| view.addressing().owns(node, *subnet));
@@ -41,7 +41,7 @@ fn host(view: &View, node: NodeId, known: &Known) -> Option<Host> {
         tunnel: header.network.as_ref().map(|network| network.tunnel),
         subnets,
         lost_subnets,
-        is_down: !view.stands_as(known.state),
+        is_down: !view.is_up_state(known.state),
     })
 }
 
@@ -70,7 +70,7 @@ fn service(view: &View, key: &ServiceKey) -> Service {
     service
 }
 
-/// Follows `network_mode: service:` to its end: the peer that owns the namespace, if any, and the kind of that namespace.
+/// Follows a chain of `network_mode: service:`. Returns the peer that owns the namespace, if any, and its kind.
 fn namespace_owner<'a>(
     view: &'a View,
     key: &ServiceKey,
@@ -93,7 +93,7 @@ fn port_alias(port: &PortSpec) -> Option<PortAlias> {
 }
 
 fn replica(view: &View, (node, id, alloc): (NodeId, AllocId, &Allocation), is_on_host: bool) -> Option<Replica> {
-    let known = view.nodes().get(&node).filter(|known| view.stands_as(known.state))?;
+    let known = view.nodes().get(&node).filter(|known| view.is_up_state(known.state))?;
     let without_address = if is_on_host { Location::Host } else { Location::Outside };
     Some(Replica {
         alloc: id,

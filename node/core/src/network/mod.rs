@@ -1,7 +1,7 @@
-//! The deciding part of the service network: pools, this node's subnets, and the addresses of containers and services.
+//! The decisions of the service network: pools, this node's subnets, and the addresses of containers and services.
 //!
-//! [`Network`] reads the view and the node's own containers, and returns [`Effect`]s. `wiring` carries them out on the node.
-//! A node takes part if its agent has put a tunnel into its header. A node that takes no part writes nothing by itself.
+//! [`Network`] reads the view and the node's own containers, and returns [`Effect`]s. `wiring` carries them out on the
+//! node. A node takes part if its agent has put a tunnel into its header. Other nodes write nothing on their own.
 
 pub(crate) mod map;
 mod moves;
@@ -34,13 +34,13 @@ use moves::Moves;
 pub(crate) use namespace::Namespace;
 use subnets::Subnets;
 
-/// A container waits this long at most for its node's subnet. Then it starts outside the network and is attached later.
+/// The longest that a container waits for its node's subnet. It then starts outside the network and is attached later.
 const START_PATIENCE: Duration = Duration::from_secs(10);
 /// The chores wait this long after a change, so that the other records of the same deploy can arrive.
 const CHORES_DELAY: Duration = Duration::from_secs(1);
-/// The chores are looked at again after this time at most, since the wall clock may be set.
+/// The longest pause between two rounds of chores, since the wall clock can jump.
 const CHORES_PERIOD: Duration = Duration::from_secs(3_600);
-/// A node looks this often whether an address has finished its rest, or whether it may claim a subnet by now.
+/// How often a node checks whether a freed address can be reused, or whether it may claim a subnet yet.
 const RETRY: Duration = Duration::from_secs(5);
 
 /// The state that the network may read.
@@ -50,9 +50,9 @@ pub(crate) struct Context<'a> {
     pub(crate) now: Instant,
     /// The cluster's time, as far as this node can tell.
     pub(crate) wall: Wall,
-    /// True once this node holds all that its peers hold. Until then a missing record proves nothing.
+    /// True once this node has all of its peers' records. Until then a missing record proves nothing.
     pub(crate) knows_cluster: bool,
-    /// The time in which a rival's claim on the same subnet would arrive.
+    /// The time within which a competing claim on the same subnet would arrive.
     pub(crate) settle_time: Duration,
 }
 
@@ -63,7 +63,7 @@ pub(crate) struct Container {
     pub(crate) phase: Phase,
     /// The address in its record.
     pub(crate) address: Option<Ipv4Addr>,
-    /// True if it runs in a network namespace of its own and was not told to stop.
+    /// True if it runs in its own network namespace and is not being stopped.
     pub(crate) is_movable: bool,
 }
 
@@ -103,14 +103,14 @@ pub(crate) struct Network {
     routes: Option<RouteReport>,
     /// Since when containers have been waiting for an address.
     waiting_since: Option<Instant>,
-    /// When to look again for a subnet, or for addresses of containers that lack one.
+    /// When to retry claiming a subnet, or finding addresses for containers that lack one.
     retry_at: Option<Instant>,
     chores_at: Option<Instant>,
     /// The view's version of claims at the last update.
     seen_claims: u64,
-    /// The version of the map that the agent was told of last.
+    /// The version of the map that was last announced to the agent.
     announced: Option<(u64, bool)>,
-    /// Standing problems that were reported. Each is reported again only after it has gone.
+    /// Ongoing problems that were reported. Each is reported again only after it has cleared.
     problems: Problems,
 }
 
@@ -131,7 +131,7 @@ fn is_ours(view: &View, address: Ipv4Addr) -> bool {
 }
 
 impl Network {
-    /// Starts with the subnets that the boot before claimed.
+    /// Starts with the subnets that the previous boot claimed.
     pub(crate) fn new(claims: Vec<SubnetClaim>) -> Self {
         Self { subnets: Subnets::new(claims), ..Self::default() }
     }
@@ -150,7 +150,7 @@ impl Network {
         self.routes = Some(report);
     }
 
-    /// Forgets subnets and moves, since the node takes no part any more.
+    /// Forgets subnets and moves, because the node no longer takes part.
     pub(crate) fn leave(&mut self) {
         *self = Self { routes: self.routes.take(), announced: self.announced, ..Self::default() };
     }
@@ -164,16 +164,16 @@ impl Network {
     }
 
     /// True if [`update`](Self::update) has nothing to do until a record, an allocation or a deadline calls for it.
-    pub(crate) fn is_at_rest(&self, view: &View) -> bool {
+    pub(crate) fn is_idle(&self, view: &View) -> bool {
         let is_waiting = self.retry_at.is_some() || self.moves.next().is_some() || self.subnets.is_full();
         !is_waiting && self.subnets.usable(view).next().is_some()
     }
 
     /// Takes over from an earlier agent. `held` are the addresses of its allocations, the newest last. The `others`
-    /// were in use recently, so their rest begins now.
+    /// were in use recently, so their quarantine begins now.
     pub(crate) fn adopt(&mut self, held: &[Ipv4Addr], others: &[Ipv4Addr], now: Instant, wall: Wall) {
         if self.claims().iter().any(|claim| claim.was_used) {
-            // Without any address to go by, the turn must not begin where the earlier agent's did.
+            // If no address is known, start the rotation at a varying point instead of where the earlier agent started.
             let [.., last] = hash64(&wall.0.to_be_bytes()).to_be_bytes();
             self.book.continue_after(Ipv4Addr::new(0, 0, 0, last));
         }
@@ -182,7 +182,7 @@ impl Network {
         held.iter().for_each(|address| self.subnets.mark_used(subnet_of(*address), wall));
     }
 
-    /// Has the driver confirm the address of an adopted container, for which it could not tell one.
+    /// Has the driver confirm the address of an adopted container for which it reported none.
     pub(crate) fn confirm(&mut self, alloc: AllocId, attempt: u32, address: Ipv4Addr, now: Instant) {
         self.moves.begin(alloc, attempt, address, now);
     }
@@ -209,7 +209,7 @@ impl Network {
         address
     }
 
-    /// Takes the driver's answer to an [`Effect::Attach`].
+    /// Handles the driver's reply to an [`Effect::Attach`].
     pub(crate) fn on_attached(
         &mut self,
         (alloc, attempt, address): (AllocId, u32, Ipv4Addr),
@@ -228,7 +228,7 @@ impl Network {
         Vec::from([Effect::SetAddress { alloc, address: Some(address) }, moved])
     }
 
-    /// Does all that is due on a node that takes part. Afterwards [`claims`](Self::claims) may have changed.
+    /// Does the due work of a node that takes part. Afterwards [`claims`](Self::claims) may have changed.
     pub(crate) fn update(&mut self, context: &Context<'_>, containers: &BTreeMap<AllocId, Container>) -> Vec<Effect> {
         let mut effects = Vec::new();
         self.update_containers(context, containers, &mut effects);
@@ -255,7 +255,7 @@ impl Network {
         effects
     }
 
-    /// Frees the addresses of containers that have ended, and lost addresses of those that wait for their next run.
+    /// Frees the addresses of ended containers. A pending container gives up an address that is in a lost subnet.
     fn update_containers(
         &mut self,
         context: &Context<'_>,
@@ -319,7 +319,7 @@ impl Network {
             None => self.choose_pools(context, effects),
         };
         if !batch.is_empty() {
-            // A write that is refused or cut short gets its next try then.
+            // The next round retries a write that was refused or truncated.
             self.chores_at = Some(now + CHORES_DELAY);
             effects.push(Effect::Write(batch));
         }
@@ -334,7 +334,7 @@ impl Network {
         chores.batch
     }
 
-    /// Chooses the pools of a cluster that has none: the operator's wish, or the first default that is not in use.
+    /// Chooses the pools of a cluster that has none: the operator's range, or the first default that is not in use.
     fn choose_pools(&mut self, context: &Context<'_>, effects: &mut Vec<Effect>) -> Batch {
         let id = RecordId::network_pools();
         let Some(report) = self.routes.as_ref().filter(|_| context.state.upcoming_value(&id).is_none()) else {
@@ -349,7 +349,7 @@ impl Network {
     }
 }
 
-/// This host's routes, and the address of every member. A pool that held a member would route its gossip into the tunnel.
+/// This host's routes and every member's address. A pool that contained a member would route gossip into the tunnel.
 fn with_member_addresses(routes: &[Ipv4Net], view: &View) -> Vec<Ipv4Net> {
     let headers = view.nodes().values().filter_map(|known| known.stated());
     let addresses =

@@ -1,4 +1,4 @@
-//! Running containers on their way to a new address: into the network, or out of a lost subnet.
+//! Moves running containers to a new address: into the network, or out of a lost subnet.
 //!
 //! A container's record keeps its old address until the driver has confirmed the new one.
 
@@ -26,7 +26,7 @@ struct Move {
     failures: u32,
 }
 
-/// The moves under way, one an allocation at most.
+/// The moves in progress, at most one per allocation.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Moves {
     all: BTreeMap<AllocId, Move>,
@@ -51,7 +51,7 @@ impl Moves {
         self.all.values().map(|of| of.due).min()
     }
 
-    /// Gives up the moves of runs that have ended, and those whose next try would go to an address that is lost too.
+    /// Drops the moves of runs that have ended, and due moves whose target address has been lost too.
     pub(super) fn prune(
         &mut self,
         runs: impl Fn(AllocId, u32) -> bool,
@@ -69,7 +69,7 @@ impl Moves {
         }
     }
 
-    /// True if this very move is under way, and not an earlier one of the allocation.
+    /// True if exactly this move is in progress, and not an earlier one of the allocation.
     pub(super) fn is_awaited(&self, alloc: AllocId, attempt: u32, address: Ipv4Addr) -> bool {
         self.all.get(&alloc).is_some_and(|of| (of.attempt, of.address) == (attempt, address))
     }

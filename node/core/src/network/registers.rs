@@ -1,6 +1,6 @@
 //! Writes the network's registers: virtual addresses with each deploy, and the chores that one node does for all.
 //!
-//! The chores fall to the live node with the lowest id that takes part. Two nodes that both think so do no harm: concurrent
+//! The live node with the lowest id that takes part does the chores. It is harmless if two nodes do them: concurrent
 //! values merge by fixed rules, and the next round writes the merged value.
 
 use alloc::collections::BTreeSet;
@@ -24,10 +24,10 @@ use crate::snapshot::Batch;
 use crate::view::network::values;
 use crate::view::{View, service_key};
 
-/// A freed virtual address and the subnet of a removed node rest for this long.
-const REST: Duration = Duration::from_secs(24 * 3_600);
+/// A freed virtual address, or the subnet of a removed node, is not reused for this long.
+const QUARANTINE: Duration = Duration::from_secs(24 * 3_600);
 
-/// True if the chores fall to this node.
+/// True if this node does the chores.
 pub(super) fn does_chores(view: &View) -> bool {
     let mut alive = view.nodes().iter().filter(|(_, known)| known.state == Some(MemberState::Alive));
     let first = alive.find(|(_, known)| known.stated().is_some_and(|header| header.network.is_some()));
@@ -56,11 +56,12 @@ pub(super) struct Chores {
     pub(super) batch: Batch,
     /// True if a service found no free virtual address.
     pub(super) is_exhausted: bool,
-    /// When the next rest ends.
+    /// When the next quarantine ends.
     pub(super) next: Option<Wall>,
 }
 
-/// Gives each service a virtual address, lets freed addresses and subnets rest, and deletes those that have rested.
+/// Gives each service a virtual address, quarantines freed addresses and subnets, and deletes them after the
+/// quarantine.
 pub(super) fn chores(view: &View, state: &State, pools: Pools, wall: Wall) -> Chores {
     let addressing = view.addressing();
     let mut writer = Writer::new(view, state, pools, wall);
@@ -72,16 +73,16 @@ pub(super) fn chores(view: &View, state: &State, pools: Pools, wall: Wall) -> Ch
     }
     for (key, claim) in addressing.addresses.claims().iter().filter(|(key, _)| !view.is_deployed(key)) {
         let freed = claim.freed.unwrap_or(wall);
-        let rests = writer.rests(freed);
+        let rests = writer.is_quarantined(freed);
         writer.set(RecordId::virtual_address(key), rests.then_some(AddressClaim { freed: Some(freed), ..*claim }));
     }
     let resting = addressing.resting.iter().filter(|(subnet, _)| !addressing.released.contains(*subnet));
     let released = addressing.released.iter().map(|subnet| (subnet, &wall));
     for (subnet, since) in resting.chain(released) {
-        let rests = writer.rests(*since);
+        let rests = writer.is_quarantined(*since);
         writer.set(RecordId::resting_subnet(*subnet), rests.then_some(*since));
     }
-    // The view does not show a write that is on its way to the disk, and the chores must not undo it.
+    // The view lacks writes that are not on disk yet, and the chores must not undo those.
     writer
         .batch
         .retain(|(id, _)| state.upcoming(id).iter().map(Record::hash).eq(state.siblings(id).iter().map(Record::hash)));
@@ -137,9 +138,9 @@ impl<'a> Writer<'a> {
         address
     }
 
-    /// True if a rest that began at `since` goes on. Its end is noted for the next round.
-    fn rests(&mut self, since: Wall) -> bool {
-        let end = since.plus(REST);
+    /// True if a quarantine that began at `since` is still running. Records its end for the next round.
+    fn is_quarantined(&mut self, since: Wall) -> bool {
+        let end = since.plus(QUARANTINE);
         if end > self.wall {
             self.next = Some(self.next.map_or(end, |next| next.min(end)));
         }

@@ -21,7 +21,7 @@ const MAX_SUBNETS: usize = 16;
 pub(super) struct Subnets {
     /// As the node's header states them, oldest first.
     claims: Vec<SubnetClaim>,
-    /// New claims, each with the moment by which a rival claim would have arrived. They are not used until then.
+    /// New claims, each with the time by which a competing claim would have arrived. They are not used until then.
     unsettled: BTreeMap<Ipv4Net, Instant>,
     /// Lost claims that were reported.
     lost: BTreeSet<Ipv4Net>,
@@ -32,7 +32,7 @@ pub(super) struct Subnets {
 }
 
 impl Subnets {
-    /// Continues with the claims of the boot before.
+    /// Continues with the claims of the previous boot.
     pub(super) fn new(claims: Vec<SubnetClaim>) -> Self {
         Self { claims, ..Self::default() }
     }

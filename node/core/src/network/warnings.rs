@@ -11,7 +11,7 @@ use super::Namespace;
 use crate::placement::Candidate;
 use crate::text::listed;
 
-/// True if all of these nodes take part, so that every name leads to its replicas whether or not they publish ports.
+/// True if all of these nodes take part, so that every name resolves to its replicas even without published ports.
 pub(crate) fn is_everywhere(nodes: &[Candidate<'_>]) -> bool {
     !nodes.is_empty() && nodes.iter().all(|node| node.header.network.is_some())
 }

@@ -1,4 +1,4 @@
-//! Connects the [`Network`] to its node: gives it what it reads, and carries out its effects. Nothing is decided here.
+//! Connects the [`Network`] to its node: supplies its input and carries out its effects. It makes no decisions.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -14,7 +14,7 @@ use dunlin_network::{NetworkMap, Pools};
 use ipnet::Ipv4Net;
 
 use super::{Container, Context, Effect, Namespace, Network, Placement, map, registers};
-use crate::allocation::Own;
+use crate::allocation::OwnAllocation;
 use crate::contract::{Adopted, DriverCommand, NetworkProblem, Output, Outputs, Reply};
 use crate::engine::Node;
 use crate::snapshot::Batch;
@@ -26,7 +26,7 @@ const LONGEST_SETTLE: Duration = Duration::from_secs(2);
 const START_RETRY: Duration = Duration::from_millis(100);
 
 impl Network {
-    /// Starts from the header that the boot before has left on the disk, and puts its subnets into the new header.
+    /// Reads the subnets from the previous boot's header on disk, and puts them into the new header.
     pub(crate) fn load(state: &State, me: NodeId, header: &mut NodeHeader) -> Self {
         let before = state.value(&RecordId::header(me)).and_then(Record::header);
         let mut network = Self::new(subnet_claims(before.map(|header| &**header)).to_vec());
@@ -43,7 +43,7 @@ impl Network {
     }
 }
 
-impl Own {
+impl OwnAllocation {
     fn namespace(&self) -> Option<Namespace<'_>> {
         self.spec().map(|spec| Namespace::of(&spec.workload))
     }
@@ -68,18 +68,18 @@ impl Own {
 impl Node {
     /// Everything that this node knows about the service network. The cost is linear in hosts and replicas.
     ///
-    /// None while the cluster has no pools, and until the driver has told which containers run here.
+    /// None while the cluster has no pools, and until the driver has reported which containers run here.
     #[must_use]
     pub fn network_map(&self) -> Option<NetworkMap> {
-        self.start.is_adopted().then(|| map::build(&self.view)).flatten()
+        self.startup.is_adopted().then(|| map::build(&self.view)).flatten()
     }
 
-    /// Says that the map has changed, in front of the outputs from position `first` on.
+    /// Inserts [`Output::NetworkChanged`] at position `first` of the outputs if the map has changed.
     pub(crate) fn announce_map(&mut self, first: usize, out: &mut Outputs) {
         let addressing = self.view.addressing();
-        // Nodes that nobody has heard of count as down when the grace of the boot ends.
+        // The map changes when the boot's grace period ends: nodes that have not been heard from then count as down.
         let version = addressing.pools.map(|_| (addressing.map_version, self.view.grace));
-        if self.start.is_adopted() && core::mem::replace(&mut self.network.announced, version) != version {
+        if self.startup.is_adopted() && core::mem::replace(&mut self.network.announced, version) != version {
             out.list.insert(first.min(out.list.len()), Output::NetworkChanged);
         }
     }
@@ -90,12 +90,12 @@ impl Node {
     }
 
     /// True if the network has no work without a deadline.
-    pub(crate) fn is_network_at_rest(&self) -> bool {
-        !self.is_network_active() || self.network.is_at_rest(&self.view)
+    pub(crate) fn is_network_idle(&self) -> bool {
+        !self.is_network_active() || self.network.is_idle(&self.view)
     }
 
     fn is_network_active(&self) -> bool {
-        self.config.header.network.is_some() && self.start.is_adopted() && !self.failed && self.leaving.is_none()
+        self.config.header.network.is_some() && self.startup.is_adopted() && !self.failed && self.leaving.is_none()
     }
 
     /// Lets the network do what is due.
@@ -103,7 +103,7 @@ impl Node {
         if !self.is_network_active() {
             return;
         }
-        let owned = self.owned.map.iter().filter(|(_, own)| own.record.holds_room());
+        let owned = self.owned.map.iter().filter(|(_, own)| own.record.holds_resources());
         let containers = owned.map(|(id, own)| (*id, own.container())).collect();
         let is_alone = self.gossip.roster_size() <= 1;
         let context = Context {
@@ -111,23 +111,23 @@ impl Node {
             state: self.gossip.state(),
             now,
             wall: self.gossip.median_wall(wall),
-            knows_cluster: self.gossip.is_synced() && !self.gossip.owes_copy(),
+            knows_cluster: self.gossip.is_synced() && !self.gossip.needs_copy(),
             settle_time: if is_alone { Duration::ZERO } else { (self.gossip.spread_time() * 2).min(LONGEST_SETTLE) },
         };
         let effects = self.network.update(&context, &containers);
         self.apply_network_effects(effects, now, wall, out);
         self.follow_network_peers(now);
-        self.restate_subnets();
+        self.republish_subnets();
     }
 
-    fn restate_subnets(&mut self) {
+    fn republish_subnets(&mut self) {
         if subnet_claims(Some(&self.config.header)) != self.network.claims() {
             self.network.complete(&mut self.config.header);
-            self.restate_header();
+            self.republish_header();
         }
     }
 
-    /// Takes the driver's answer to [`DriverCommand::Attach`].
+    /// Handles the driver's reply to [`DriverCommand::Attach`].
     pub(crate) fn on_attached(
         &mut self,
         moved: (AllocId, u32, Ipv4Addr),
@@ -148,7 +148,7 @@ impl Node {
                     out.push(Output::Driver(DriverCommand::Attach { alloc, attempt, address }));
                 }
                 // The network repeats a write that was refused.
-                Effect::Write(batch) => drop(self.gossip.tell(now, wall, batch, &mut self.gouts)),
+                Effect::Write(batch) => drop(self.gossip.write_internal(now, wall, batch, &mut self.gossip_out)),
                 Effect::Report(event) => self.log.node(self.me, event),
                 Effect::ReportOf(alloc, event) => {
                     let Some(own) = self.owned.map.get(&alloc) else { continue };
@@ -161,13 +161,13 @@ impl Node {
     fn set_address(&mut self, id: AllocId, address: Option<Ipv4Addr>, now: Instant) {
         let Some(own) = self.owned.map.get_mut(&id) else { return };
         if core::mem::replace(&mut own.record.address, address) != address {
-            self.touched(id, now, true);
+            self.on_own_changed(id, now, true);
         }
     }
 
     /// Gives each running container in a peer's network namespace the address of that peer.
     fn follow_network_peers(&mut self, now: Instant) {
-        let differs = |(id, own): (&AllocId, &Own)| {
+        let differs = |(id, own): (&AllocId, &OwnAllocation)| {
             let Some(Namespace::OfPeer(peer)) = own.namespace().filter(|_| own.may_run()) else { return None };
             let address = self.owned.namespace_owner(own, peer)?.record.address;
             (address != own.record.address).then_some((*id, address))
@@ -197,7 +197,7 @@ impl Node {
         placement != Placement::Later
     }
 
-    /// Corrects the addresses in the claims of the boot before by what the driver has found.
+    /// Corrects the addresses in the previous boot's claims with those that the driver has found.
     pub(crate) fn adopt_addresses(
         &mut self,
         claims: &mut BTreeMap<AllocId, Allocation>,
@@ -219,15 +219,15 @@ impl Node {
                     (None, None) => {}
                 }
             }
-            held.extend(claim.address.filter(|_| claim.holds_room()).map(|address| (claim.since, address)));
+            held.extend(claim.address.filter(|_| claim.holds_resources()).map(|address| (claim.since, address)));
         }
         held.sort_unstable();
         let held: Vec<Ipv4Addr> = held.into_iter().map(|(_, address)| address).collect();
         self.network.adopt(&held, &others, now, wall);
-        self.restate_subnets();
+        self.republish_subnets();
     }
 
-    /// Takes the addresses out of this node's records if it takes no part in the network any more.
+    /// Removes the addresses from this node's records if it no longer takes part in the network.
     pub(crate) fn drop_addresses_if_outside(&mut self, now: Instant) {
         if self.config.header.network.is_none() {
             let all: Vec<AllocId> = self.owned.map.keys().copied().collect();

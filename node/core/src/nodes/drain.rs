@@ -1,14 +1,15 @@
-//! How a drained node is emptied: each replica is claimed elsewhere, becomes ready there, and only then stops here.
+//! Drains a node: each replica is claimed elsewhere, becomes ready there, and only then stops on the drained node.
 //!
-//! Nobody leads this. Every node sees the order, and which of a service's replicas only drained nodes claim; the first of
-//! these, as many as may be on the move at a time, count as waiting for an owner, and their ladders decide. A node that may
-//! keep a replica never gives way to one that is drained, and that one gives way once the other is *ready*. So a replica that fits nowhere
-//! else, or comes up nowhere else, stays until the deadline; the drained node counts it on its own wall clock.
+//! There is no coordinator. Every node sees the drain order and the replicas that only drained nodes claim. The first
+//! of these, up to the service's update parallelism, count as unowned, and their ladders pick the new owners. An
+//! undrained node never yields to a drained one, and the drained node yields once its successor is *ready*. So a
+//! replica that does not fit or start anywhere else stays until the deadline, which the drained node checks on its own
+//! wall clock.
 //!
-//! Where the updates of a service wait between two slots, its drains do: once a replica has gone, no other sets out for as long.
-//! Each node counts that from what it sees go.
+//! A service's update delay applies to drains too: after one replica has moved, the next waits that long. Each node
+//! counts the delay from when it sees the move.
 //!
-//! Never: a drained replica that stops for a successor that is not ready, unless it is not ready itself.
+//! A ready replica on a drained node never stops for a successor that is not ready.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -21,60 +22,60 @@ use dunlin_gossip::time::{Duration, Instant, Wall};
 
 use crate::view::View;
 
-/// How far this node's own drain has come, and what it has seen of all.
+/// Tracks this node's drain deadline, and the moves away from all drained nodes.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Draining {
-    /// Its deadline has passed.
-    over: bool,
+    /// True if the deadline of this node's drain has passed.
+    is_overdue: bool,
     /// False until the view has this node's own allocations.
     is_tracking: bool,
-    /// When it will have.
-    look_at: Option<Instant>,
-    /// Of services whose updates wait between two slots, while drained nodes have some of them or one has just gone.
+    /// When the deadline of this node's drain passes.
+    check_at: Option<Instant>,
+    /// The services with an update delay that have replicas on drained nodes, or one that has just moved.
     moves: BTreeMap<ServiceKey, Moves>,
 }
 
-/// What was seen of a service that leaves drained nodes.
+/// The progress of one service in leaving drained nodes.
 #[derive(Clone, Debug)]
 struct Moves {
-    /// Who has still to go: the slots, and the epochs of their claims.
+    /// The slots that still have to move, with the epochs of their claims.
     left: BTreeMap<Slot, Epoch>,
-    /// None of them sets out before.
-    rests_until: Option<Instant>,
+    /// No replica starts to move before this time.
+    delayed_until: Option<Instant>,
 }
 
 impl Draining {
-    /// True while no replica of a service may set out, since another has just gone.
-    pub(crate) fn rests(&self, service: &ServiceKey) -> bool {
-        self.moves.get(service).is_some_and(|moves| moves.rests_until.is_some())
+    /// True while a service waits out its update delay after a move.
+    pub(crate) fn is_delayed(&self, service: &ServiceKey) -> bool {
+        self.moves.get(service).is_some_and(|moves| moves.delayed_until.is_some())
     }
 
-    /// True while our own drain has a deadline, which goes by the wall clock.
+    /// True while this node's drain has a deadline. The deadline is in wall clock time.
     pub(crate) const fn has_deadline(&self) -> bool {
-        self.over || self.look_at.is_some()
+        self.is_overdue || self.check_at.is_some()
     }
 
-    /// When to look again, without anything happening.
+    /// When the next delay or the drain deadline expires.
     pub(crate) fn next(&self) -> Option<Instant> {
-        self.moves.values().filter_map(|moves| moves.rests_until).chain(self.look_at).min()
+        self.moves.values().filter_map(|moves| moves.delayed_until).chain(self.check_at).min()
     }
 
-    /// The services of which another replica may set out from now on.
-    pub(crate) fn take_rested(&mut self, now: Instant) -> Vec<ServiceKey> {
-        let rested = self.moves.iter_mut().filter(|(_, moves)| moves.rests_until.is_some_and(|at| at <= now));
-        let rested = rested.map(|(service, moves)| {
-            moves.rests_until = None;
+    /// Clears the delays that have expired, and returns their services.
+    pub(crate) fn take_expired_delays(&mut self, now: Instant) -> Vec<ServiceKey> {
+        let expired = self.moves.iter_mut().filter(|(_, moves)| moves.delayed_until.is_some_and(|at| at <= now));
+        let expired = expired.map(|(service, moves)| {
+            moves.delayed_until = None;
             service.clone()
         });
-        rested.collect()
+        expired.collect()
     }
 
     /// True once the deadline of this node's drain has passed.
     pub(crate) const fn is_overdue(&self) -> bool {
-        self.over
+        self.is_overdue
     }
 
-    /// Begins to track moves. Before the drivers have reported, this node does not know what it has taken itself.
+    /// Begins to track moves. Before the drivers have reported, this node does not know its own claims.
     pub(crate) const fn start_tracking(&mut self) {
         self.is_tracking = true;
     }
@@ -82,9 +83,10 @@ impl Draining {
     /// Compares the deadline in this node's orders with the wall clock. True if [`Self::is_overdue`] has changed.
     pub(crate) fn follow_deadline(&mut self, orders: &NodeOrders, now: Instant, wall: Wall) -> bool {
         let until = orders.drain.and_then(|drain| drain.until()).filter(|_| !planted(Bug::DeadlineForgotten));
-        let over = until.is_some_and(|at| at <= wall);
-        self.look_at = until.filter(|_| !over).map(|at| now + Duration::from_millis(at.0.saturating_sub(wall.0)));
-        core::mem::replace(&mut self.over, over) != over
+        let is_overdue = until.is_some_and(|at| at <= wall);
+        self.check_at =
+            until.filter(|_| !is_overdue).map(|at| now + Duration::from_millis(at.0.saturating_sub(wall.0)));
+        core::mem::replace(&mut self.is_overdue, is_overdue) != is_overdue
     }
 
     /// Returns the slots of a changed service whose turn has come to leave a drained node.
@@ -93,7 +95,7 @@ impl Draining {
             return Vec::new();
         }
         self.watch_moves(view, service, now);
-        if self.rests(service) { Vec::new() } else { turn_to_move(view, service) }
+        if self.is_delayed(service) { Vec::new() } else { slots_to_move(view, service) }
     }
 
     /// True if a replica that only drained nodes claim may be claimed elsewhere now.
@@ -101,19 +103,19 @@ impl Draining {
         if !self.moves.contains_key(&replica.service) {
             self.watch_moves(view, &replica.service, now);
         }
-        !self.rests(&replica.service) && has_turn(view, replica)
+        !self.is_delayed(&replica.service) && has_turn(view, replica)
     }
 
-    /// Takes note of who has gone from drained nodes, where that makes others wait.
+    /// Records which replicas have left drained nodes, and starts the update delay after a move.
     fn watch_moves(&mut self, view: &View, service: &ServiceKey, now: Instant) {
         let (policy, known) = (view.update_policy(service), self.moves.get(service));
-        // Who may go all at once waits for nobody.
+        // With unlimited parallelism there is no delay.
         let delay = if policy.parallelism == 0 { Duration::ZERO } else { policy.delay };
         if (delay.is_zero() && known.is_none()) || !self.is_tracking {
             return;
         }
         let left = leaving(view, service);
-        // While a node is drained this is asked with each change of a service, which mostly has nothing there.
+        // During a drain this runs for every changed service, and most have no replica on a drained node.
         if known.is_none() && left.is_empty() {
             return;
         }
@@ -121,33 +123,33 @@ impl Draining {
             let replica = ReplicaKey { service: service.clone(), slot: *slot };
             view.of_replica(&replica).any(|claim| claim.2.epoch == *epoch && is_standing(view, &claim))
         };
-        let (has_gone, rests_until) = match known {
-            Some(known) => (!known.left.iter().all(is_there), known.rests_until),
-            // Who begins in the middle is at most more careful than the others.
+        let (has_gone, delayed_until) = match known {
+            Some(known) => (!known.left.iter().all(is_there), known.delayed_until),
+            // A node that starts tracking in mid-drain assumes a recent move. At worst it waits longer than the others.
             None => (has_begun(view, service), None),
         };
-        let rests_until = if has_gone { Some(now + delay) } else { rests_until };
-        if left.is_empty() && rests_until.is_none() {
+        let delayed_until = if has_gone { Some(now + delay) } else { delayed_until };
+        if left.is_empty() && delayed_until.is_none() {
             self.moves.remove(service);
         } else {
-            self.moves.insert(service.clone(), Moves { left, rests_until });
+            self.moves.insert(service.clone(), Moves { left, delayed_until });
         }
     }
 }
 
-/// Live claims on a replica by nodes that may keep it.
+/// The live claims on a replica by nodes that are not drained.
 pub(crate) fn successors<'a>(
     view: &'a View,
     replica: &ReplicaKey,
 ) -> impl Iterator<Item = (NodeId, &'a Allocation)> + use<'a> {
     let all = view.of_replica(replica).map(|(node, _, alloc)| (node, alloc));
-    all.filter(|(node, alloc)| alloc.phase.is_live() && view.stands(*node) && !view.is_drained(*node))
+    all.filter(|(node, alloc)| alloc.phase.is_live() && view.is_up(*node) && !view.is_drained(*node))
         .collect::<Vec<_>>()
         .into_iter()
 }
 
 fn is_standing(view: &View, (node, _, alloc): &(NodeId, AllocId, &Allocation)) -> bool {
-    alloc.phase.is_live() && view.stands(*node)
+    alloc.phase.is_live() && view.is_up(*node)
 }
 
 /// The slots of a service that drained nodes claim, and the epochs of these claims.
@@ -160,7 +162,7 @@ fn leaving(view: &View, service: &ServiceKey) -> BTreeMap<Slot, Epoch> {
     view.drained_slots(service).into_iter().filter_map(epoch).collect()
 }
 
-/// True if somebody who may keep it has taken some of a service since the first of the nodes that still have some was drained.
+/// True if an undrained node has claimed a replica of the service since the oldest drain that still affects it.
 fn has_begun(view: &View, service: &ServiceKey) -> bool {
     let claims = || view.of_service(service).filter(|claim| is_standing(view, claim));
     let since = claims().filter_map(|(node, ..)| view.orders_of(node).drain).map(|drain| drain.since).min();
@@ -168,27 +170,29 @@ fn has_begun(view: &View, service: &ServiceKey) -> bool {
     claims().any(|(node, _, alloc)| !view.is_drained(node) && is_younger(alloc))
 }
 
-/// True if a replica that only drained nodes claim is among those that may be on the move now.
+/// True if a replica that only drained nodes claim may move now, given the service's parallelism.
 fn has_turn(view: &View, replica: &ReplicaKey) -> bool {
-    match at_a_time(&view.update_policy(&replica.service)) {
-        // Nobody has to be counted.
+    match max_parallel_moves(&view.update_policy(&replica.service)) {
+        // Parallelism is unlimited, so other moves need not be counted.
         usize::MAX => successors(view, replica).next().is_none(),
-        _ => turn_to_move(view, &replica.service).contains(&replica.slot),
+        _ => slots_to_move(view, &replica.service).contains(&replica.slot),
     }
 }
 
-/// How many replicas of a service may be on the move, across all drained nodes: as many as its updates may have under way.
-pub(crate) fn at_a_time(policy: &UpdatePolicy) -> usize {
+/// How many replicas of a service may move at once across all drained nodes: its update parallelism.
+pub(crate) fn max_parallel_moves(policy: &UpdatePolicy) -> usize {
     match policy.parallelism {
         0 => usize::MAX,
         some => usize::try_from(some).unwrap_or(usize::MAX),
     }
 }
 
-/// The slots of a service whose turn to leave drained nodes has come and which have no successor yet: as many as may be on the
-/// move beside those that have one. Those at the revision in force go first (the others may have to wait for a rollout that
-/// nobody lets go on), then the lowest.
-pub(crate) fn turn_to_move(view: &View, service: &ServiceKey) -> Vec<Slot> {
+/// The slots of a service that may start to leave drained nodes now. They have no successor yet, and slots that have
+/// one count against the parallelism.
+///
+/// Slots at the revision in force go first, because the others may have to wait for a stalled rollout. Lower slots go
+/// before higher ones.
+pub(crate) fn slots_to_move(view: &View, service: &ServiceKey) -> Vec<Slot> {
     let replica = |slot| ReplicaKey { service: service.clone(), slot };
     let mut slots = view.drained_slots(service);
     slots.retain(|slot| view.wanted(&replica(*slot)).is_some());
@@ -199,6 +203,6 @@ pub(crate) fn turn_to_move(view: &View, service: &ServiceKey) -> Vec<Slot> {
     let is_old = |slot| !view.of_replica(&replica(slot)).any(|(_, _, alloc)| Some(alloc.revision) == revision);
     let mut slots: Vec<Slot> = slots.into_iter().collect();
     slots.sort_by_cached_key(|slot| (is_old(*slot), *slot));
-    slots.truncate(at_a_time(&view.update_policy(service)).saturating_sub(moving));
+    slots.truncate(max_parallel_moves(&view.update_policy(service)).saturating_sub(moving));
     slots
 }

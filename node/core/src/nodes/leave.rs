@@ -1,8 +1,8 @@
-//! The end of a node's membership: it leaves because it was asked to, or it was removed and has learnt of it. Either way it
-//! accepts and claims nothing more, stops what it runs, and then goes.
+//! Ends a node's membership, because it was asked to leave or has learnt of its removal. In both cases the node stops
+//! accepting requests and claiming replicas, stops its workloads, and then leaves.
 //!
-//! Whoever removes a node writes one fact, which no later word takes back; the removed node's claims are void for everybody
-//! else from then on.
+//! A removal is one record that cannot be undone. From then on, all other nodes treat the removed node's claims as
+//! void.
 
 use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
@@ -15,55 +15,56 @@ use dunlin_gossip::wire::{RecordId, codec};
 
 use crate::contract::{AgentProblem, NodeProblem, Output, Outputs, Reply, RequestId, TrustEvent};
 use crate::engine::Node;
-use crate::requests::ack::{Acks, Keep, WriteWait};
+use crate::requests::ack::{AckPolicy, Acks, WriteWait};
 use crate::requests::volumes;
-use crate::view::Known;
+use crate::view::KnownNode;
 
-/// How long a leaving node waits for its workloads to end once all were told to.
-const LEAVE: Duration = Duration::from_secs(60);
+/// How long a leaving node waits for its workloads to exit after it has sent the stop commands.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Why this node goes, and by when at the latest.
+/// Why this node is leaving, and its deadline.
 #[derive(Debug)]
 pub(crate) struct Leaving {
-    why: Why,
+    why: Cause,
     pub(crate) deadline: Instant,
 }
 
 #[derive(Debug)]
-enum Why {
-    /// Somebody asked for it, and waits for the answer.
-    Asked(RequestId),
-    /// The roster does not admit us any more.
+enum Cause {
+    /// A request asked for it and waits for the reply.
+    Requested(RequestId),
+    /// The node was removed from the roster.
     Removed(String),
 }
 
 impl Leaving {
-    /// Why what runs here is stopped.
+    /// The reason to record for the workloads that are stopped.
     pub(crate) const fn reason(&self) -> &'static str {
         match self.why {
-            Why::Asked(_) => "the node leaves",
-            Why::Removed(_) => "the node was removed from the cluster",
+            Cause::Requested(_) => "the node leaves",
+            Cause::Removed(_) => "the node was removed from the cluster",
         }
     }
 }
 
 impl Node {
-    /// Somebody asks this node to go.
+    /// Handles a request to leave the cluster.
     pub(crate) fn leave(&mut self, id: RequestId, now: Instant) -> Result<(), Reply> {
         if self.leaving.is_some() {
             return Err(NodeProblem::AlreadyLeaving.into());
         }
-        self.leaving = Some(Leaving { why: Why::Asked(id), deadline: now + self.longest_linger() + LEAVE });
+        self.leaving =
+            Some(Leaving { why: Cause::Requested(id), deadline: now + self.longest_linger() + LEAVE_TIMEOUT });
         self.scheduler.mark_all_own(&self.owned);
         Ok(())
     }
 
-    /// Writes that a node does not belong any more. Asking for it again does no harm.
+    /// Writes the removal of a node. Repeating the request is harmless.
     pub(crate) fn remove_node(
         &mut self,
         id: RequestId,
         node: NodeId,
-        keep: Keep,
+        keep: AckPolicy,
         now: Instant,
         wall: Wall,
     ) -> Result<(), Reply> {
@@ -80,8 +81,8 @@ impl Node {
         let token = self.token_of(node);
         let removal = Removal { node, kind: RemovalKind::Revoked, by: self.me, at: wall, token };
         let (record, payload) = (RecordId::removal(node), codec::encode(&removal));
-        let (hlc, seq) = self.gossip.state_fact(now, wall, record, payload, &mut self.gouts);
-        // Who goes cannot keep it for us.
+        let (hlc, seq) = self.gossip.write_fact(now, wall, record, payload, &mut self.gossip_out);
+        // The removed node does not count as a copy of the write.
         let others = self.gossip.members().filter(|(other, state)| {
             ![self.me, node].contains(other) && matches!(state, MemberState::Alive | MemberState::Suspect)
         });
@@ -90,35 +91,35 @@ impl Node {
             crate::contract::Ack::Nodes(n) => n.max(1),
             ack => self.wanted_copies(ack).min(most),
         };
-        let lost = volumes::warn_of_loss(&self.view, node).into_iter().chain(self.majority_lost_with(node));
+        let lost = volumes::warn_of_loss(&self.view, node).into_iter().chain(self.majority_loss_warning(node));
         let warnings = self.absent(keep.ack, Some(node)).into_iter().chain(lost).collect();
         let write = WriteWait { hlc, seq, wanted, warnings, revisions: BTreeMap::new() };
         self.acks.write(id, Acks::deadline(now, keep.timeout), write);
         Ok(())
     }
 
-    /// How a node ceased to belong, if it did.
+    /// The removal record of a node, if it has one.
     #[must_use]
     pub fn removal_of(&self, node: NodeId) -> Option<Removal> {
         self.gossip.state().value(&RecordId::removal(node))?.read_as()
     }
 
-    /// True once this node has heard that it was removed from the cluster.
+    /// True once this node has learnt that it was removed from the cluster.
     #[must_use]
     pub const fn is_removed(&self) -> bool {
-        matches!(self.leaving, Some(Leaving { why: Why::Removed(_), .. }))
+        matches!(self.leaving, Some(Leaving { why: Cause::Removed(_), .. }))
     }
 
-    /// A node's admission.
+    /// A node's roster entry.
     #[must_use]
     pub fn admission_of(&self, node: NodeId) -> Option<RosterEntry> {
         self.snapshot().admission_of(node)
     }
 
-    /// The roster does not admit a node any more.
+    /// Handles the removal of a node from the roster.
     pub(crate) fn on_removed(&mut self, node: NodeId, now: Instant, out: &mut Outputs) {
         if node != self.me {
-            // Of those that were removed before this boot nothing is known here, and nothing is to be said.
+            // A node that was removed before this boot is not in the view, and needs no event.
             if self.view.nodes().get(&node).is_none() {
                 return;
             }
@@ -132,34 +133,36 @@ impl Node {
         let event = TrustEvent::SelfRemoved { by: by.map(|by| by.name.to_string()) };
         let text = event.to_string();
         self.log.node(self.me, event);
-        self.leaving = Some(Leaving { why: Why::Removed(text), deadline: now + self.longest_linger() + LEAVE });
+        self.leaving =
+            Some(Leaving { why: Cause::Removed(text), deadline: now + self.longest_linger() + LEAVE_TIMEOUT });
         self.scheduler.mark_all_own(&self.owned);
     }
 
-    /// The roster lets go of another node. Membership says so once more, when nothing may be known of it any more.
+    /// Handles another node that was removed or forgotten. Membership may report it again later, which is not logged
+    /// twice.
     pub(crate) fn on_gone(&mut self, node: NodeId, reason: MemberReason, now: Instant, out: &mut Outputs) {
-        let is_known = |known: &Known| known.state != Some(MemberState::Left) || known.header.is_some();
+        let is_known = |known: &KnownNode| known.state != Some(MemberState::Left) || known.header.is_some();
         if self.view.nodes().get(&node).is_some_and(is_known) {
             self.log.member(node, MemberState::Left, reason);
         }
         self.on_member(node, MemberState::Left, reason, now, out);
     }
 
-    /// Goes once nothing runs here any more, or when that takes too long.
+    /// Leaves the cluster once all allocations have ended, or at the deadline.
     pub(crate) fn leave_when_empty(&mut self, now: Instant, wall: Wall, out: &mut Outputs) {
         let Some(Leaving { why, deadline }) = &self.leaving else { return };
-        let busy = !self.owned.map.is_empty() || !self.start.is_adopted();
+        let busy = !self.owned.map.is_empty() || !self.startup.is_adopted();
         if self.left || (busy && now < *deadline) {
             return;
         }
         let last = match why {
-            Why::Asked(id) => Output::Reply(*id, Reply::Held),
-            Why::Removed(text) => Output::Gossip(GossipOutput::Event(GossipEvent::Fatal(text.to_string()))),
+            Cause::Requested(id) => Output::Reply(*id, Reply::Held),
+            Cause::Removed(text) => Output::Gossip(GossipOutput::Event(GossipEvent::Fatal(text.to_string()))),
         };
         self.flush_staged(now, wall);
         self.left = true;
-        self.gossip.leave(now, wall, &mut self.gouts);
-        self.drain(now, wall, out);
+        self.gossip.leave(now, wall, &mut self.gossip_out);
+        self.process_gossip(now, wall, out);
         out.push(last);
     }
 }

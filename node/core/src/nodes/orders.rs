@@ -1,10 +1,10 @@
-//! What operators order of nodes: from a request to the register, and from a changed register to what this node does about it.
+//! Operators' orders for nodes (cordon, drain, label, taint): writes them, and reacts when they change.
 //!
-//! A node's orders are one register that any node may write. What was written at the same moment, or on both sides of a
-//! cut, holds together; who orders more writes all of it again.
+//! A node's orders are one register that any node may write. Concurrent writes, such as those on both sides of a
+//! partition, are merged. The next edit writes the merged value back.
 //!
-//! An order of a node that is gone means nothing, nor do some [homes](Node::old_homes) of volumes; the first of the
-//! members that are alive takes both away, so that state does not grow with what once was.
+//! The live member with the lowest id deletes the orders of nodes that have left, and
+//! [orphaned](homes::release_orphans) volume homes. That keeps the state from growing.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -16,7 +16,7 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::limits::MAX_BATCH;
 use dunlin_gossip::model::{Drain, NodeOrders, ReplicaKey, RosterEntry, Slot, Taint, TaintEffect};
 use dunlin_gossip::time::{Duration, Instant, Wall};
-use dunlin_gossip::wire::{Class, Grasp, Kind, RecordId, codec};
+use dunlin_gossip::wire::{Class, Coverage, Kind, RecordId, codec};
 
 use crate::contract::{DesiredEvent, NodeProblem, OrderEdit, Outputs, Reply};
 use crate::engine::Node;
@@ -24,18 +24,24 @@ use crate::snapshot::{Batch, Snapshot};
 use crate::storage::homes;
 use crate::view::merged_orders;
 
-/// Labels and taints that operators can give one node, each.
+/// The most labels, and the most taints, that operators can give one node.
 const MAX_EACH: usize = 64;
-/// Length of a label, a taint's key or a value.
+/// The longest label key, taint key or value.
 const MAX_TEXT: usize = 253;
-/// After a node went, its orders are taken away by then: others who know less would write them back.
-const PAUSE: Duration = Duration::from_secs(10);
+/// The delay before a departed node's orders are deleted. Nodes that have not learnt of the departure would write them
+/// back.
+const CLEANUP_DELAY: Duration = Duration::from_secs(10);
 
 impl Node {
-    /// The batch that changes a node's orders, and what its author should know.
-    pub(crate) fn ordering(&self, node: NodeId, edit: &OrderEdit, wall: Wall) -> Result<(Batch, Vec<String>), Reply> {
-        self.snapshot().belonging(node)?;
-        // The view does not show yet what is on its way to disk, and this order supersedes that as well.
+    /// Builds the batch that edits a node's orders, and the warnings for the requester.
+    pub(crate) fn edit_orders(
+        &self,
+        node: NodeId,
+        edit: &OrderEdit,
+        wall: Wall,
+    ) -> Result<(Batch, Vec<String>), Reply> {
+        self.snapshot().require_member(node)?;
+        // The view lacks writes that are not on disk yet, and this edit must supersede those too.
         let register = RecordId::node_orders(node);
         let held = self.gossip.state().upcoming(&register);
         let mut orders = merged_orders(&held).unwrap_or_default();
@@ -44,9 +50,9 @@ impl Node {
             OrderEdit::Cordon => orders.cordoned = true,
             OrderEdit::Uncordon => orders.cordoned = false,
             OrderEdit::Drain { deadline } => {
-                // Drained again with another deadline, the time counts from now.
+                // A repeated drain restarts the deadline.
                 orders.drain = Some(Drain { since: wall, deadline: *deadline });
-                warnings.extend(self.nowhere_else(node));
+                warnings.extend(self.warn_if_last_node(node));
             }
             OrderEdit::Undrain => orders.drain = None,
             OrderEdit::Label { set, remove } => {
@@ -55,36 +61,39 @@ impl Node {
                 let own = |label: &&String| stated.is_some_and(|header| header.labels.contains_key(*label));
                 let shown = remove.iter().filter(own);
                 warnings.extend(shown.map(|label| {
-                    format!("the agent of this node was started with the label {label}, which shows again")
+                    format!("the node's agent was started with the label {label}, so that value applies again")
                 }));
             }
             OrderEdit::Taint { set, remove } => {
                 taint(&mut orders, set, remove)?;
             }
         }
-        // No order that is known here may still be one that is not: only what is known whole may be taken away as empty.
-        let is_known = held.iter().all(|record| self.config.wire.grasp(record) == Grasp::Whole);
+        // Orders that look empty may have fields from a newer version. Delete the register only if it was fully
+        // decoded.
+        let is_known = held.iter().all(|record| self.config.wire.coverage(record) == Coverage::Whole);
         let value = (orders != *NodeOrders::none() || !is_known).then(|| codec::encode(&orders));
         Ok((Vec::from([(register, value)]), warnings))
     }
 
-    /// A drain of the last node that takes work is no mistake, but nothing will move.
-    fn nowhere_else(&self, node: NodeId) -> Option<String> {
+    /// The warning for a drain of the last node that accepts replicas. The drain is allowed, but nothing will move.
+    fn warn_if_last_node(&self, node: NodeId) -> Option<String> {
         let takes = |other: &NodeId| {
             let orders = self.view.orders_of(*other);
             *other != node && !orders.cordoned && orders.drain.is_none()
         };
         let others = self.gossip.members().filter(|(_, state)| *state == MemberState::Alive).map(|(other, _)| other);
         let is_last = !others.chain([self.me]).any(|other| takes(&other));
-        is_last.then(|| "no other node takes work: what runs there stays until one does, or the deadline".to_string())
+        is_last.then(|| {
+            "no other node accepts replicas; they stay on this node until one does or the deadline passes".to_string()
+        })
     }
 
-    /// Something else is ordered of a node.
+    /// Handles a change of a node's orders.
     pub(crate) fn on_orders(&mut self, node: NodeId, now: Instant, out: &mut Outputs) {
         self.log.node(node, DesiredEvent::OrdersChanged { orders: self.view.orders_of(node).clone() });
-        self.names.node(node);
+        self.names.mark_node(node);
         self.mark_node(node, now, out);
-        self.release_followers(None);
+        self.release_dependents(None);
         if node == self.me {
             let global = self.view.services().iter().filter(|(_, force)| force.service.mode.is_global());
             let own = global.map(|(service, _)| ReplicaKey { service: service.clone(), slot: Slot::Node(self.me) });
@@ -92,47 +101,47 @@ impl Node {
             self.scheduler.mark_all_own(&self.owned);
         }
         self.scheduler.sweep(now);
-        self.majority.look(now);
-        self.look_at_orders(now);
+        self.majority.schedule_check(now);
+        self.schedule_order_cleanup(now);
     }
 
-    /// Who belongs, or who is alive, changed: orders of nodes that are gone have to go.
-    pub(crate) fn look_at_orders(&mut self, now: Instant) {
-        self.orders_at = self.orders_at.or(Some(now + PAUSE));
+    /// Schedules the cleanup of stale orders and homes, after a change of the roster or of the live members.
+    pub(crate) fn schedule_order_cleanup(&mut self, now: Instant) {
+        self.cleanup_at = self.cleanup_at.or(Some(now + CLEANUP_DELAY));
     }
 
-    /// Takes away the orders of nodes that are gone, and what says wrongly where data is, if that is ours to do.
-    pub(crate) fn drop_old_orders(&mut self, now: Instant, wall: Wall) {
-        if self.orders_at.is_none_or(|at| at > now) || self.failed || self.leaving.is_some() {
+    /// Deletes the orders of departed nodes and the orphaned homes, if this node has the lowest id of all live members.
+    pub(crate) fn drop_stale_orders(&mut self, now: Instant, wall: Wall) {
+        if self.cleanup_at.is_none_or(|at| at > now) || self.failed || self.leaving.is_some() {
             return;
         }
-        self.orders_at = None;
-        if !self.is_first_alive() {
+        self.cleanup_at = None;
+        if !self.is_lowest_live_member() {
             return;
         }
         let is_gone = |node: NodeId| self.gossip.roster().is_removed(node) || self.admission_of(node).is_none();
         let orders = self.gossip.state().of_kind(Class::ManyWriters, Kind::NODE_ORDERS).map(|(id, _)| id);
-        let orders = orders.filter(|id| id.ordered_node().is_some_and(is_gone)).map(|id| (id.clone(), None));
+        let orders = orders.filter(|id| id.orders_node().is_some_and(is_gone)).map(|id| (id.clone(), None));
         let over: Batch = orders.chain(homes::release_orphans(self.snapshot())).take(MAX_BATCH).collect();
         if !over.is_empty() {
-            // What was refused, or too much for one batch, has its turn at the next look.
-            let _refused = self.gossip.tell(now, wall, over, &mut self.gouts);
-            self.look_at_orders(now);
+            // The next cleanup handles a refused write, and whatever did not fit into this batch.
+            let _refused = self.gossip.write_internal(now, wall, over, &mut self.gossip_out);
+            self.schedule_order_cleanup(now);
         }
     }
 }
 
-fn fits(text: &str) -> bool {
+fn is_valid_word(text: &str) -> bool {
     !text.is_empty()
         && text.len() <= MAX_TEXT
         && text.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.' | b'/'))
 }
 
 fn label(orders: &mut NodeOrders, set: &BTreeMap<String, String>, remove: &[String]) -> Result<(), NodeProblem> {
-    // Those of both sides of a cut may be more. They can be taken back one by one.
+    // A merge after a partition can exceed the limit. Operators must still be able to remove labels one by one.
     let most = MAX_EACH.max(orders.labels.len());
     for (label, value) in set {
-        if !fits(label) || value.len() > MAX_TEXT || value.chars().any(char::is_control) {
+        if !is_valid_word(label) || value.len() > MAX_TEXT || value.chars().any(char::is_control) {
             return Err(NodeProblem::InvalidLabel { label: label.clone(), value: value.clone() });
         }
         if let Some(remedy) = dunlin_names::unreadable_label(label, value) {
@@ -154,7 +163,7 @@ fn label(orders: &mut NodeOrders, set: &BTreeMap<String, String>, remove: &[Stri
 fn taint(orders: &mut NodeOrders, set: &[Taint], remove: &[(String, Option<TaintEffect>)]) -> Result<(), NodeProblem> {
     let most = MAX_EACH.max(orders.taints.len());
     for taint in set {
-        if !fits(&taint.key) || !(taint.value.is_empty() || fits(&taint.value)) {
+        if !is_valid_word(&taint.key) || !(taint.value.is_empty() || is_valid_word(&taint.value)) {
             return Err(NodeProblem::InvalidTaint { text: taint.to_string() });
         }
         orders.taints.retain(|known| (&known.key, known.effect) != (&taint.key, taint.effect));
@@ -175,8 +184,8 @@ fn taint(orders: &mut NodeOrders, set: &[Taint], remove: &[(String, Option<Taint
 }
 
 impl Snapshot<'_> {
-    /// The admission of a node that belongs.
-    pub(crate) fn belonging(self, node: NodeId) -> Result<RosterEntry, Reply> {
+    /// The roster entry of a current member, or else an error reply.
+    pub(crate) fn require_member(self, node: NodeId) -> Result<RosterEntry, Reply> {
         let admission = self.admission_of(node).filter(|_| !self.gossip.roster().is_removed(node));
         admission.ok_or_else(|| NodeProblem::NotAMember { node }.into())
     }

@@ -12,23 +12,23 @@ use crate::text::published_name;
 
 /// A node that was once admitted.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Rostered {
+pub struct AdmittedNode {
     /// Its id.
     pub node: NodeId,
-    /// Its name: what it says of itself, or else under which it was admitted.
+    /// The name that it publishes, or else the name under which it was admitted.
     pub name: String,
     /// True if it was removed since.
     pub removed: bool,
-    /// Its admission.
+    /// Its roster entry.
     pub entry: RosterEntry,
 }
 
-/// Everybody who was ever admitted and whose admission this version can read, in the order of their ids.
-pub(crate) fn admissions(cluster: Snapshot<'_>) -> Vec<Rostered> {
+/// Every node that was ever admitted and whose roster entry this version can read, sorted by id.
+pub(crate) fn admissions(cluster: Snapshot<'_>) -> Vec<AdmittedNode> {
     let records = cluster.gossip.state().of_kind(Class::GrowOnly, Kind::ROSTER);
     let entries = records.filter_map(|(_, record)| record.read_as::<RosterEntry>());
     entries
-        .map(|entry| Rostered {
+        .map(|entry| AdmittedNode {
             node: entry.node,
             name: published_name(cluster.view, entry.node).unwrap_or(&entry.name).to_string(),
             removed: cluster.gossip.roster().is_removed(entry.node),

@@ -1,17 +1,17 @@
-//! Join tokens: whether one may admit somebody now, how often each was used, and when those that have expired go.
+//! Join tokens: checks them, counts their uses, and deletes expired ones.
 //!
-//! **Uses are counted from facts.** Each admission names its token, and a removal keeps that of the admission which it voids; so
-//! every node counts by itself, and there is no counter that two could write. What this count cannot know is an admission that
-//! has not arrived: nodes that do not hear each other may each admit up to the limit. docs/src/design/trust.md has the bound.
+//! **Uses are counted from the roster.** Each admission names its token, and a removal keeps the token of the admission
+//! that it voids. Every node counts for itself, so there is no shared counter. The count misses admissions that have
+//! not arrived yet, so partitioned nodes may each admit up to the limit. docs/src/design/trust.md gives the bound.
 //!
-//! An expired token is kept for a day, in which whoever shows it is told that it expired rather than that it is unknown. The
-//! issuer removes it; where it is not there, the lowest member that is. Two that do it at once do no harm.
+//! An expired token is kept for a day, so that a joining node gets "expired" instead of "unknown". Its issuer then
+//! deletes it, or the live member with the lowest id if the issuer is down. Concurrent deletions are harmless.
 
 use alloc::vec::Vec;
 
 use dunlin_gossip::contract::{MemberState, PersistSeq};
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{Asker, Removal, RosterEntry, Token, TokenId};
+use dunlin_gossip::model::{Removal, Requester, RosterEntry, Token, TokenId};
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Class, Kind, Record, RecordId};
 
@@ -20,39 +20,40 @@ use crate::engine::Node;
 use crate::snapshot::Batch;
 use crate::text::{listed, token_text};
 
-/// For so long an expired token is kept.
-const KEPT: Duration = Duration::from_secs(24 * 3_600);
-/// Between two looks while there are tokens.
-const PAUSE: Duration = Duration::from_secs(3_600);
-/// A limited token lives no longer: after that time a node that it admitted may have been forgotten, and its use with it.
+/// How long an expired token is kept.
+const RETENTION: Duration = Duration::from_secs(24 * 3_600);
+/// The shortest pause between two checks for expired tokens.
+const CHECK_PAUSE: Duration = Duration::from_secs(3_600);
+/// The longest lifetime of a token with limited uses. After this time, a node that it admitted may have been forgotten,
+/// and that use with it.
 const MAX_LIMITED: Duration = Duration::from_secs(30 * 24 * 3_600);
 
-/// What a node keeps about tokens beside the replicated state.
+/// A node's local state about tokens.
 #[derive(Clone, Debug)]
 pub(crate) struct Tokens {
-    /// When to look for those that have expired.
-    pub(crate) look_at: Option<Instant>,
-    /// Admissions by token on their way to our disk, which the state does not hold yet.
+    /// When to check for expired tokens.
+    pub(crate) check_at: Option<Instant>,
+    /// Admissions by token that are not on disk yet, and therefore not in the state.
     admitting: Vec<(PersistSeq, TokenId, NodeId)>,
 }
 
 impl Tokens {
     pub(crate) const fn new(now: Instant) -> Self {
-        Self { look_at: Some(now), admitting: Vec::new() }
+        Self { check_at: Some(now), admitting: Vec::new() }
     }
 
-    pub(crate) fn admitting(&mut self, seq: PersistSeq, entry: &RosterEntry) {
+    pub(crate) fn record_admission(&mut self, seq: PersistSeq, entry: &RosterEntry) {
         self.admitting.extend(entry.token.map(|token| (seq, token, entry.node)));
     }
 
-    /// Everything up to this request is in the state.
+    /// Forgets the pending admissions up to this persist request, since the state holds them.
     pub(crate) fn durable(&mut self, upto: PersistSeq) {
         self.admitting.retain(|(seq, ..)| *seq > upto);
     }
 }
 
-/// A token that this version can keep the promise of.
-pub(crate) fn sound(token: &Token) -> Result<(), Reply> {
+/// Checks that this version can enforce a token's limit on uses.
+pub(crate) fn check_limit(token: &Token) -> Result<(), Reply> {
     match token.uses {
         Some(0) => Err(TokenProblem::NoUses.into()),
         Some(_) if token.created.plus(MAX_LIMITED) < token.expires => Err(TokenProblem::LimitedForTooLong.into()),
@@ -61,14 +62,14 @@ pub(crate) fn sound(token: &Token) -> Result<(), Reply> {
 }
 
 impl Node {
-    /// A token came or went: told of the node that issued it, or that wrote that it is gone.
+    /// Logs that a token was created or deleted. The event names the issuer, or the node that deleted it.
     pub(crate) fn on_token(&mut self, id: &RecordId, token: TokenId, now: Instant) {
-        self.tokens.look_at = Some(now);
+        self.tokens.check_at = Some(now);
         let issuer = self.view.tokens().get(&token).map(|token| token.issuer);
         let event =
             if issuer.is_some() { TrustEvent::TokenCreated { token } } else { TrustEvent::TokenRemoved { token } };
         let last = self.gossip.state().siblings(id).last().and_then(Record::author).map(|author| author.node);
-        // Nobody wrote what is not held any more: the removal itself is forgotten, and was told when it came.
+        // A register without an author means that the tombstone was collected. The deletion was logged earlier.
         let Some(node) = issuer.or(last) else { return };
         self.log.node(node, event);
     }
@@ -83,7 +84,7 @@ impl Node {
         let Some(token) = self.view.tokens().get(&id) else {
             return Err(TokenProblem::Unknown.into());
         };
-        // Every byte is compared, so that the time taken tells nothing.
+        // Compare in constant time.
         let differing = token.secret_hash.iter().zip(secret_hash).fold(0, |sum, (a, b)| sum | (a ^ b));
         if differing != 0 {
             return Err(TokenProblem::WrongSecret.into());
@@ -94,9 +95,9 @@ impl Node {
         self.has_uses_left(token, Some(node))
     }
 
-    /// Removes all of these tokens that are held, as one write: how many writes a node may make in a second has a
-    /// bound, and how many tokens there are has none.
-    pub(crate) fn revocation(&self, tokens: &[TokenId]) -> Result<Batch, Reply> {
+    /// Builds one batch that deletes all of these tokens that exist. Writes are rate-limited, and the number of tokens
+    /// is not bounded.
+    pub(crate) fn revoke_tokens(&self, tokens: &[TokenId]) -> Result<Batch, Reply> {
         let held = tokens.iter().copied().filter(|token| self.view.tokens().contains_key(token));
         let batch: Batch = held.map(|token| (RecordId::token(token), None)).collect();
         if batch.is_empty() {
@@ -106,7 +107,7 @@ impl Node {
         Ok(batch)
     }
 
-    /// Refuses if a token has admitted as many others as it may, as far as is known here.
+    /// Fails if a token has used up its limit, as far as this node knows. An admission of `newcomer` does not count.
     pub(crate) fn has_uses_left(&self, token: &Token, newcomer: Option<NodeId>) -> Result<(), Reply> {
         let Some(limit) = token.uses else { return Ok(()) };
         let used = self.token_users(token.id).into_iter().filter(|node| Some(*node) != newcomer).count();
@@ -117,7 +118,7 @@ impl Node {
         Err(TokenProblem::UsedUp { limit }.into())
     }
 
-    /// Whom a token has admitted, as far as is known here, removed nodes included, in order.
+    /// The nodes that a token is known to have admitted, including removed ones, sorted by id.
     pub(crate) fn token_users(&self, token: TokenId) -> Vec<NodeId> {
         let state = self.gossip.state();
         let admitted = state.of_kind(Class::GrowOnly, Kind::ROSTER).filter_map(|(_, record)| {
@@ -135,36 +136,39 @@ impl Node {
         users
     }
 
-    /// The token that admitted a node: what its removal must remember.
+    /// The token that admitted a node. The node's removal record must keep it.
     pub(crate) fn token_of(&self, node: NodeId) -> Option<TokenId> {
         let of_entry = self.admission_of(node).and_then(|entry| entry.token);
         of_entry.or_else(|| self.removal_of(node).and_then(|removal| removal.token))
     }
 
-    /// Removes expired tokens, if that is up to this node.
+    /// Deletes the expired tokens for which this node is responsible.
     pub(crate) fn drop_expired_tokens(&mut self, now: Instant, wall: Wall) {
-        if self.tokens.look_at.is_none_or(|at| at > now) || self.failed || self.left {
+        if self.tokens.check_at.is_none_or(|at| at > now) || self.failed || self.left {
             return;
         }
-        let is_over = |token: &Token| token.expires.plus(KEPT) <= wall;
-        let mine = |token: &&Token| self.keeps_house_for(token.issuer);
+        let is_over = |token: &Token| token.expires.plus(RETENTION) <= wall;
+        let mine = |token: &&Token| self.does_chores_for(token.issuer);
         let over = self.view.tokens().values().filter(|token| is_over(token)).filter(mine);
         let gone: Vec<TokenId> = over.map(|token| token.id).collect();
         if !gone.is_empty() {
             let batch = gone.into_iter().map(|token| (RecordId::token(token), None)).collect();
-            // A node whose clock is off must not judge what has expired; another look follows.
-            let _refused = self.gossip.write(now, wall, &Asker::default(), batch, &mut self.gouts);
+            // Gossip refuses the write if this node's clock is off, since expiry is then unreliable. A later check
+            // retries.
+            let _refused = self.gossip.write(now, wall, &Requester::default(), batch, &mut self.gossip_out);
         }
-        let next = self.view.tokens().values().map(|token| token.expires.plus(KEPT).0.saturating_sub(wall.0)).min();
-        self.tokens.look_at = next.map(|after| now + Duration::from_millis(after).max(PAUSE));
+        let next =
+            self.view.tokens().values().map(|token| token.expires.plus(RETENTION).0.saturating_sub(wall.0)).min();
+        self.tokens.check_at = next.map(|after| now + Duration::from_millis(after).max(CHECK_PAUSE));
     }
 
-    /// True if this node does what another would: it is that one, or that one is not there and this is the lowest that is.
-    fn keeps_house_for(&self, node: NodeId) -> bool {
+    /// True if this node does the chores of `node`: it is that node, or that node is down and this one has the lowest
+    /// live id.
+    fn does_chores_for(&self, node: NodeId) -> bool {
         let is_there = |state| matches!(state, MemberState::Alive | MemberState::Suspect);
         if node == self.me || self.gossip.member_state(node).is_some_and(is_there) {
             return node == self.me;
         }
-        self.is_first_alive()
+        self.is_lowest_live_member()
     }
 }

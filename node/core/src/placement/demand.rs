@@ -1,75 +1,75 @@
-//! Which nodes still have room for what was asked for in one plan. Many specifications ask for the same of nodes of one nature.
+//! Caches, for one plan, the nodes that may still have room for each distinct demand.
 //!
-//! A plan gives away and takes nothing back, so that a node without room for a demand need not be looked at for it again: once
-//! most nodes are full, those that are not are laid out anew. Never: what is left on a node, which the [ledger](super::ground)
-//! knows.
+//! Many specifications request the same resources from the same eligible nodes. Free room normally only shrinks during
+//! a plan, so a node that is too full for a demand need not be checked again. Once most nodes are full, the demand gets
+//! a smaller index of the remaining ones. The [ledger](super::ledger) tracks the free room itself.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use dunlin_gossip::model::{DeviceRequest, ServiceSpec};
 
-use super::field::Rows;
+use super::eligible::RankIndex;
 use super::room::Room;
 
-/// Layouts of those that still have room, at a time: each has all nodes at most.
-const MAX_THINNED: usize = 64;
+/// The most demands that have their own index at a time. Each index can hold all nodes.
+const MAX_FILTERED: usize = 64;
 
-/// Room and devices that are asked for of nodes of one nature.
+/// The resources and devices that specifications request from one set of eligible nodes.
 #[derive(Debug)]
 struct Demand<'a> {
-    field: usize,
+    eligible: usize,
     devices: &'a [DeviceRequest],
-    /// The nodes of its field that may still have all that, once most have not.
-    able: Option<Rows>,
+    /// The eligible nodes that may still have room. It is set once most nodes are too full.
+    with_room: Option<RankIndex>,
 }
 
-/// What was asked for so far.
+/// The distinct demands of a plan.
 #[derive(Debug, Default)]
 pub(super) struct Demands<'a> {
     all: Vec<Demand<'a>>,
-    /// By field and room.
+    /// Indexes into `all`, by eligible set and requested resources.
     known: BTreeMap<(usize, [u64; 4]), Vec<usize>>,
-    /// How many have a layout of their own.
-    thinned: usize,
+    /// How many demands have their own index.
+    indexed: usize,
 }
 
 impl<'a> Demands<'a> {
-    /// The number of what a specification asks for.
-    pub(super) fn number(&mut self, field: usize, spec: &'a ServiceSpec) -> usize {
+    /// Returns the id of a specification's demand, and registers the demand if it is new.
+    pub(super) fn register(&mut self, eligible: usize, spec: &'a ServiceSpec) -> usize {
         let Room { base, further } = Room::needed(spec);
         let devices = spec.placing.devices.as_slice();
-        let key = (field, [base.cpu_milli, base.memory_bytes, further.pids, further.disk_bytes]);
+        let key = (eligible, [base.cpu_milli, base.memory_bytes, further.pids, further.disk_bytes]);
         let alike = self.known.entry(key).or_default();
         let is_same = |number: &usize| self.all.get(*number).is_some_and(|demand| demand.devices == devices);
         if let Some(number) = alike.iter().copied().find(is_same) {
             return number;
         }
         alike.push(self.all.len());
-        self.all.push(Demand { field, devices, able: None });
+        self.all.push(Demand { eligible, devices, with_room: None });
         self.all.len() - 1
     }
 
-    /// Its field, and the nodes of that which may still have all that it asks for, where they were laid out.
-    pub(super) fn of(&self, number: usize) -> Option<(usize, Option<&Rows>)> {
-        self.all.get(number).map(|demand| (demand.field, demand.able.as_ref()))
+    /// The eligible set of a demand, and its index of nodes with room if it has one.
+    pub(super) fn get(&self, number: usize) -> Option<(usize, Option<&RankIndex>)> {
+        self.all.get(number).map(|demand| (demand.eligible, demand.with_room.as_ref()))
     }
 
-    /// Only these may still have what it asks for.
-    pub(super) fn only(&mut self, number: usize, able: Rows) {
-        if self.thinned >= MAX_THINNED {
-            self.forget();
+    /// Records that only these nodes may still have room for a demand.
+    pub(super) fn set_index(&mut self, number: usize, with_room: RankIndex) {
+        if self.indexed >= MAX_FILTERED {
+            self.clear_indexes();
         }
         if let Some(demand) = self.all.get_mut(number) {
-            self.thinned += usize::from(demand.able.replace(able).is_none());
+            self.indexed += usize::from(demand.with_room.replace(with_room).is_none());
         }
     }
 
-    /// Something was taken back.
-    pub(super) fn forget(&mut self) {
-        if self.thinned > 0 {
-            self.all.iter_mut().for_each(|demand| demand.able = None);
-            self.thinned = 0;
+    /// Drops all indexes. The ledger calls this when room becomes free.
+    pub(super) fn clear_indexes(&mut self) {
+        if self.indexed > 0 {
+            self.all.iter_mut().for_each(|demand| demand.with_room = None);
+            self.indexed = 0;
         }
     }
 }

@@ -1,22 +1,24 @@
-//! Which devices of a node a replica would get. Whole ones go to what asks for whole ones; a part comes from the device
-//! that has the least left and still enough, so that whole ones stay whole. Of several requests those that the fewest
-//! devices suit are served first, so that those with more choice leave them theirs.
+//! Chooses the devices of a node for a replica.
+//!
+//! A fractional request takes the fullest device that still has enough, which keeps whole devices free for requests
+//! that need them. Requests with the fewest suitable devices are served first, so that more flexible ones do not take
+//! those.
 
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
-use dunlin_gossip::model::{DeviceHold, DeviceRequest, Supply, WHOLE};
+use dunlin_gossip::model::{DeviceHold, DeviceRequest, ExtraCapacity, WHOLE_DEVICE};
 
-/// What is left of each device of a node, by its number, in thousandths.
+/// The free share of each device of a node, in thousandths, by device number.
 pub type Units = [u32];
 
-/// All devices of a node, nothing of them taken.
+/// The units of a node whose devices are all free.
 #[must_use]
-pub fn whole(supply: &Supply) -> Vec<u32> {
-    supply.units().map(|_| WHOLE).collect()
+pub fn whole(supply: &ExtraCapacity) -> Vec<u32> {
+    supply.units().map(|_| WHOLE_DEVICE).collect()
 }
 
-/// Takes what a claim holds.
+/// Subtracts the devices that a claim holds.
 pub fn take(units: &mut Units, holds: &[DeviceHold]) {
     for hold in holds {
         if let Some(left) = usize::try_from(hold.unit).ok().and_then(|unit| units.get_mut(unit)) {
@@ -25,37 +27,37 @@ pub fn take(units: &mut Units, holds: &[DeviceHold]) {
     }
 }
 
-/// Gives back what a claim held.
-pub fn give(units: &mut Units, holds: &[DeviceHold]) {
+/// Adds back the devices that a claim held.
+pub fn release(units: &mut Units, holds: &[DeviceHold]) {
     for hold in holds {
         if let Some(left) = usize::try_from(hold.unit).ok().and_then(|unit| units.get_mut(unit)) {
-            *left = left.saturating_add(hold.milli).min(WHOLE);
+            *left = left.saturating_add(hold.milli).min(WHOLE_DEVICE);
         }
     }
 }
 
-/// True if a request can be met.
-pub(super) fn fits(requests: &[DeviceRequest], supply: &Supply, units: &Units) -> bool {
+/// True if all requests can be met together.
+pub(super) fn fits(requests: &[DeviceRequest], supply: &ExtraCapacity, units: &Units) -> bool {
     match requests {
         [] => true,
-        [one] => able(one, supply, units) >= one.count,
+        [one] => count_available(one, supply, units) >= one.count,
         many => choose(many, supply, units).is_some(),
     }
 }
 
-/// Of how many devices as much is left as a request asks of each.
-pub(super) fn able(request: &DeviceRequest, supply: &Supply, units: &Units) -> u32 {
+/// Counts the suitable devices that have enough free capacity for a request.
+pub(super) fn count_available(request: &DeviceRequest, supply: &ExtraCapacity, units: &Units) -> u32 {
     let able = suiting(request, supply, units).filter(|(_, left)| *left >= request.milli).count();
     u32::try_from(able).unwrap_or(u32::MAX)
 }
 
-/// The devices that a replica would get; none if there are not enough.
+/// The devices that a replica would get. None if there are not enough.
 #[must_use]
-pub fn choose(requests: &[DeviceRequest], supply: &Supply, units: &Units) -> Option<Vec<DeviceHold>> {
+pub fn choose(requests: &[DeviceRequest], supply: &ExtraCapacity, units: &Units) -> Option<Vec<DeviceHold>> {
     let mut holds: Vec<DeviceHold> = Vec::new();
     let mut order: Vec<&DeviceRequest> = requests.iter().collect();
-    // Nothing is counted for a single one.
-    order.sort_by_cached_key(|request| (able(request, supply, units), Reverse(request.count)));
+    // The cached sort computes no key for a single request.
+    order.sort_by_cached_key(|request| (count_available(request, supply, units), Reverse(request.count)));
     for request in order {
         let taken = |unit: usize| {
             let same = holds.iter().filter(|hold| usize::try_from(hold.unit) == Ok(unit));
@@ -74,10 +76,10 @@ pub fn choose(requests: &[DeviceRequest], supply: &Supply, units: &Units) -> Opt
     Some(holds)
 }
 
-/// The devices of the kind and model that a request names: number, and what is left.
+/// The number and free share of each device of the requested kind and model.
 fn suiting<'a>(
     request: &'a DeviceRequest,
-    supply: &'a Supply,
+    supply: &'a ExtraCapacity,
     units: &'a Units,
 ) -> impl Iterator<Item = (usize, u32)> + use<'a> {
     let model = |model: &str| request.models.is_empty() || request.models.iter().any(|m| m == model);
@@ -94,44 +96,44 @@ mod tests {
     use alloc::vec;
     use dunlin_gossip::model::DeviceGroup;
 
-    fn supply() -> Supply {
+    fn supply() -> ExtraCapacity {
         let group = |model: &str, count| DeviceGroup { kind: "gpu".to_string(), model: model.to_string(), count };
-        Supply { devices: vec![group("T4", 2), group("A10", 1)], ..Supply::default() }
+        ExtraCapacity { devices: vec![group("T4", 2), group("A10", 1)], ..ExtraCapacity::default() }
     }
 
-    fn asks(count: u32, milli: u32, models: &[&str]) -> DeviceRequest {
+    fn request(count: u32, milli: u32, models: &[&str]) -> DeviceRequest {
         let models = models.iter().map(ToString::to_string).collect();
         DeviceRequest { kind: "gpu".to_string(), models, count, milli }
     }
 
     #[test]
-    fn a_part_comes_from_the_device_with_the_least_left() {
-        let holds = choose(&[asks(1, 300, &[])], &supply(), &[1_000, 400, 350]);
+    fn fractional_request_takes_the_fullest_device_that_fits() {
+        let holds = choose(&[request(1, 300, &[])], &supply(), &[1_000, 400, 350]);
         assert_eq!(holds, Some(vec![DeviceHold { unit: 2, milli: 300 }]));
-        let holds = choose(&[asks(1, 300, &["T4"])], &supply(), &[1_000, 400, 350]);
+        let holds = choose(&[request(1, 300, &["T4"])], &supply(), &[1_000, 400, 350]);
         assert_eq!(holds, Some(vec![DeviceHold { unit: 1, milli: 300 }]));
     }
 
     #[test]
-    fn whole_ones_are_whole_and_requests_do_not_share_what_is_not_there() {
-        assert_eq!(choose(&[asks(2, 1_000, &[])], &supply(), &[1_000, 999, 999]), None);
-        assert!(!fits(&[asks(2, 1_000, &[])], &supply(), &[1_000, 999, 999]));
-        let two = [asks(1, 600, &["T4"]), asks(1, 600, &["T4"])];
+    fn requests_never_overcommit_a_device() {
+        assert_eq!(choose(&[request(2, 1_000, &[])], &supply(), &[1_000, 999, 999]), None);
+        assert!(!fits(&[request(2, 1_000, &[])], &supply(), &[1_000, 999, 999]));
+        let two = [request(1, 600, &["T4"]), request(1, 600, &["T4"])];
         assert_eq!(choose(&two, &supply(), &[1_000, 500, 1_000]), None);
         let both = choose(&two, &supply(), &[1_000, 700, 1_000]);
         assert_eq!(both.map(|h| h.iter().map(|h| h.unit).collect::<Vec<_>>()), Some(vec![1, 0]));
         assert_eq!(
-            choose(&[DeviceRequest { kind: "fpga".to_string(), ..asks(1, 1, &[]) }], &supply(), &[1_000; 3]),
+            choose(&[DeviceRequest { kind: "fpga".to_string(), ..request(1, 1, &[]) }], &supply(), &[1_000; 3]),
             None
         );
     }
 
     #[test]
-    fn who_takes_more_models_leaves_the_one_that_another_request_names() {
+    fn flexible_request_leaves_the_model_that_another_request_needs() {
         let one_of_each = [1_000, 0, 1_000];
         let choices: [&[&str]; 2] = [&[], &["T4", "A10"]];
         for more in choices {
-            let requests = [asks(1, 1_000, more), asks(1, 1_000, &["T4"])];
+            let requests = [request(1, 1_000, more), request(1, 1_000, &["T4"])];
             assert!(fits(&requests, &supply(), &one_of_each), "{more:?}");
             let holds = choose(&requests, &supply(), &one_of_each).expect("one each");
             assert_eq!(holds.iter().map(|hold| hold.unit).collect::<Vec<_>>(), [0, 2], "{more:?}");

@@ -1,4 +1,4 @@
-//! Where a replica may run at all. Each refusal is a named reason, the same for placement and for people.
+//! Decides whether a replica can run on a node. Each reason is a [`Misfit`], for both placement and explanations.
 
 use alloc::collections::BTreeSet;
 use alloc::string::{String, ToString};
@@ -8,122 +8,123 @@ use core::fmt;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
     DeviceRequest, DriverKind, NodeHeader, NodeOrders, PortRange, Protocol, Resources, ServiceKey, ServiceSpec, Slot,
-    VolumeName, WHOLE, Workload,
+    VolumeName, WHOLE_DEVICE, Workload,
 };
 
-use super::Waiting;
+use super::WaitingReplica;
+use super::constraints::ConstraintSet;
 use super::device::{self, Units};
 use super::room::Room;
-use super::terms::Terms;
 
 /// A node that is not down, as placement sees it.
 #[derive(Clone, Copy, Debug)]
 pub struct Candidate<'a> {
-    /// Who.
+    /// Its id.
     pub node: NodeId,
-    /// What it says of itself.
+    /// Its published header.
     pub header: &'a NodeHeader,
-    /// Allocatable less the reservations of all its claims, stopping ones included.
+    /// Its allocatable resources minus the reservations of all its claims, stopping ones included.
     pub room: Room,
-    /// What is left of each of its devices.
+    /// The free share of each of its devices.
     pub units: &'a Units,
-    /// Both once what stops there has ended.
-    pub soon: (Room, &'a Units),
-    /// How much more of `room` there would be if its claims reserved nothing that is only learnt.
-    pub yields: Resources,
+    /// `room` and `units` once its stopping allocations have ended.
+    pub after_stops: (Room, &'a Units),
+    /// The learnt part of its reservations, which it can release to gain room.
+    pub learnt: Resources,
     /// Ports that its claims hold.
     pub taken: &'a BTreeSet<(Protocol, u16)>,
-    /// How many live claims of each service it holds, in the order of the services.
+    /// The number of its live claims of each service, sorted by service.
     pub services: &'a [(ServiceKey, u32)],
-    /// What operators order of it.
+    /// The cordon, drain, labels and taints that operators have set.
     pub orders: &'a NodeOrders,
-    /// [`rank::node_hash`](super::rank::node_hash) of it.
+    /// Its [`rank::node_hash`](super::rank::node_hash).
     pub hash: u64,
-    /// [`rank::weight`](super::rank::weight) of it.
+    /// Its [`rank::weight`](super::rank::weight).
     pub weight: u64,
 }
 
 /// Why a replica cannot run on a node.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Misfit {
-    /// A global slot of another node.
+    /// The replica is a global service's slot on another node.
     NotThisNode,
     /// The node has no such driver.
     NoDriver(DriverKind),
-    /// A constraint does not hold (as written).
+    /// The node does not meet this constraint.
     Constraint(String),
     /// The node is drained.
     Drained,
     /// The node is cordoned.
     Cordoned,
-    /// The node has a taint that is not tolerated (as written).
+    /// The node has this taint, and the service does not tolerate it.
     Tainted(String),
     /// The data of this volume is on that other node.
     DataElsewhere(VolumeName, NodeId),
-    /// The node refused it lately.
+    /// The node has refused the replica recently.
     Refused,
-    /// A fixed port is held there.
+    /// A fixed port is taken.
     PortTaken(u16),
-    /// Not enough ports of a range are left there.
+    /// Too few ports of this range are free.
     PortsTaken(u16, u16),
-    /// Not enough cpu or memory left.
+    /// The node has too little free CPU or memory.
     NoRoom,
-    /// Not enough processes or disk left.
-    NoFurther,
-    /// Not enough of these devices left: as asked for, and how many there are of which as much is left.
+    /// The node has too few free processes or too little disk space.
+    NoPidsOrDisk,
+    /// Too few devices are free. Holds the request as text, and the number of devices that could serve it.
     NoDevice(String, u32),
-    /// It has as many of the service as may be on one node.
-    NodeHasEnough(u32),
-    /// It has no such label, and the service is to lie evenly over its values.
+    /// The node has reached `max_replicas_per_node`.
+    MaxPerNode(u32),
+    /// The node lacks the label of a `max_skew` rule.
     NoLabel(String),
-    /// One more at its value of a label would be too many.
-    TooUneven {
-        /// Which label.
+    /// One more replica at the node's value of a label would exceed `max_skew`.
+    SkewExceeded {
+        /// The label.
         label: String,
-        /// Its value there.
+        /// Its value on this node.
         value: String,
-        /// How many are at that value.
+        /// The number of replicas at that value.
         there: u32,
-        /// How many are where there are the fewest.
+        /// The number of replicas at the emptiest value.
         least: u32,
-        /// By how many more is allowed.
+        /// The allowed difference.
         most: u32,
     },
-    /// A service is there from which it must keep away.
-    TooNear(ServiceKey),
-    /// The same, and other nodes at its value of a label have some of that service: no node ends what others run.
-    TooNearAround {
-        /// Which service.
+    /// An anti-affinity excludes the node, because it runs this service.
+    AntiAffinity(ServiceKey),
+    /// An anti-affinity excludes the node, because other nodes with the same label value run a service. Preemption
+    /// cannot help: a node preempts only its own replicas.
+    AntiAffinityInDomain {
+        /// The service to avoid.
         service: ServiceKey,
-        /// Which label.
+        /// The label.
         label: String,
-        /// Its value there.
+        /// Its value on this node.
         value: String,
     },
-    /// A service is not there to which it must be near.
-    TooFar(ServiceKey),
+    /// A required affinity is unmet: this service does not run nearby.
+    AffinityUnmet(ServiceKey),
 }
 
 impl Candidate<'_> {
-    /// The same if its claims reserved nothing that is only learnt: that makes way for what fits nowhere else.
+    /// The candidate with its learnt reservations released, as they are for a replica that fits nowhere else.
     #[must_use]
     pub(crate) fn without_learnt(self) -> Self {
-        let room = Room { base: self.room.base.plus(&self.yields), ..self.room };
-        Self { room, yields: Resources::default(), ..self }
+        let room = Room { base: self.room.base.plus(&self.learnt), ..self.room };
+        Self { room, learnt: Resources::default(), ..self }
     }
 
-    /// How many live claims of a service it holds.
+    /// The number of its live claims of a service.
     #[must_use]
-    pub fn has_of(&self, service: &ServiceKey) -> u32 {
+    pub fn replicas_of(&self, service: &ServiceKey) -> u32 {
         let at = self.services.binary_search_by(|(known, _)| known.cmp(service)).ok();
         at.and_then(|at| self.services.get(at)).map_or(0, |(_, count)| *count)
     }
 }
 
 impl Misfit {
-    /// True if it would be so on an empty node of an empty flock too.
+    /// True if the misfit would remain on an empty node of an empty cluster.
     #[must_use]
-    pub const fn is_lasting(&self) -> bool {
+    pub const fn is_permanent(&self) -> bool {
         match self {
             Self::NotThisNode
             | Self::NoDriver(_)
@@ -137,26 +138,26 @@ impl Misfit {
             | Self::PortTaken(_)
             | Self::PortsTaken(..)
             | Self::NoRoom
-            | Self::NoFurther
+            | Self::NoPidsOrDisk
             | Self::NoDevice(..)
-            | Self::NodeHasEnough(_)
-            | Self::TooUneven { .. }
-            | Self::TooNear(_)
-            | Self::TooNearAround { .. }
-            | Self::TooFar(_) => false,
+            | Self::MaxPerNode(_)
+            | Self::SkewExceeded { .. }
+            | Self::AntiAffinity(_)
+            | Self::AntiAffinityInDomain { .. }
+            | Self::AffinityUnmet(_) => false,
         }
     }
 }
 
 impl Misfit {
-    /// True if what stands in the way there may be less important, and make way. Its own like never does.
+    /// True if preempting less important replicas could remove the misfit.
     #[must_use]
-    pub const fn may_make_way(&self) -> bool {
+    pub const fn is_preemptible(&self) -> bool {
         let is_room = matches!(
             self,
-            Self::PortTaken(_) | Self::PortsTaken(..) | Self::NoRoom | Self::NoFurther | Self::NoDevice(..)
+            Self::PortTaken(_) | Self::PortsTaken(..) | Self::NoRoom | Self::NoPidsOrDisk | Self::NoDevice(..)
         );
-        is_room || matches!(self, Self::TooNear(_))
+        is_room || matches!(self, Self::AntiAffinity(_))
     }
 }
 
@@ -175,53 +176,57 @@ impl fmt::Display for Misfit {
             Self::PortTaken(port) => write!(f, "port {port} is taken"),
             Self::PortsTaken(first, last) => write!(f, "the ports {first}-{last} are taken"),
             Self::NoRoom => f.write_str("not enough cpu or memory"),
-            Self::NoFurther => f.write_str("not enough processes or disk"),
+            Self::NoPidsOrDisk => f.write_str("not enough processes or disk"),
             Self::NoDevice(asked, left) => write!(f, "not enough devices: asks {asked}, {left} left"),
-            Self::NodeHasEnough(most) => write!(f, "max_replicas_per_node {most}"),
-            Self::NoLabel(label) => write!(f, "no label {label} to lie evenly over"),
-            Self::TooUneven { label, value, there, least, most } => {
+            Self::MaxPerNode(most) => write!(f, "max_replicas_per_node {most}"),
+            Self::NoLabel(label) => write!(f, "no label {label}, which max_skew needs"),
+            Self::SkewExceeded { label, value, there, least, most } => {
                 write!(
                     f,
                     "too many at {label}={value} already: {there} there, {least} at the emptiest, max_skew {most}"
                 )
             }
-            Self::TooNear(service) => write!(f, "must keep away from {service}"),
-            Self::TooNearAround { service, label, value } => write!(
+            Self::AntiAffinity(service) => write!(f, "must keep away from {service}"),
+            Self::AntiAffinityInDomain { service, label, value } => write!(
                 f,
-                "must keep away from {service}, which other nodes at {label}={value} run and do not end for it"
+                "must keep away from {service}, which other nodes at {label}={value} run and cannot preempt for it"
             ),
-            Self::TooFar(service) => write!(f, "must be near {service}"),
+            Self::AffinityUnmet(service) => write!(f, "must be near {service}"),
         }
     }
 }
 
-/// Why a replica cannot run on a node, other than for what runs elsewhere; none if it can.
+/// Why a replica cannot run on a node, ignoring affinity rules and volume homes. None if it can.
 #[must_use]
-pub fn misfit(waiting: &Waiting<'_>, candidate: &Candidate<'_>) -> Option<Misfit> {
-    misfit_by(&Terms::of(waiting.spec), waiting, candidate)
+pub fn misfit(waiting: &WaitingReplica<'_>, candidate: &Candidate<'_>) -> Option<Misfit> {
+    misfit_by(&ConstraintSet::of(waiting.spec), waiting, candidate)
 }
 
-/// The same with constraints that were read before.
-pub(super) fn misfit_by(terms: &Terms<'_>, waiting: &Waiting<'_>, candidate: &Candidate<'_>) -> Option<Misfit> {
+/// Like [`misfit`], with constraints that are compiled already.
+pub(super) fn misfit_by(
+    terms: &ConstraintSet<'_>,
+    waiting: &WaitingReplica<'_>,
+    candidate: &Candidate<'_>,
+) -> Option<Misfit> {
     let spec = waiting.spec;
     let is_elsewhere = matches!(waiting.replica.slot, Slot::Node(node) if node != candidate.node);
     is_elsewhere
         .then_some(Misfit::NotThisNode)
-        .or_else(|| unsuited(terms, spec, candidate))
-        .or_else(|| particular_misfit(waiting, candidate))
-        .or_else(|| lacks(spec, candidate, &candidate.room, candidate.units))
+        .or_else(|| eligibility_misfit(terms, spec, candidate))
+        .or_else(|| replica_misfit(waiting, candidate))
+        .or_else(|| capacity_misfit(spec, candidate, &candidate.room, candidate.units))
         .or_else(|| {
             let fixed = spec.ports.iter().filter_map(|p| p.published.map(|n| (p.protocol, n)));
             fixed.into_iter().find(|p| candidate.taken.contains(p)).map(|(_, port)| Misfit::PortTaken(port))
         })
-        .or_else(|| used_up(spec, candidate, (&[], &[])))
+        .or_else(|| exhausted_range(spec, candidate, (&[], &[])))
 }
 
-/// A number on a node's side.
+/// A port on the host.
 pub(super) type Port = (Protocol, u16);
 
-/// The range of ports that does not suffice, where these were given away since, and those are free again.
-pub(super) fn used_up(
+/// The misfit if a port range is exhausted. `given` and `freed` are the ports that the plan has assigned and freed.
+pub(super) fn exhausted_range(
     spec: &ServiceSpec,
     candidate: &Candidate<'_>,
     (given, freed): (&[Port], &[Port]),
@@ -240,18 +245,18 @@ pub(super) fn used_up(
     ranged(spec).find(lacking).map(|(_, range)| Misfit::PortsTaken(range.first, range.last))
 }
 
-/// The ranges from which a specification's ports come.
+/// The port ranges of a specification.
 pub(super) fn ranged(spec: &ServiceSpec) -> impl Iterator<Item = (Protocol, &PortRange)> {
     let port = |range: &PortRange| spec.ports.get(usize::try_from(range.port).ok()?);
     spec.port_ranges.iter().filter_map(move |range| Some((port(range)?.protocol, range)))
 }
 
-/// The numbers that a specification fixes.
+/// The fixed host ports of a specification.
 pub(super) fn fixed_ports(spec: &ServiceSpec) -> impl Iterator<Item = Port> {
     spec.ports.iter().filter_map(|port| Some((port.protocol, port.published?)))
 }
 
-/// The numbers that its ports would get: as they are written, or the lowest ones of their ranges that nothing holds.
+/// The host ports that a replica would get: its fixed ports, and the lowest free port of each range.
 pub(super) fn numbers(spec: &ServiceSpec, is_held: impl Fn(&Port) -> bool) -> Vec<Port> {
     let mut numbers: Vec<Port> = fixed_ports(spec).collect();
     for (protocol, range) in ranged(spec) {
@@ -262,8 +267,8 @@ pub(super) fn numbers(spec: &ServiceSpec, is_held: impl Fn(&Port) -> bool) -> Ve
     numbers
 }
 
-/// The part that depends on the very replica.
-pub(super) fn particular_misfit(waiting: &Waiting<'_>, candidate: &Candidate<'_>) -> Option<Misfit> {
+/// The checks that depend on the individual replica: its slot and its refusals.
+pub(super) fn replica_misfit(waiting: &WaitingReplica<'_>, candidate: &Candidate<'_>) -> Option<Misfit> {
     if let Slot::Node(node) = waiting.replica.slot
         && node != candidate.node
     {
@@ -272,7 +277,7 @@ pub(super) fn particular_misfit(waiting: &Waiting<'_>, candidate: &Candidate<'_>
     waiting.refused_by.binary_search(&candidate.node).is_ok().then_some(Misfit::Refused)
 }
 
-/// What a node needs to run a specification at all.
+/// The driver that a specification needs.
 pub(super) const fn driver_of(spec: &ServiceSpec) -> DriverKind {
     match spec.workload {
         Workload::Exec(_) => DriverKind::Exec,
@@ -280,8 +285,12 @@ pub(super) const fn driver_of(spec: &ServiceSpec) -> DriverKind {
     }
 }
 
-/// The part that depends on the specification, and on the node's header and orders, alone.
-pub(super) fn unsuited(terms: &Terms<'_>, spec: &ServiceSpec, candidate: &Candidate<'_>) -> Option<Misfit> {
+/// The checks that depend only on the specification and on the node's header and orders.
+pub(super) fn eligibility_misfit(
+    terms: &ConstraintSet<'_>,
+    spec: &ServiceSpec,
+    candidate: &Candidate<'_>,
+) -> Option<Misfit> {
     let driver = driver_of(spec);
     if !candidate.header.drivers.contains(&driver) {
         return Some(Misfit::NoDriver(driver));
@@ -289,48 +298,53 @@ pub(super) fn unsuited(terms: &Terms<'_>, spec: &ServiceSpec, candidate: &Candid
     if let Some(violated) = terms.violated(candidate.node, candidate.header) {
         return Some(Misfit::Constraint(violated.to_string()));
     }
-    ordered_off(spec, candidate.orders)
+    orders_misfit(spec, candidate.orders)
 }
 
-/// What operators order that keeps new work off a node.
-pub(crate) fn ordered_off(spec: &ServiceSpec, orders: &NodeOrders) -> Option<Misfit> {
+/// The drain, cordon or taint that keeps new replicas of a specification off a node.
+pub(crate) fn orders_misfit(spec: &ServiceSpec, orders: &NodeOrders) -> Option<Misfit> {
     if orders.drain.is_some() {
         return Some(Misfit::Drained);
     }
     if orders.cordoned {
         return Some(Misfit::Cordoned);
     }
-    orders.taint_against(&spec.placing.tolerations, None).map(|taint| Misfit::Tainted(taint.to_string()))
+    orders.find_untolerated_taint(&spec.placing.tolerations, None).map(|taint| Misfit::Tainted(taint.to_string()))
 }
 
-/// What of its room a node lacks.
-pub(super) fn lacks(spec: &ServiceSpec, candidate: &Candidate<'_>, room: &Room, units: &Units) -> Option<Misfit> {
+/// The misfit if a node lacks the room or the devices for a specification.
+pub(super) fn capacity_misfit(
+    spec: &ServiceSpec,
+    candidate: &Candidate<'_>,
+    room: &Room,
+    units: &Units,
+) -> Option<Misfit> {
     if !room.base.holds(&spec.reservation) {
         return Some(Misfit::NoRoom);
     }
     if !room.further.holds(&spec.placing.further) {
-        return Some(Misfit::NoFurther);
+        return Some(Misfit::NoPidsOrDisk);
     }
     let requests = &spec.placing.devices;
     if device::fits(requests, &candidate.header.supply, units) {
         return None;
     }
-    let able = |request: &DeviceRequest| device::able(request, &candidate.header.supply, units);
-    let alone = requests.iter().find(|request| able(request) < request.count);
+    let count_available = |request: &DeviceRequest| device::count_available(request, &candidate.header.supply, units);
+    let alone = requests.iter().find(|request| count_available(request) < request.count);
     let lacking = alone.or_else(|| requests.first())?;
-    // Of several requests each may find enough, and not all of them together.
+    // Several requests may each fit alone, but not together.
     let asked = match alone {
         Some(request) => request_text(request),
         None => requests.iter().map(request_text).collect::<Vec<_>>().join(" and "),
     };
-    Some(Misfit::NoDevice(asked, able(lacking)))
+    Some(Misfit::NoDevice(asked, count_available(lacking)))
 }
 
-/// A request for devices in words: `2 gpu`, `0.500 gpu (T4 or A10)`.
+/// Formats a device request: `2 gpu`, `1 x 0.500 gpu (T4 or A10)`.
 #[must_use]
 pub fn request_text(request: &DeviceRequest) -> String {
     let DeviceRequest { kind, models, count, milli } = request;
-    let part = if *milli >= WHOLE || *milli == 0 { String::new() } else { alloc::format!(" x 0.{milli:03}") };
+    let part = if *milli >= WHOLE_DEVICE || *milli == 0 { String::new() } else { alloc::format!(" x 0.{milli:03}") };
     let models = if models.is_empty() { String::new() } else { alloc::format!(" ({})", models.join(" or ")) };
     alloc::format!("{count}{part} {kind}{models}")
 }

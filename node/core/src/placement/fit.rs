@@ -1,77 +1,86 @@
-//! How well a replica fits on a node on which it can be.
+//! Scores a node on which a replica fits. Smaller is better, and the first difference decides:
 //!
-//! The score, smaller first: wishes that are not met; replicas of the service at the same label value; replicas of the service on
-//! the node (so that one lost node never takes a whole service with it while others have room); whether devices would stand idle
-//! beside it; how much the fragments of devices grow; how unevenly cpu and memory would be left, in hundredths; best fit (the
-//! fuller node); then the rendezvous rank. The consolidating tie-break matters more than k.
+//! 1. the weights of unmet preferred affinities;
+//! 2. replicas of the service at the same label values;
+//! 3. replicas of the service on the node, so that losing one node does not take down a service while others have room;
+//! 4. whether the node has devices that the replica does not use;
+//! 5. the growth of device fragments;
+//! 6. the imbalance of free CPU and memory, in hundredths;
+//! 7. best fit: the fuller node wins. This tie-break improves packing more than a larger k does;
+//! 8. the rendezvous rank.
 //!
-//! What stops on a node counts for whether a replica fits there, never for how well: what comes stays for longer.
+//! Stopping allocations count for whether a replica fits, but not for the score: the new replica outlives them.
 
 use alloc::borrow::Cow;
 
-use dunlin_gossip::model::{Resources, ServiceSpec, Strategy, Supply, WHOLE};
+use dunlin_gossip::model::{ExtraCapacity, Resources, ServiceSpec, Strategy, WHOLE_DEVICE};
 
-use super::company::Welcome;
+use super::affinity::Penalty;
 use super::device::{self, Units};
-use super::mix::{DEVICE_PARTS, Mix};
+use super::mix::{DEVICE_PARTS, WorkloadMix};
 use super::rank::Rank;
 use super::room::Room;
 
-/// How good a candidate is; smaller is better, the first difference decides.
+/// The score of a node for a replica. Smaller is better, and the first field that differs decides.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, serde::Serialize, schemars::JsonSchema)]
 pub struct Score {
-    /// The weights of the affinities that would not be met.
+    /// The weights of the preferred affinities that would be unmet.
     pub unmet: u64,
-    /// Replicas of the service at the same values of the labels over which it spreads.
+    /// Replicas of the service on nodes with the same values of its spread labels.
     pub crowd: u64,
     /// Replicas of the service on the node.
     pub same_service: u32,
-    /// One if devices would stand beside what asks for none.
+    /// One if the node has devices and the replica requests none.
     pub idle_devices: u32,
     /// By how much the fragments of its devices would grow, in 25ths of a device.
     pub fragments: i64,
-    /// How unevenly cpu and memory would be left, in hundredths.
+    /// The difference between the free shares of CPU and memory afterwards, in hundredths.
     pub uneven: u64,
-    /// How much would be left (of a service that spreads: would not), in ten-thousandths of each resource.
+    /// The room that would be free (with `strategy: spread`, used), in ten-thousandths of each resource.
     pub left: u64,
 }
 
-/// A node on which a replica fits.
+/// A node on which a replica fits, with its score.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Fitted {
+pub struct ScoredCandidate {
     /// The candidate's index.
     pub index: usize,
-    /// Its place in the replica's rendezvous order.
+    /// Its rank in the replica's rendezvous order.
     pub rank: Rank,
-    /// How good it is.
+    /// Its score.
     pub score: Score,
 }
 
-/// What a score is of: how much will be left on a candidate once what stops there has ended, how much it has in all, and its
-/// devices, if it has some.
-pub(super) struct Place<'a> {
+/// The input of a score: a candidate's free room once its stopping allocations have ended, its total, and its devices.
+pub(super) struct NodeCapacity<'a> {
     pub(super) left: Room,
     pub(super) all: Resources,
-    pub(super) devices: Option<(&'a Supply, Cow<'a, Units>)>,
+    pub(super) devices: Option<(&'a ExtraCapacity, Cow<'a, Units>)>,
 }
 
-/// How good it would be to have a replica at a place.
-pub(super) fn score(spec: &ServiceSpec, place: &Place<'_>, mix: &Mix, welcome: Welcome, same_service: u32) -> Score {
-    let (room, all) = (place.left.minus(&Room::needed(spec)), place.all);
+/// Scores a node for a replica of `spec`.
+pub(super) fn score(
+    spec: &ServiceSpec,
+    capacity: &NodeCapacity<'_>,
+    mix: &WorkloadMix,
+    penalty: Penalty,
+    same_service: u32,
+) -> Score {
+    let (room, all) = (capacity.left.minus(&Room::needed(spec)), capacity.all);
     let cpu = share(room.base.cpu_milli, all.cpu_milli);
     let memory = share(room.base.memory_bytes, all.memory_bytes);
     let (mut left, mut uneven, mut fragments) = (cpu + memory, cpu.abs_diff(memory) / 100, 0);
-    if let Some((supply, units)) = &place.devices {
+    if let Some((supply, units)) = &capacity.devices {
         let mut after = units.to_vec();
         let holds = device::choose(&spec.placing.devices, supply, &after).unwrap_or_default();
         device::take(&mut after, &holds);
-        fragments = growth(mix.fragments(&place.left, supply, units), mix.fragments(&room, supply, &after));
+        fragments = growth(mix.fragments(&capacity.left, supply, units), mix.fragments(&room, supply, &after));
         let idle: u64 = after.iter().copied().map(u64::from).sum();
         (left, uneven) = (cpu + share(idle, after.len() as u64 * 1_000), 0);
     }
-    let idle_devices = u32::from(spec.placing.devices.is_empty() && place.devices.is_some());
+    let idle_devices = u32::from(spec.placing.devices.is_empty() && capacity.devices.is_some());
     let packed =
-        Score { unmet: welcome.unmet, crowd: welcome.crowd, same_service, idle_devices, fragments, uneven, left };
+        Score { unmet: penalty.unmet, crowd: penalty.crowd, same_service, idle_devices, fragments, uneven, left };
     match spec.placing.strategy {
         Strategy::Apart => packed,
         Strategy::Binpack => Score { same_service: 0, ..packed },
@@ -79,36 +88,36 @@ pub(super) fn score(spec: &ServiceSpec, place: &Place<'_>, mix: &Mix, welcome: W
     }
 }
 
-/// Two resources, nothing of them taken, in ten-thousandths.
+/// The free share of two unused resources, in ten-thousandths.
 const FULL: u64 = 20_000;
 
-/// By how much fragments grow, in parts of a device.
+/// The growth of fragments, in steps of 1/[`DEVICE_PARTS`] of a device.
 fn growth(before: u64, after: u64) -> i64 {
-    /// One part, in the unit of fragments.
-    const STEP: i128 = (WHOLE as i128 / DEVICE_PARTS as i128) << 16;
+    /// One step, in the unit of fragments.
+    const STEP: i128 = (WHOLE_DEVICE as i128 / DEVICE_PARTS as i128) << 16;
     let grown = i128::from(after) - i128::from(before);
     i64::try_from((grown + STEP / 2).div_euclid(STEP)).unwrap_or(i64::MAX)
 }
 
-/// Part of a whole in ten-thousandths.
+/// The ratio of `part` to `whole`, in ten-thousandths.
 fn share(part: u64, whole: u64) -> u64 {
     let whole = whole.max(1);
-    // Wide division is slow, and most amounts do not need it.
+    // 128-bit division is slow, and most amounts do not need it.
     part.checked_mul(10_000).map_or_else(
         || u64::try_from(u128::from(part) * 10_000 / u128::from(whole)).unwrap_or(u64::MAX),
         |part| part / whole,
     )
 }
 
-/// Size class of a specification: first by devices, then a power of two of its weight, so that small differences do not
+/// The size class of a specification: its devices, then the log2 of its weight, so that small differences do not
 /// reorder.
 pub(super) fn size_class(spec: &ServiceSpec) -> (u64, u32) {
     let devices = spec.placing.devices.iter().map(|d| u64::from(d.count) * u64::from(d.milli)).sum();
     (devices, 64 - super::rank::weight(&spec.reservation).leading_zeros())
 }
 
-/// How many rules narrow where it may be, besides constraints and ports.
-pub(super) fn demands(spec: &ServiceSpec) -> usize {
+/// Counts the hard placement rules of a specification, other than constraints and ports.
+pub(super) fn count_hard_rules(spec: &ServiceSpec) -> usize {
     let placing = &spec.placing;
     let models = placing.devices.iter().filter(|d| !d.models.is_empty()).count();
     let hard = placing.affinities.iter().filter(|a| a.weight.is_none()).count();

@@ -1,8 +1,8 @@
-//! Where the data of named volumes is: a replica goes there.
+//! Keeps a replica on the home node of its named volumes.
 //!
-//! Data that is nowhere yet will be where the first replica goes that mounts it. What some service mounts beside data that is
-//! somewhere has to be there as well: else that service could find both, each on another node, and run on none. Never: a slot that
-//! is a node, each of which has data of its own.
+//! A volume without a home gets the node of the first replica that mounts it. Volumes that one service mounts together
+//! share a home; otherwise they could end up on two nodes, and that service could run on neither. Slots of global
+//! services are exempt, because each has its own data.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -12,20 +12,20 @@ use dunlin_gossip::model::{ReplicaKey, ServiceKey, ServiceSpec, Slot, VolumeName
 
 use super::filter::Misfit;
 
-/// The volumes whose data has to be where a replica is.
-pub fn data<'a>(replica: &'a ReplicaKey, spec: &'a ServiceSpec) -> impl Iterator<Item = VolumeName> {
+/// The volumes that must have their home on a replica's node.
+pub fn required_volumes<'a>(replica: &'a ReplicaKey, spec: &'a ServiceSpec) -> impl Iterator<Item = VolumeName> {
     let has_own = matches!(replica.slot, Slot::Node(_));
     spec.data(&replica.service.stack).filter(move |_| !has_own)
 }
 
-/// The first volume of a replica whose data is not on this node, but on another.
+/// The misfit if a volume of a replica has its home on another node.
 pub(crate) fn elsewhere(
     (replica, spec): (&ReplicaKey, &ServiceSpec),
     node: NodeId,
     home: impl Fn(&VolumeName) -> Option<NodeId>,
 ) -> Option<Misfit> {
     let other = |volume| home(&volume).filter(|home| *home != node).map(|home| Misfit::DataElsewhere(volume, home));
-    data(replica, spec).find_map(other)
+    required_volumes(replica, spec).find_map(other)
 }
 
 /// Why a peer cannot be on a node: the first of these volumes that has a home has it on another node.
@@ -38,11 +38,11 @@ pub(crate) fn first_home_elsewhere(
     (home != node).then(|| Misfit::DataElsewhere(volume.clone(), home))
 }
 
-/// The homes of volumes, those included that follow from others, and those that come with what a plan gives away.
+/// The homes of volumes: recorded ones, those implied by shared mounts, and those that a plan creates.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Homes {
     at: BTreeMap<VolumeName, NodeId>,
-    /// What some service mounts together.
+    /// The groups of volumes that one service mounts together.
     tied: Vec<Vec<VolumeName>>,
     /// For each peer without data of its own, the volumes of the services that use it.
     of_users: BTreeMap<ServiceKey, Vec<VolumeName>>,
@@ -53,7 +53,7 @@ impl Homes {
 
     pub(crate) fn new(at: BTreeMap<VolumeName, NodeId>, tied: Vec<Vec<VolumeName>>) -> Self {
         let mut homes = Self { at, tied, ..Self::NONE };
-        homes.spread();
+        homes.propagate();
         homes
     }
 
@@ -73,19 +73,19 @@ impl Homes {
         elsewhere(of, node, home).or_else(|| first_home_elsewhere(self.of_users.get(&of.0.service)?, node, home))
     }
 
-    /// A replica goes to a node: what it mounts and had no home has it there from then on.
-    pub(super) fn take(&mut self, (replica, spec): (&ReplicaKey, &ServiceSpec), node: NodeId) {
+    /// Assigns a replica to a node, which becomes the home of its volumes that have none.
+    pub(super) fn assign(&mut self, (replica, spec): (&ReplicaKey, &ServiceSpec), node: NodeId) {
         let before = self.at.len();
-        for volume in data(replica, spec) {
+        for volume in required_volumes(replica, spec) {
             self.at.entry(volume).or_insert(node);
         }
         if self.at.len() != before {
-            self.spread();
+            self.propagate();
         }
     }
 
-    /// What has no home follows that which it is mounted with.
-    fn spread(&mut self) {
+    /// Gives each volume without a home the home of the volumes that it is mounted with.
+    fn propagate(&mut self) {
         loop {
             let before = self.at.len();
             for tied in &self.tied {
@@ -108,23 +108,27 @@ mod tests {
     use dunlin_gossip::model::Constraint;
 
     #[test]
-    fn what_is_mounted_together_has_one_home() {
+    fn volumes_mounted_together_share_one_home() {
         let [one, other] = [NodeId([1; 16]), NodeId([2; 16])];
         let replica = |slot| ReplicaKey { service: service_key("web"), slot };
         let mounts = |volumes: &[&str]| {
-            let constraints = volumes.iter().map(|volume| Constraint::on_data(volume)).collect();
+            let constraints = volumes.iter().map(|volume| Constraint::on_volume(volume)).collect();
             ServiceSpec { constraints, ..spec() }
         };
-        let name = |volume: &str| VolumeName::meant(volume, &service_key("web").stack);
+        let name = |volume: &str| VolumeName::resolve(volume, &service_key("web").stack);
         let tied = [["d", "e"], ["b", "a"], ["c", "b"]].map(|pair| pair.map(name).to_vec()).to_vec();
         let mut homes = Homes::new(BTreeMap::from([(name("c"), other)]), tied);
         let (first, a, e) = (replica(Slot::Number(1)), mounts(&["a"]), mounts(&["e"]));
-        assert_eq!(homes.elsewhere((&first, &a), one), Some(Misfit::DataElsewhere(name("a"), other)), "it follows c");
+        assert_eq!(
+            homes.elsewhere((&first, &a), one),
+            Some(Misfit::DataElsewhere(name("a"), other)),
+            "a is tied to c through b"
+        );
         assert_eq!(homes.elsewhere((&first, &a), other), None);
-        assert_eq!(homes.elsewhere((&first, &e), one), None, "there is none yet");
-        homes.take((&first, &mounts(&["d"])), one);
+        assert_eq!(homes.elsewhere((&first, &e), one), None, "e has no home yet");
+        homes.assign((&first, &mounts(&["d"])), one);
         assert_eq!(homes.elsewhere((&first, &e), other), Some(Misfit::DataElsewhere(name("e"), one)));
         let own = replica(Slot::Node(one));
-        assert_eq!(homes.elsewhere((&own, &a), one), None, "it has data of its own");
+        assert_eq!(homes.elsewhere((&own, &a), one), None, "a global slot has its own data");
     }
 }

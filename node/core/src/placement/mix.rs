@@ -1,48 +1,49 @@
-//! How much of a node's devices the work that is usually asked for could not use: its fragments (Weng et al., "Beware of
-//! Fragmentation", USENIX ATC 2023). Placing where fragments grow least keeps room for large requests.
+//! Measures device fragments: the idle device capacity of a node that typical requests cannot use (Weng et al., "Beware
+//! of Fragmentation", USENIX ATC 2023). Placing a replica where fragments grow least keeps room for large requests.
 //!
-//! What is usual is what the flock is asked to run, hence replicated knowledge and the same everywhere. So are the rules by which
-//! some of that must keep away from the rest, which come along. Integers only.
+//! The typical requests come from the deployed services, so all nodes compute the same mix. The mix also carries the
+//! anti-affinities and volume homes of the cluster. It uses integers only.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
-use dunlin_gossip::model::{DeviceRequest, ServiceSpec, Supply};
+use dunlin_gossip::model::{DeviceRequest, ExtraCapacity, ServiceSpec};
 
-use super::company::Avoided;
+use super::affinity::AntiAffinities;
 use super::device::Units;
 use super::home::Homes;
 use super::room::Room;
 
-/// Requests that are told apart; the rarest are left out. In the trace 64 cover more than 95 % of all.
+/// The most request classes; the rarest are dropped. In the GPU trace, 64 cover more than 95 % of all requests.
 const MAX_CLASSES: usize = 64;
-/// What the weights of all classes sum up to.
+/// The sum of the weights of all classes.
 const UNIT: u64 = 1 << 16;
-/// The growth of fragments is told in so many parts of a device. Coarse by intent: what differs by less is told apart by best fit.
+/// The growth of fragments is rounded to one part in this many of a device. Best fit decides smaller differences.
 pub const DEVICE_PARTS: u64 = 25;
 
-/// What is usually asked for, what must keep away from what, and where data is.
+/// The typical device requests, the anti-affinities and the volume homes of a cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Mix {
-    classes: Vec<Class>,
-    pub(super) avoided: Avoided,
+pub struct WorkloadMix {
+    classes: Vec<RequestClass>,
+    pub(super) avoided: AntiAffinities,
     pub(super) homes: Homes,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-struct Class {
+struct RequestClass {
     request: DeviceRequest,
     cpu_milli: u64,
     weight: u64,
 }
 
-/// A mix in which nothing asks for devices, must keep away from anything, or has data anywhere.
-pub(super) static NONE: Mix = Mix { classes: Vec::new(), avoided: Avoided::NONE, homes: Homes::NONE };
+/// A mix without device requests, anti-affinities or volume homes.
+pub(super) static NONE: WorkloadMix =
+    WorkloadMix { classes: Vec::new(), avoided: AntiAffinities::NONE, homes: Homes::NONE };
 
-impl Mix {
-    /// Of specifications and how often each is wanted.
+impl WorkloadMix {
+    /// Builds the mix from specifications and the number of replicas of each.
     pub fn of<'a>(specs: impl Iterator<Item = (&'a ServiceSpec, u64)>) -> Self {
         let mut counts: BTreeMap<(&str, u32, u32, &[String], u64), u64> = BTreeMap::new();
         for (spec, times) in specs {
@@ -56,44 +57,46 @@ impl Mix {
         classes.sort_by_key(|(key, times)| (Reverse(*times), *key));
         classes.truncate(MAX_CLASSES);
         let all: u64 = classes.iter().map(|(_, times)| *times).sum::<u64>().max(1);
-        let class = |((kind, count, milli, models, cpu_milli), times): ((&str, u32, u32, &[String], u64), u64)| Class {
-            request: DeviceRequest { kind: kind.into(), models: models.to_vec(), count, milli },
-            cpu_milli,
-            weight: (u128::from(times) * u128::from(UNIT) / u128::from(all)).try_into().unwrap_or(UNIT),
-        };
+        let class =
+            |((kind, count, milli, models, cpu_milli), times): ((&str, u32, u32, &[String], u64), u64)| RequestClass {
+                request: DeviceRequest { kind: kind.into(), models: models.to_vec(), count, milli },
+                cpu_milli,
+                weight: (u128::from(times) * u128::from(UNIT) / u128::from(all)).try_into().unwrap_or(UNIT),
+            };
         Self { classes: classes.into_iter().map(class).collect(), ..Self::default() }
     }
 
-    /// The same where some services must keep away from others.
+    /// Sets the anti-affinities.
     #[must_use]
-    pub fn with(self, avoided: Avoided) -> Self {
+    pub fn with_anti_affinities(self, avoided: AntiAffinities) -> Self {
         Self { avoided, ..self }
     }
 
-    /// The same where the data of volumes has these homes.
+    /// Sets the homes of volumes.
     #[must_use]
-    pub fn housed(self, homes: Homes) -> Self {
+    pub fn with_homes(self, homes: Homes) -> Self {
         Self { homes, ..self }
     }
 
-    /// The same where the growth of fragments is told in other parts of a device than [`DEVICE_PARTS`]: to measure what their
-    /// size is worth.
+    /// Rounds the growth of fragments to `parts` instead of [`DEVICE_PARTS`]. Benchmarks use this to compare step
+    /// sizes.
     #[must_use]
-    pub fn in_parts(mut self, parts: u64) -> Self {
-        // The step by which growth is told stays a constant; what is told by it is stretched.
+    pub fn with_device_parts(mut self, parts: u64) -> Self {
+        // The rounding step is a constant, so scale the weights instead.
         self.classes.iter_mut().for_each(|class| class.weight = class.weight * parts / DEVICE_PARTS);
         self
     }
 
-    /// Thousandths of devices, times 65,536, that lie idle on a node and that what is usual could not use.
-    pub(super) fn fragments(&self, room: &Room, supply: &Supply, units: &Units) -> u64 {
+    /// The idle device capacity of a node that typical requests cannot use, in thousandths of a device times 65,536.
+    pub(super) fn fragments(&self, room: &Room, supply: &ExtraCapacity, units: &Units) -> u64 {
         self.classes.iter().map(|class| class.weight * class.unusable(room, supply, units)).sum()
     }
 }
 
-impl Class {
-    /// What of the idle devices of its kind it could not use: all of it where it does not fit, else the pieces that are too small.
-    fn unusable(&self, room: &Room, supply: &Supply, units: &Units) -> u64 {
+impl RequestClass {
+    /// The idle capacity that this class cannot use: all if the request does not fit, else the pieces that are too
+    /// small.
+    fn unusable(&self, room: &Room, supply: &ExtraCapacity, units: &Units) -> u64 {
         let DeviceRequest { kind, models, count, milli } = &self.request;
         let (mut idle, mut small, mut able) = (0_u64, 0_u64, 0_u32);
         for (group, left) in supply.units().zip(units) {

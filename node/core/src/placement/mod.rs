@@ -1,26 +1,26 @@
-//! Placement: a pure function of what a node knows, the same on every node that knows the same.
+//! Chooses nodes for replicas. Placement is a pure function: nodes with the same view get the same result.
 //!
-//! For one replica: the nodes on which it fits are in its rendezvous order, those that meet its wishes best in front. The first
-//! [`K`] are candidates; the best-scoring of them comes first on its *ladder*, then the other candidates, then everybody else in
-//! that order. For many waiting replicas, [`plan`] goes through them in [`order`] and lets each see where those before it would
-//! go. Nothing here claims: a claim is [`claims`](crate::claims)'s business, and the owner admits only what fits, whatever was
-//! believed here.
+//! The nodes on which a replica fits are sorted by its preferences, then by rendezvous rank. The first [`K`] are sorted
+//! again by score, and the others follow them. This list is the replica's *ladder*. [`plan`] places many replicas in
+//! [`order`], and assumes that each goes to the first node of its ladder.
+//!
+//! This module claims nothing; [`claims`](crate::claims) does. The owner checks again that a claim fits.
 
-mod aside;
-mod company;
+mod affinity;
+mod bystander;
+mod constraints;
 mod demand;
 pub mod device;
-mod field;
+mod eligible;
 mod filter;
 mod fit;
-mod ground;
 mod home;
-pub(crate) mod level;
+mod ledger;
 mod mix;
 pub mod preempt;
 pub mod rank;
 mod room;
-mod terms;
+pub(crate) mod utilization;
 mod waiting;
 
 use alloc::collections::BTreeSet;
@@ -29,66 +29,76 @@ use core::cmp::{Ordering, Reverse};
 
 use dunlin_gossip::id::NodeId;
 
-pub(crate) use aside::aside;
-pub use company::{Avoided, MAX_SPREAD};
-pub(crate) use company::{has_hard_rules, must_be_near, shuns};
-pub(crate) use filter::ordered_off;
+pub use affinity::{AntiAffinities, MAX_SPREAD};
+pub(crate) use affinity::{has_hard_rules, must_avoid, must_be_near};
+pub(crate) use bystander::bystander_plan;
+pub use constraints::{ConstraintSet, find_contradiction, value_error};
+pub(crate) use constraints::{attribute, values};
+pub(crate) use filter::orders_misfit;
 pub use filter::{Candidate, Misfit, misfit, request_text};
-pub use fit::{Fitted, Score};
-pub use ground::{Asking, Ground, Scene};
-pub use home::{Homes, data};
+pub use fit::{Score, ScoredCandidate};
+pub use home::{Homes, required_volumes};
 pub(crate) use home::{elsewhere, first_home_elsewhere};
-pub use mix::{DEVICE_PARTS, Mix};
+pub use ledger::{PlanInput, PlanLedger, PreparedReplica};
+pub use mix::{DEVICE_PARTS, WorkloadMix};
 use rank::replica_hash;
 pub use room::Room;
-pub use terms::{Terms, contradiction, unreadable};
-pub(crate) use terms::{attribute, values};
-pub use waiting::{K, Waiting};
+pub use waiting::{K, WaitingReplica};
 
-/// In which order waiting replicas choose: priority, those that must be near to others behind these, and likewise all but the
-/// first of those that must keep away from others; most constrained first, big before small, then a stable hash.
+/// The order in which waiting replicas choose their nodes.
+///
+/// Higher priority goes first. Within a priority, replicas with a required affinity go last, as do all but the first
+/// replica of a service with a required anti-affinity. Ties go to the most constrained, then the largest, then a stable
+/// hash.
 #[must_use]
-pub fn order(a: &Waiting<'_>, b: &Waiting<'_>) -> Ordering {
+pub fn order(a: &WaitingReplica<'_>, b: &WaitingReplica<'_>) -> Ordering {
     order_key(a).cmp(&order_key(b))
 }
 
-/// What [`order`] sorts by; worth caching.
+/// The sort key of [`order`]. It is worth caching.
 #[must_use]
-pub fn order_key(waiting: &Waiting<'_>) -> impl Ord + use<> {
-    let Waiting { replica, spec, .. } = waiting;
+pub fn order_key(waiting: &WaitingReplica<'_>) -> impl Ord + use<> {
+    let WaitingReplica { replica, spec, .. } = waiting;
     let fixed_ports = spec.ports.iter().filter(|p| p.published.is_some()).count();
-    let particular = spec.constraints.len() + fixed_ports + fit::demands(spec);
-    let follows = company::follows(&replica.service, replica.slot, &spec.placing);
-    let needs = (spec.priority, !follows, particular, fit::size_class(spec));
+    let particular = spec.constraints.len() + fixed_ports + fit::count_hard_rules(spec);
+    let is_late = affinity::chooses_late(&replica.service, replica.slot, &spec.placing);
+    let needs = (spec.priority, !is_late, particular, fit::size_class(spec));
     (Reverse(needs), replica_hash(replica))
 }
 
-/// The whole ladder of one replica: every node on which it fits now, who should claim first in front.
+/// The ladder of one replica: all nodes on which it fits, in the order in which they may claim it.
 #[must_use]
-pub fn ladder(waiting: &Waiting<'_>, scene: Scene<'_>) -> Vec<NodeId> {
-    Ground::new(scene).ladder(waiting).into_iter().map(|(node, ..)| node).collect()
+pub fn ladder(waiting: &WaitingReplica<'_>, input: PlanInput<'_>) -> Vec<NodeId> {
+    PlanLedger::new(input).ladder(waiting).into_iter().map(|(node, ..)| node).collect()
 }
 
-/// This node's place on a replica's ladder; none if it does not fit here.
+/// This node's position on a replica's ladder. None if the replica does not fit here.
 #[must_use]
-pub fn position(me: NodeId, waiting: &Waiting<'_>, scene: Scene<'_>) -> Option<usize> {
-    position_with(index_of(me, scene.nodes), waiting, true, &mut Ground::new(scene)).0
+pub fn position(me: NodeId, waiting: &WaitingReplica<'_>, input: PlanInput<'_>) -> Option<usize> {
+    place_one(index_of(me, input.nodes), waiting, true, &mut PlanLedger::new(input)).0
 }
 
-/// This node's place on the ladder of each waiting replica, in the given sequence (sort by [`order`] first). Each replica sees
-/// those before it as if they had gone to the head of their ladder, so that a batch spreads without talking.
+/// This node's position on the ladder of each waiting replica. The caller sorts the replicas by [`order`] first.
 ///
-/// Places from [`K`] on are told apart only of replicas that are `old` (by their index): counting who comes before costs
-/// as much as all the rest, and of the others a node at such a place needs to know only that it is not its turn.
+/// Each replica is assumed to go to the first node of its ladder, so nodes spread a batch without exchanging messages.
+///
+/// Positions from [`K`] on are exact only where `old(index)` is true; other replicas report [`K`]. Counting the nodes
+/// ahead costs as much as the rest of the plan, and for a new replica the node only has to know that its turn has not
+/// come.
 #[must_use]
-pub fn plan(me: NodeId, waiting: &[Waiting<'_>], scene: Scene<'_>, old: impl Fn(usize) -> bool) -> Vec<Option<usize>> {
-    planned(me, waiting, scene, old).places
+pub fn plan(
+    me: NodeId,
+    waiting: &[WaitingReplica<'_>],
+    input: PlanInput<'_>,
+    old: impl Fn(usize) -> bool,
+) -> Vec<Option<usize>> {
+    plan_all(me, waiting, input, old).places
 }
 
-fn planned(me: NodeId, waiting: &[Waiting<'_>], scene: Scene<'_>, old: impl Fn(usize) -> bool) -> Plan {
-    let (mut ground, me, mut plan) = (Ground::new(scene), index_of(me, scene.nodes), Plan::default());
+fn plan_all(me: NodeId, waiting: &[WaitingReplica<'_>], input: PlanInput<'_>, old: impl Fn(usize) -> bool) -> Plan {
+    let (mut ledger, me, mut plan) = (PlanLedger::new(input), index_of(me, input.nodes), Plan::default());
     for (index, w) in waiting.iter().enumerate() {
-        let (place, fits) = position_with(me, w, old(index), &mut ground);
+        let (place, fits) = place_one(me, w, old(index), &mut ledger);
         plan.places.push(place);
         plan.here.extend((place == Some(0)).then_some(index));
         plan.nowhere.extend((!fits).then_some(index));
@@ -96,50 +106,50 @@ fn planned(me: NodeId, waiting: &[Waiting<'_>], scene: Scene<'_>, old: impl Fn(u
     plan
 }
 
-/// These nodes besides those that refuse a replica already.
-fn barred(held: &[NodeId], refused_by: &[NodeId]) -> Vec<NodeId> {
+/// The sorted union of the held-down nodes and the nodes that refuse a replica.
+fn merge_refusals(held: &[NodeId], refused_by: &[NodeId]) -> Vec<NodeId> {
     let all: BTreeSet<NodeId> = held.iter().chain(refused_by).copied().collect();
     all.into_iter().collect()
 }
 
-/// A plan: this node's place on each ladder, and which replicas come to it and which fit nowhere, by their index.
+/// The result of planning, as one node sees it. Indexes refer to the list of waiting replicas.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Plan {
-    /// This node's places.
+    /// This node's position on the ladder of each replica.
     pub places: Vec<Option<usize>>,
-    /// Replicas on whose ladder it is the first: the others are placed beside them.
+    /// The replicas for which this node is first. The plan has reserved room for them here.
     pub here: Vec<usize>,
-    /// Replicas whose ladder is empty.
+    /// The replicas that fit on no node.
     pub nowhere: Vec<usize>,
 }
 
-/// As [`plan`], where some nodes shall get nothing as long as it fits anywhere else.
+/// Like [`plan`], but the nodes in `held` get only the replicas that fit nowhere else.
 #[must_use]
 pub fn plan_without(
     me: NodeId,
-    waiting: &[Waiting<'_>],
-    scene: Scene<'_>,
+    waiting: &[WaitingReplica<'_>],
+    input: PlanInput<'_>,
     held: &BTreeSet<NodeId>,
     old: impl Fn(usize) -> bool,
 ) -> Plan {
-    if held.is_empty() || !scene.nodes.iter().any(|candidate| held.contains(&candidate.node)) {
-        return planned(me, waiting, scene, old);
+    if held.is_empty() || !input.nodes.iter().any(|candidate| held.contains(&candidate.node)) {
+        return plan_all(me, waiting, input, old);
     }
-    // They refuse at first, and are not left out: what they run counts for the rules about others all the same.
+    // Treat held nodes as refusing instead of removing them: their replicas still count for affinity rules.
     let held: Vec<NodeId> = held.iter().copied().collect();
-    let merged = |w: &Waiting<'_>| (!w.refused_by.is_empty()).then(|| barred(&held, w.refused_by));
+    let merged = |w: &WaitingReplica<'_>| (!w.refused_by.is_empty()).then(|| merge_refusals(&held, w.refused_by));
     let merged: Vec<Option<Vec<NodeId>>> = waiting.iter().map(merged).collect();
-    let (mut ground, me, mut plan) = (Ground::new(scene), index_of(me, scene.nodes), Plan::default());
-    let mut homeless = Vec::new();
+    let (mut ledger, me, mut plan) = (PlanLedger::new(input), index_of(me, input.nodes), Plan::default());
+    let mut unplaced = Vec::new();
     for ((index, w), merged) in waiting.iter().enumerate().zip(&merged) {
-        let barred = Waiting { refused_by: merged.as_ref().unwrap_or(&held), ..*w };
-        let (place, fits) = position_with(me, &barred, old(index), &mut ground);
+        let barred = WaitingReplica { refused_by: merged.as_ref().unwrap_or(&held), ..*w };
+        let (place, fits) = place_one(me, &barred, old(index), &mut ledger);
         plan.places.push(place);
         plan.here.extend((place == Some(0)).then_some(index));
-        homeless.extend((!fits).then_some((index, w)));
+        unplaced.extend((!fits).then_some((index, w)));
     }
-    for (index, w) in homeless {
-        let (place, fits) = position_with(me, w, old(index), &mut ground);
+    for (index, w) in unplaced {
+        let (place, fits) = place_one(me, w, old(index), &mut ledger);
         plan.places.get_mut(index).into_iter().for_each(|slot| *slot = place);
         plan.here.extend((place == Some(0)).then_some(index));
         plan.nowhere.extend((!fits).then_some(index));
@@ -151,37 +161,37 @@ fn index_of(me: NodeId, nodes: &[Candidate<'_>]) -> Option<usize> {
     nodes.iter().position(|c| c.node == me)
 }
 
-/// Who would own each waiting replica if everybody followed the plan; none where nothing fits.
+/// The owner of each waiting replica if all nodes follow the plan. None for a replica that fits nowhere.
 #[must_use]
-pub fn heads(waiting: &[Waiting<'_>], scene: Scene<'_>) -> Vec<Option<NodeId>> {
-    let mut ground = Ground::new(scene);
+pub fn planned_owners(waiting: &[WaitingReplica<'_>], input: PlanInput<'_>) -> Vec<Option<NodeId>> {
+    let mut ledger = PlanLedger::new(input);
     let mut out = Vec::with_capacity(waiting.len());
     for w in waiting {
-        let asking = ground.asks(w);
-        let head = ground.head_of(&asking);
+        let prepared = ledger.prepare(w);
+        let head = ledger.best_node_for(&prepared);
         if let Some(head) = head {
-            ground.give(head, &asking);
+            ledger.assign_prepared(head, &prepared);
         }
-        out.push(head.and_then(|head| ground.node(head)));
+        out.push(head.and_then(|head| ledger.node(head)));
     }
     out
 }
 
-/// A node's place on a replica's ladder, and whether there is anybody on it.
-fn position_with<'a>(
+/// Places one replica in the ledger. Returns this node's position on its ladder, and whether it fits on any node.
+fn place_one<'a>(
     me: Option<usize>,
-    waiting: &Waiting<'a>,
+    waiting: &WaitingReplica<'a>,
     exact: bool,
-    ground: &mut Ground<'a>,
+    ledger: &mut PlanLedger<'a>,
 ) -> (Option<usize>, bool) {
-    let asking = ground.asks(waiting);
-    let best = ground.best_k(&asking);
+    let prepared = ledger.prepare(waiting);
+    let best = ledger.best_k(&prepared);
     let position = best.iter().position(|f| Some(f.index) == me).or_else(|| {
-        let mine = me.filter(|index| ground.admits(&asking, *index))?;
-        if exact { ground.count_before(&asking, mine) } else { Some(K) }
+        let mine = me.filter(|index| ledger.admits(&prepared, *index))?;
+        if exact { ledger.count_before(&prepared, mine) } else { Some(K) }
     });
     if let Some(head) = best.first() {
-        ground.give(head.index, &asking);
+        ledger.assign_prepared(head.index, &prepared);
     }
     (position, !best.is_empty())
 }

@@ -1,9 +1,9 @@
-//! Placement once more, naively: every sum anew from the list of who claims what, every node looked at for every replica, one
-//! replica after the other; `ends` has pre-emption. Its `history` draws what happens to a flock, tells a node's view of it change
-//! by change, and shows that the fast path, with all that it keeps and leaves out, decides the same.
+//! A naive reference implementation of placement. It recomputes every sum from the list of claims, and examines every
+//! node for every replica. `preemption` adds the choice of victims. `history` generates random cluster changes, feeds
+//! them to a node's view, and checks that the optimized code decides the same.
 
-mod ends;
 mod history;
+mod preemption;
 
 use super::rank::replica_hash;
 use super::*;
@@ -21,17 +21,17 @@ use dunlin_gossip::time::{Instant, Wall};
 use crate::claims::rules;
 use crate::view::{InForce, held, offered};
 
-/// A node that is there.
+/// A live node.
 struct Node {
     id: NodeId,
-    /// What it says of itself.
+    /// The header that it published.
     stated: NodeHeader,
-    /// The same with the labels that operators gave it.
+    /// That header with the labels that operators have set.
     header: NodeHeader,
     orders: NodeOrders,
 }
 
-/// What a node runs, or ends.
+/// A live or stopping allocation.
 #[derive(Clone)]
 struct Claim {
     node: NodeId,
@@ -39,7 +39,7 @@ struct Claim {
     alloc: Allocation,
 }
 
-/// A node does not take a revision of a replica; or none of its service, if it did not start.
+/// A node's refusal of one revision of a replica. After a failed start it covers the whole service.
 struct Refusal {
     node: NodeId,
     replica: ReplicaKey,
@@ -55,15 +55,15 @@ struct World {
     services: BTreeMap<ServiceKey, InForce>,
     claims: Vec<Claim>,
     refusals: Vec<Refusal>,
-    /// How many claims there were.
+    /// The number of claims made so far.
     claimed: u64,
 }
 
-/// Its turn among those that wait.
-fn turn(replica: &ReplicaKey, spec: &ServiceSpec) -> impl Ord + use<> {
+/// The sort key of a waiting replica.
+fn sort_key(replica: &ReplicaKey, spec: &ServiceSpec) -> impl Ord + use<> {
     let (own, placing) = (&replica.service, &spec.placing);
     let hard: Vec<_> = placing.affinities.iter().filter(|rule| rule.weight.is_none()).collect();
-    let (is_first, flees) = (replica.slot == Slot::Number(1), |rule: &Affinity| rule.meant(&own.stack) != *own);
+    let (is_first, flees) = (replica.slot == Slot::Number(1), |rule: &Affinity| rule.target(&own.stack) != *own);
     let follows = hard.iter().any(|rule| if rule.anti { !is_first && flees(rule) } else { true });
     let ports = spec.ports.iter().filter(|port| port.published.is_some()).count();
     let models = placing.devices.iter().filter(|request| !request.models.is_empty()).count();
@@ -74,13 +74,13 @@ fn turn(replica: &ReplicaKey, spec: &ServiceSpec) -> impl Ord + use<> {
     (Reverse(spec.priority), follows, Reverse((narrow, size)), replica_hash(replica), replica.clone())
 }
 
-/// The two numbers of a version; histories draw no longer ones.
+/// Parses a version of up to two numbers. Histories generate no longer ones.
 fn version(text: &str) -> Option<(u64, u64)> {
     let (first, second) = text.split_once('.').unwrap_or((text, "0"));
     Some((first.parse().ok()?, second.parse().ok()?))
 }
 
-/// Does a node meet a constraint?
+/// True if a node meets a constraint.
 fn meets(node: &Node, constraint: &Constraint) -> bool {
     let value = constraint.value.as_str();
     let has = match constraint.attribute.as_str() {
@@ -88,7 +88,7 @@ fn meets(node: &Node, constraint: &Constraint) -> bool {
         label => node.header.labels.get(label.trim_start_matches("node.labels.")).map(String::as_str),
     };
     let is_listed = has.is_some_and(|has| value.split(", ").any(|one| one == has));
-    // Of expressions histories draw those alone that name a beginning.
+    // Histories generate only regular expressions of the form `^prefix`.
     let begins = has.is_some_and(|has| value.strip_prefix('^').is_some_and(|first| has.starts_with(first)));
     let versions = has.and_then(version).zip(version(value));
     match constraint.op {
@@ -105,7 +105,7 @@ fn meets(node: &Node, constraint: &Constraint) -> bool {
     }
 }
 
-/// By its nature and its orders: may it be there?
+/// True if a node's header and orders make it eligible.
 fn suits(spec: &ServiceSpec, node: &Node) -> bool {
     let tolerated = &spec.placing.tolerations;
     let is_tolerated = |taint| tolerated.iter().any(|toleration| toleration.covers(taint));
@@ -116,7 +116,7 @@ fn suits(spec: &ServiceSpec, node: &Node) -> bool {
         && node.orders.taints.iter().all(is_tolerated)
 }
 
-/// The numbers that its ports get: as they are written, or the lowest ones of their range that are free.
+/// The host ports of a replica: its fixed ports, and the lowest free port of each range.
 fn numbers(spec: &ServiceSpec, mut taken: BTreeSet<(Protocol, u16)>) -> Option<Vec<PublishedPort>> {
     let number = |(at, port): (usize, &PortSpec)| {
         let range = spec.port_ranges.iter().find(|range| range.port as usize == at);
@@ -135,7 +135,7 @@ impl World {
         self.nodes.iter().find(|node| node.id == id)
     }
 
-    /// What such claims leave on a node: room, of each device, and which ports they hold.
+    /// The free room, the free share of each device, and the taken ports of a node, counting only the selected claims.
     fn left(&self, node: &Node, counts: impl Fn(&Allocation) -> bool) -> (Room, Vec<u32>, BTreeSet<(Protocol, u16)>) {
         let (mut room, mut units, mut ports) =
             (offered(&node.header), device::whole(&node.header.supply), BTreeSet::new());
@@ -147,24 +147,24 @@ impl World {
         (room, units, ports)
     }
 
-    /// How many of a service are on nodes like this. Who ends, or is to leave, is no company any more.
-    fn company(&self, service: &ServiceKey, like: impl Fn(&Node) -> bool) -> u64 {
+    /// Counts the replicas of a service on the selected nodes. Stopping replicas and drained nodes do not count.
+    fn count_on(&self, service: &ServiceKey, like: impl Fn(&Node) -> bool) -> u64 {
         let is_live = |alloc: &Allocation| alloc.replica.service == *service && alloc.phase.is_live();
         let on =
             |node: &Node| self.claims.iter().filter(|claim| claim.node == node.id && is_live(&claim.alloc)).count();
         self.nodes.iter().filter(|node| node.orders.drain.is_none() && like(node)).map(on).sum::<usize>() as u64
     }
 
-    /// The same where a label has the value that it has on a node.
-    fn alike(&self, service: &ServiceKey, label: &str, at: &Node) -> u64 {
-        self.company(service, |node| node.header.labels.get(label) == at.header.labels.get(label))
+    /// Counts the replicas of a service on the nodes that have the same value of a label as `at`.
+    fn count_at_value(&self, service: &ServiceKey, label: &str, at: &Node) -> u64 {
+        self.count_on(service, |node| node.header.labels.get(label) == at.header.labels.get(label))
     }
 
-    /// The same at one place with a node. Without that label it shares its place with nobody.
+    /// Counts the replicas of a service in the domain of `at`. A node without the label is its own domain.
     fn near(&self, service: &ServiceKey, label: Option<&str>, at: &Node) -> u64 {
         match label.filter(|label| at.header.labels.contains_key(*label)) {
-            Some(label) => self.alike(service, label, at),
-            None => self.company(service, |node| node.id == at.id),
+            Some(label) => self.count_at_value(service, label, at),
+            None => self.count_on(service, |node| node.id == at.id),
         }
     }
 
@@ -177,26 +177,27 @@ impl World {
         })
     }
 
-    /// By the rules about others: may it be there? The weights of the wishes that are not met.
-    fn welcome(&self, own: &ServiceKey, spec: &ServiceSpec, node: &Node) -> Option<u64> {
+    /// The weights of the unmet preferred affinities on a node. None if a hard rule excludes the node.
+    fn check_rules(&self, own: &ServiceKey, spec: &ServiceSpec, node: &Node) -> Option<u64> {
         let placing = &spec.placing;
         if placing.max_per_node.is_some_and(|most| self.near(own, None, node) >= u64::from(most)) {
             return None;
         }
         for skew in &placing.skews {
             let zones = self.nodes.iter().filter(|node| node.header.labels.contains_key(&skew.label));
-            let least = zones.filter(|node| suits(spec, node)).map(|node| self.alike(own, &skew.label, node)).min()?;
+            let least =
+                zones.filter(|node| suits(spec, node)).map(|node| self.count_at_value(own, &skew.label, node)).min()?;
             node.header.labels.get(&skew.label)?;
-            if self.alike(own, &skew.label, node) + 1 > least + u64::from(skew.most) {
+            if self.count_at_value(own, &skew.label, node) + 1 > least + u64::from(skew.most) {
                 return None;
             }
         }
         let mut unmet = 0;
         for wish in &placing.affinities {
-            let service = wish.meant(&own.stack);
+            let service = wish.target(&own.stack);
             let near = self.near(&service, wish.label.as_deref(), node);
-            // The first of those who want to be together has nobody to join.
-            let is_met = near > 0 || (service == *own && self.company(own, |_| true) == 0);
+            // The first replica of a service with an affinity to itself may go anywhere.
+            let is_met = near > 0 || (service == *own && self.count_on(own, |_| true) == 0);
             match wish.weight.map(u64::from) {
                 Some(weight) if wish.anti => unmet += weight * near,
                 Some(weight) => unmet += if is_met { 0 } else { weight },
@@ -204,16 +205,16 @@ impl World {
                 None => {}
             }
         }
-        // Who must keep away from it keeps it away.
+        // The anti-affinities of other services against this one apply too.
         let keeps_away = |(other, force): (&ServiceKey, &InForce)| {
             let mut rules = force.service.spec.placing.affinities.iter().filter(|a| a.anti && a.weight.is_none());
-            rules.any(|rule| rule.meant(&other.stack) == *own && self.near(other, rule.label.as_deref(), node) > 0)
+            rules.any(|rule| rule.target(&other.stack) == *own && self.near(other, rule.label.as_deref(), node) > 0)
         };
         (!self.services.iter().any(keeps_away)).then_some(unmet)
     }
 
-    /// May it be there, and how good would that be?
-    fn score(&self, replica: &ReplicaKey, spec: &ServiceSpec, node: &Node, mix: &Mix) -> Option<Score> {
+    /// The score of a node for a replica. None if the replica does not fit.
+    fn score(&self, replica: &ReplicaKey, spec: &ServiceSpec, node: &Node, mix: &WorkloadMix) -> Option<Score> {
         let is_elsewhere = matches!(replica.slot, Slot::Node(other) if other != node.id);
         if is_elsewhere || !suits(spec, node) || self.is_refused(replica, node) {
             return None;
@@ -222,14 +223,14 @@ impl World {
         let (all, supply) = (node.header.allocatable, &node.header.supply);
         device::choose(&placing.devices, supply, &units)?;
         numbers(spec, ports)?;
-        let unmet = self.welcome(own, spec, node).filter(|_| room.holds(&Room::needed(spec)))?;
-        // It fits beside what stops, and is compared as if that had ended.
+        let unmet = self.check_rules(own, spec, node).filter(|_| room.holds(&Room::needed(spec)))?;
+        // Stopping allocations count for the fit, but not for the score.
         let (room, units, _) = self.left(node, |alloc| alloc.phase.is_live());
         let holds = device::choose(&placing.devices, supply, &units).unwrap_or_default();
-        // Of one label after the other: how many are where it, and all before it, are as on this node.
+        // For each spread label, count the replicas on nodes that match this one in that label and all earlier ones.
         let crowds = (1..=placing.spread.len()).map(|upto| {
             let is_alike = |other: &Node, label: &str| other.header.labels.get(label) == node.header.labels.get(label);
-            self.company(own, |other| placing.spread[..upto].iter().all(|label| is_alike(other, label)))
+            self.count_on(own, |other| placing.spread[..upto].iter().all(|label| is_alike(other, label)))
         });
         let crowd = crowds.fold(0, |crowd, count| (crowd << 20) + count);
         let here = if placing.strategy == Strategy::Binpack { 0 } else { self.near(own, None, node) as u32 };
@@ -254,8 +255,14 @@ impl World {
         Some(score)
     }
 
-    /// The whole ladder by wishes and rank, of which the first k are in the order of their scores.
-    fn ladder(&self, replica: &ReplicaKey, spec: &ServiceSpec, mix: &Mix, without: &BTreeSet<NodeId>) -> Vec<NodeId> {
+    /// The whole ladder by preference and rank, with the first k nodes sorted by score.
+    fn ladder(
+        &self,
+        replica: &ReplicaKey,
+        spec: &ServiceSpec,
+        mix: &WorkloadMix,
+        without: &BTreeSet<NodeId>,
+    ) -> Vec<NodeId> {
         let rank =
             |n: &Node| rank::rank(replica_hash(replica), rank::node_hash(n.id), rank::weight(&n.header.allocatable));
         let nodes = self.nodes.iter().filter(|node| !without.contains(&node.id));
@@ -267,13 +274,13 @@ impl World {
         all.into_iter().map(|(_, node, _)| node).collect()
     }
 
-    /// The ladders of replicas in their turns, each of which then is at the head of its own. Some nodes get nothing as long as it
-    /// fits anywhere else.
-    fn plan(&mut self, waiting: &[Waiting<'_>], mix: &Mix, held: &BTreeSet<NodeId>) -> Vec<Vec<NodeId>> {
+    /// Computes the ladder of each replica in turn, and claims it on the first node. The nodes in `held` get only the
+    /// replicas that fit nowhere else.
+    fn plan(&mut self, waiting: &[WaitingReplica<'_>], mix: &WorkloadMix, held: &BTreeSet<NodeId>) -> Vec<Vec<NodeId>> {
         let (mut ladders, nobody) = (vec![Vec::new(); waiting.len()], BTreeSet::new());
         let passes = if held.is_empty() { vec![held] } else { vec![held, &nobody] };
         for without in passes {
-            for (ladder, Waiting { replica, spec, .. }) in ladders.iter_mut().zip(waiting) {
+            for (ladder, WaitingReplica { replica, spec, .. }) in ladders.iter_mut().zip(waiting) {
                 if ladder.is_empty() {
                     *ladder = self.ladder(replica, spec, mix, without);
                     ladder.first().into_iter().for_each(|head| self.claim(*head, replica, spec));
@@ -284,12 +291,12 @@ impl World {
     }
 
     fn claim(&mut self, node: NodeId, replica: &ReplicaKey, spec: &ServiceSpec) {
-        let at = self.node(node).expect("it is there");
+        let at = self.node(node).expect("the node exists");
         let (_, units, ports) = self.left(at, |_| true);
         let devices = device::choose(&spec.placing.devices, &at.header.supply, &units).expect("it fits");
         let (ports, force) = (numbers(spec, ports).expect("they are free"), &self.services[&replica.service]);
         let epoch = Epoch(self.claimed);
-        let (id, mut alloc) = rules::first(node, replica, force, ports, devices, epoch, Wall(0));
+        let (id, mut alloc) = rules::new_claim(node, replica, force, ports, devices, epoch, Wall(0));
         alloc.phase = Phase::Running;
         self.claims.push(Claim { node, id, alloc });
         self.claimed += 1;

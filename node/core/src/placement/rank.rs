@@ -1,8 +1,8 @@
 //! Weighted rendezvous hashing (Thaler and Ravishankar, 1998; weights after Schindelhauer and Schomaker, 2005).
 //!
-//! Each (node, replica) pair gets `-log2(u) / weight` for a hash `u`; smaller is better. Integers only: two platforms must
-//! never rank two nodes differently. The hash covers the node's id and the replica's key, never the specification or the
-//! generation, so that an edit or a restart reshuffles nothing.
+//! Each (node, replica) pair gets `-log2(u) / weight` for a hash `u`; smaller is better. Integers only: two platforms
+//! must never rank two nodes differently. The hash covers the node's id and the replica's key, never the specification
+//! or the generation, so that an edit or a restart reshuffles nothing.
 
 use core::fmt::{self, Write};
 
@@ -10,22 +10,22 @@ use dunlin_gossip::hash::hash64;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{ReplicaKey, Resources, ServiceKey};
 
-/// A place in a replica's rendezvous order; smaller goes first. Unique for practical purposes; ties break by node id.
+/// A node's rank in a replica's rendezvous order; smaller goes first. Ties are very rare, and the node id breaks them.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Rank(pub u64);
 
-/// The part of the hash that belongs to the node; worth caching.
+/// The node's input to the pair hash. It is worth caching.
 #[must_use]
 pub fn node_hash(node: NodeId) -> u64 {
     hash64(&node.0)
 }
 
-/// The part of the hash that belongs to the replica; worth caching.
+/// The replica's input to the pair hash. It is worth caching.
 #[must_use]
 pub fn replica_hash(replica: &ReplicaKey) -> u64 {
     let ReplicaKey { service: ServiceKey { stack, service }, slot } = replica;
-    let mut text = Text { bytes: [0; TEXT], len: 0 };
-    // What `{replica}` would be, in half the time.
+    let mut text = TextBuffer { bytes: [0; MAX_NAME_BYTES], len: 0 };
+    // This builds the same text as `{replica}`, in half the time.
     let mut name = [stack.as_str(), "/", service.as_str(), "."].into_iter();
     match name.try_for_each(|part| text.write_str(part)).and_then(|()| write!(text, "{slot}")) {
         Ok(()) => hash64(text.bytes.get(..text.len).unwrap_or_default()),
@@ -33,16 +33,16 @@ pub fn replica_hash(replica: &ReplicaKey) -> u64 {
     }
 }
 
-/// Room for the name of any replica: stack, service and slot.
-const TEXT: usize = 192;
+/// The buffer size for a replica's name: stack, service and slot.
+const MAX_NAME_BYTES: usize = 192;
 
-/// A text that is written without asking for memory.
-struct Text {
-    bytes: [u8; TEXT],
+/// A text buffer on the stack.
+struct TextBuffer {
+    bytes: [u8; MAX_NAME_BYTES],
     len: usize,
 }
 
-impl Write for Text {
+impl Write for TextBuffer {
     fn write_str(&mut self, text: &str) -> fmt::Result {
         let place = self.bytes.get_mut(self.len..self.len + text.len()).ok_or(fmt::Error)?;
         place.copy_from_slice(text.as_bytes());
@@ -51,43 +51,44 @@ impl Write for Text {
     }
 }
 
-/// The hash of a pair: its first bits are a [`front`], all others those of one wide product.
+/// The hash of a replica and a node. The top bits are the [`hash_prefix`]; the rest come from one 128-bit product.
 ///
-/// There is one for each node and decision, and of most no more is wanted than that it is not among the highest. That the
-/// front tells, of which a processor works out eight at a time. Both hashes that go in are good ones.
+/// Every decision needs one hash per node, but for most nodes the prefix alone shows that the hash is too low. A CPU
+/// computes eight prefixes at a time. Both inputs are well-mixed hashes already.
 #[inline]
-pub(super) fn pair(replica_hash: u64, node_hash: u64) -> u64 {
+pub(super) fn pair_hash(replica_hash: u64, node_hash: u64) -> u64 {
     let product = u128::from(replica_hash) * u128::from(node_hash);
-    #[allow(clippy::cast_possible_truncation, reason = "the lower half is meant")]
+    #[allow(clippy::cast_possible_truncation, reason = "only the low half is wanted")]
     let low = product as u64;
     let rest = (product >> 64) as u64 ^ low;
-    u64::from(front(parts(replica_hash), parts(node_hash))) << (64 - FRONT) | rest >> FRONT
+    u64::from(hash_prefix(prefix_parts(replica_hash), prefix_parts(node_hash))) << (64 - PREFIX_BITS)
+        | rest >> PREFIX_BITS
 }
 
-/// Bits of a front.
-pub(super) const FRONT: u32 = 16;
+/// The number of bits in a hash prefix.
+pub(super) const PREFIX_BITS: u32 = 16;
 
-/// What of a hash goes into a front.
+/// The parts of a hash from which the prefix is computed.
 #[inline]
-pub(super) const fn parts(hash: u64) -> [u16; 3] {
+pub(super) const fn prefix_parts(hash: u64) -> [u16; 3] {
     let [_, _, a, b, c, d, e, f] = hash.to_le_bytes();
     [u16::from_le_bytes([a, b]), u16::from_le_bytes([c, d]), u16::from_le_bytes([e, f])]
 }
 
-/// The first bits of a pair's hash: a narrow product, its halves folded, which alone would favour some numbers, and a part that
-/// makes all of them as likely.
+/// The top bits of a pair hash: the folded halves of a 16-bit product. That alone is biased, so a third part of each
+/// input is mixed in to make the result uniform.
 #[inline]
-pub(super) const fn front(replica: [u16; 3], node: [u16; 3]) -> u16 {
+pub(super) const fn hash_prefix(replica: [u16; 3], node: [u16; 3]) -> u16 {
     let ([a, b, c], [d, e, f]) = (replica, node);
     let (one, other) = (b ^ e, c ^ f);
-    // Two narrow multiplications, which processors have for many numbers at once; one wide one would be slower.
+    // Two 16-bit multiplications vectorize well. One wide multiplication would be slower.
     let high = (one as u32 * other as u32) >> 16;
-    #[allow(clippy::cast_possible_truncation, reason = "nothing is left above")]
+    #[allow(clippy::cast_possible_truncation, reason = "the shift leaves 16 bits")]
     let high = high as u16;
     high ^ one.wrapping_mul(other) ^ a ^ d
 }
 
-/// So many GiB of memory weigh as much as a CPU.
+/// This many GiB of memory weigh as much as one CPU.
 pub const CPU_GIB: u64 = 4;
 
 /// A node's weight: its size, a CPU counting as much as [`CPU_GIB`] of memory.
@@ -99,19 +100,19 @@ pub fn weight(allocatable: &Resources) -> u64 {
 /// The rank of a node for a replica.
 #[must_use]
 pub fn rank(replica_hash: u64, node_hash: u64, weight: u64) -> Rank {
-    rank_of(pair(replica_hash, node_hash), weight)
+    rank_of(pair_hash(replica_hash, node_hash), weight)
 }
 
-/// The rank of a node whose hash with the replica is this.
+/// The rank for a pair hash and a node weight.
 pub(super) fn rank_of(hash: u64, weight: u64) -> Rank {
     // At most 64 in units of 2^-32, hence below 2^62 after the shift.
     Rank((neg_log2(hash) << 24) / weight.max(1))
 }
 
-/// The least hash of which the rank lies below (before) this one; all greater hashes do as well. The greatest hash where even
-/// that is not below: the caller then compares one hash in vain.
+/// The lowest hash whose rank is better than `rank`; all higher hashes are better too. If no hash is better, it returns
+/// the highest one, which costs the caller one needless comparison.
 pub(super) fn first_below(rank: Rank, weight: u64) -> u64 {
-    // The rank is below where the logarithm is below `rank * weight / 2^24`, rounded up.
+    // A rank is better if the logarithm is below `rank * weight / 2^24`, rounded up.
     let bound = (u128::from(rank.0) * u128::from(weight.max(1))).div_ceil(1 << 24);
     match u64::try_from(bound) {
         Ok(0) => u64::MAX,
@@ -120,9 +121,9 @@ pub(super) fn first_below(rank: Rank, weight: u64) -> u64 {
     }
 }
 
-/// The least hash whose logarithm is not above this: the table read backwards.
+/// The lowest hash whose [`neg_log2`] is at most `most`. It inverts the table lookup.
 fn least_within(most: u64) -> u64 {
-    // One zero in front counts for the whole range of the fraction.
+    // Each leading zero adds one whole unit to the logarithm.
     let zeros = most.div_ceil(1 << FRACTION);
     let Some(shift) = zeros.checked_sub(1) else { return u64::MAX };
     let fraction = (zeros << FRACTION) - most;
@@ -130,7 +131,7 @@ fn least_within(most: u64) -> u64 {
     let low = TABLE.get(index).copied().unwrap_or(0);
     let high = TABLE.get(index + 1).copied().unwrap_or(low + 1);
     let rest = ((fraction - low) << FRACTION).div_ceil(high - low);
-    // Of a number with its highest bit at 2^64, what stands above that many zeros, rounded up.
+    // Rebuild the number with its top bit at 2^64, then shift the leading zeros back in, rounding up.
     let mantissa = (u128::from(index as u64) << (64 - INDEX_BITS)) + (u128::from(rest) << (64 - INDEX_BITS - FRACTION));
     let number = ((1 << 64) + mantissa).div_ceil(1 << (shift + 1));
     u64::try_from(number - 1).unwrap_or(u64::MAX)
@@ -138,7 +139,7 @@ fn least_within(most: u64) -> u64 {
 
 /// Fraction bits of the logarithm.
 const FRACTION: u32 = 32;
-/// Entries of the table are this many bits of the mantissa.
+/// The number of mantissa bits that index the table.
 const INDEX_BITS: u32 = 8;
 
 /// `log2(1 + i / 256)` in units of 2^-32, computed by the compiler with integers.
@@ -193,7 +194,7 @@ mod tests {
     use dunlin_gossip::rng::Seed;
 
     #[test]
-    fn the_logarithm_is_right_at_known_points() {
+    fn neg_log2_matches_known_values() {
         assert_eq!(neg_log2(u64::MAX), 0);
         assert_eq!(neg_log2((1 << 63) - 1), 1 << FRACTION);
         assert_eq!(neg_log2(0), 64 << FRACTION);
@@ -204,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn it_falls_as_the_hash_grows() {
+    fn neg_log2_falls_as_the_hash_grows() {
         let mut rng = Seed(1).rng();
         let mut hashes: alloc::vec::Vec<u64> = (0..10_000).map(|_| rng.next_u64()).collect();
         hashes.sort_unstable();
@@ -224,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_node_leaves_its_replicas_to_all_others_alike() {
+    fn replicas_of_a_lost_node_spread_evenly() {
         let mut rng = Seed(4).rng();
         let nodes: alloc::vec::Vec<u64> = (0..20).map(|n: u8| node_hash(NodeId([n; 16]))).collect();
         let mut heirs = [0_u32; 20];
@@ -236,7 +237,7 @@ mod tests {
                 heirs[order[1]] += 1;
             }
         }
-        // 5,000 replicas, 263 for each other node; five times the root of that is 81.
+        // The lost node has 5,000 replicas, 263 for each other node. Five standard deviations are 81.
         let others = heirs.iter().enumerate().filter(|(node, _)| *node != 7);
         assert!(others.clone().all(|(_, count)| (182..=344).contains(count)), "{heirs:?}");
         assert_eq!(heirs[7], 0);
@@ -259,7 +260,7 @@ mod tests {
         assert_eq!([of(1, 1_000), of(2, 1_000), of(3, 4_000)], GOLDEN);
     }
 
-    /// Looks for the hash that `first_below` works out.
+    /// Finds the result of `first_below` by binary search.
     fn searched(rank: Rank, weight: u64) -> u64 {
         let (mut low, mut high) = (0, u64::MAX);
         while low < high {
@@ -270,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn what_hashes_alone_decide_is_what_ranks_decide() {
+    fn hash_floor_matches_binary_search_over_ranks() {
         let mut rng = Seed(3).rng();
         for round in 0..20_000 {
             let (hash, weight) = (rng.next_u64() >> rng.below(64), 1 + (rng.below(1 << 30) >> rng.below(30)));

@@ -1,18 +1,18 @@
-//! What is left on a node besides its devices.
+//! Amounts of node resources other than devices.
 
-use dunlin_gossip::model::{Further, Resources, ServiceSpec};
+use dunlin_gossip::model::{ExtraResources, Resources, ServiceSpec};
 
-/// Amounts that are left, or that are needed.
+/// An amount of free or required resources.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Room {
-    /// Cpu and memory.
+    /// CPU and memory.
     pub base: Resources,
     /// Processes and disk.
-    pub further: Further,
+    pub further: ExtraResources,
 }
 
 impl Room {
-    /// What a specification needs.
+    /// The resources that one replica of a specification needs.
     #[must_use]
     pub fn needed(spec: &ServiceSpec) -> Self {
         Self { base: spec.reservation, further: spec.placing.further }
@@ -24,13 +24,13 @@ impl Room {
         self.base.holds(&need.base) && self.further.holds(&need.further)
     }
 
-    /// Sum; saturates.
+    /// The saturating sum.
     #[must_use]
     pub const fn plus(&self, other: &Self) -> Self {
         Self { base: self.base.plus(&other.base), further: self.further.plus(&other.further) }
     }
 
-    /// Difference; stops at zero.
+    /// The difference, at least zero.
     #[must_use]
     pub const fn minus(&self, other: &Self) -> Self {
         Self { base: self.base.minus(&other.base), further: self.further.minus(&other.further) }

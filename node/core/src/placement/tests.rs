@@ -13,7 +13,7 @@ struct Host {
     node: NodeId,
     header: NodeHeader,
     room: Resources,
-    yields: Resources,
+    learnt: Resources,
     taken: BTreeSet<(Protocol, u16)>,
     services: Vec<(ServiceKey, u32)>,
 }
@@ -24,7 +24,7 @@ impl Host {
         Self {
             node: NodeId([n; 16]),
             room: header.allocatable,
-            yields: Resources::default(),
+            learnt: Resources::default(),
             header,
             taken: BTreeSet::new(),
             services: Vec::new(),
@@ -37,8 +37,8 @@ impl Host {
             header: &self.header,
             room: Room { base: self.room, ..Room::default() },
             units: &[],
-            soon: (Room { base: self.room, ..Room::default() }, &[]),
-            yields: self.yields,
+            after_stops: (Room { base: self.room, ..Room::default() }, &[]),
+            learnt: self.learnt,
             taken: &self.taken,
             services: &self.services,
             orders: dunlin_gossip::model::NodeOrders::none(),
@@ -48,7 +48,7 @@ impl Host {
     }
 }
 
-/// A node's header with nothing special in it.
+/// The header of an ordinary node.
 pub(super) fn header_of(n: u8) -> NodeHeader {
     let allocatable = Resources { cpu_milli: 4_000, memory_bytes: 8 << 30 };
     NodeHeader {
@@ -101,11 +101,11 @@ fn every_node_computes_the_same_ladder_and_its_own_place_on_it() {
     let hosts = mixed_hosts(20);
     let nodes: Vec<_> = hosts.iter().map(Host::candidate).collect();
     let (spec, replica) = (spec(), replica(1));
-    let waiting = Waiting { replica: &replica, spec: &spec, refused_by: &[] };
-    let ladder = ladder(&waiting, Scene::of(&nodes));
+    let waiting = WaitingReplica { replica: &replica, spec: &spec, refused_by: &[] };
+    let ladder = ladder(&waiting, PlanInput::of(&nodes));
     assert_eq!(ladder.len(), 20);
     for (at, node) in ladder.iter().enumerate() {
-        assert_eq!(position(*node, &waiting, Scene::of(&nodes)), Some(at));
+        assert_eq!(position(*node, &waiting, PlanInput::of(&nodes)), Some(at));
     }
 }
 
@@ -115,18 +115,19 @@ fn a_plan_spreads_a_service_over_as_many_nodes_as_there_are() {
     let nodes: Vec<_> = hosts.iter().map(Host::candidate).collect();
     let spec = spec();
     let replicas: Vec<_> = (1..=5).map(replica).collect();
-    let waiting: Vec<_> = replicas.iter().map(|r| Waiting { replica: r, spec: &spec, refused_by: &[] }).collect();
-    let owners: BTreeSet<_> = heads(&waiting, Scene::of(&nodes)).into_iter().flatten().collect();
+    let waiting: Vec<_> =
+        replicas.iter().map(|r| WaitingReplica { replica: r, spec: &spec, refused_by: &[] }).collect();
+    let owners: BTreeSet<_> = planned_owners(&waiting, PlanInput::of(&nodes)).into_iter().flatten().collect();
     assert_eq!(owners.len(), 5);
     let mine: usize = hosts
         .iter()
-        .map(|h| plan(h.node, &waiting, Scene::of(&nodes), |_| true).iter().filter(|p| **p == Some(0)).count())
+        .map(|h| plan(h.node, &waiting, PlanInput::of(&nodes), |_| true).iter().filter(|p| **p == Some(0)).count())
         .sum();
     assert_eq!(mine, 5, "each replica has exactly one head");
 }
 
 #[test]
-fn wishes_reach_nodes_that_are_not_among_the_first_by_rank() {
+fn preferences_reach_nodes_outside_the_first_k_by_rank() {
     let mut hosts = hosts(100);
     let zone = |node: NodeId| ["a", "b", "c"][usize::from(node.0[0] > 49) + usize::from(node.0[0] > 97)];
     for host in &mut hosts {
@@ -136,8 +137,8 @@ fn wishes_reach_nodes_that_are_not_among_the_first_by_rank() {
     let nodes: Vec<_> = hosts.iter().map(Host::candidate).collect();
     let replicas: Vec<_> = (1..=30).map(replica).collect();
     let owners = |spec: &ServiceSpec| -> Vec<NodeId> {
-        let waiting: Vec<_> = replicas.iter().map(|r| Waiting { replica: r, spec, refused_by: &[] }).collect();
-        heads(&waiting, Scene::of(&nodes)).into_iter().flatten().collect()
+        let waiting: Vec<_> = replicas.iter().map(|r| WaitingReplica { replica: r, spec, refused_by: &[] }).collect();
+        planned_owners(&waiting, PlanInput::of(&nodes)).into_iter().flatten().collect()
     };
     let (mut near, mut even, service) = (spec(), spec(), ServiceName::new("db").unwrap());
     near.placing.affinities.push(Affinity { stack: None, service, label: None, anti: false, weight: Some(1) });
@@ -148,7 +149,7 @@ fn wishes_reach_nodes_that_are_not_among_the_first_by_rank() {
 }
 
 #[test]
-fn racks_of_one_name_in_two_zones_are_two_places() {
+fn racks_with_one_name_in_two_zones_are_two_domains() {
     let mut hosts = hosts(8);
     let place = |node: NodeId| (["a", "b"][usize::from(node.0[0] % 2)], ["r1", "r2"][usize::from(node.0[0] / 2 % 2)]);
     for host in &mut hosts {
@@ -162,48 +163,50 @@ fn racks_of_one_name_in_two_zones_are_two_places() {
     for n in 0..30 {
         let service = service_key(&alloc::format!("s{n}"));
         let replicas = [1, 2, 3, 4].map(|n| ReplicaKey { service: service.clone(), slot: Slot::Number(n) });
-        let waiting = replicas.each_ref().map(|replica| Waiting { replica, spec: &even, refused_by: &[] });
-        let places: BTreeSet<_> = heads(&waiting, Scene::of(&nodes)).into_iter().flatten().map(place).collect();
+        let waiting = replicas.each_ref().map(|replica| WaitingReplica { replica, spec: &even, refused_by: &[] });
+        let places: BTreeSet<_> =
+            planned_owners(&waiting, PlanInput::of(&nodes)).into_iter().flatten().map(place).collect();
         assert_eq!(places.len(), 4, "{service}: {places:?}");
     }
 }
 
 #[test]
-fn what_is_only_learnt_makes_way_for_what_fits_nowhere_else() {
+fn learnt_reservations_are_released_only_when_a_replica_needs_their_room() {
     let (mut hosts, small) = (hosts(2), spec());
     let large = ServiceSpec { reservation: Resources { cpu_milli: 9_000, memory_bytes: 1 }, ..spec() };
-    (hosts[0].room, hosts[0].yields) = (Resources::default(), hosts[0].room);
+    (hosts[0].room, hosts[0].learnt) = (Resources::default(), hosts[0].room);
     hosts[1].room = small.reservation;
     let nodes: Vec<_> = hosts.iter().map(Host::candidate).collect();
     let replicas: Vec<_> = (1..=3).map(replica).collect();
     let specs = [&large, &small, &small];
     let waiting: Vec<_> =
-        replicas.iter().zip(specs).map(|(replica, spec)| Waiting { replica, spec, refused_by: &[] }).collect();
-    // What fits nowhere in any case changes nothing for the others.
+        replicas.iter().zip(specs).map(|(replica, spec)| WaitingReplica { replica, spec, refused_by: &[] }).collect();
+    // The large replica fits nowhere anyway, so it releases no learnt reservation.
     let expected = [None, Some(hosts[1].node), Some(hosts[0].node)];
-    assert_eq!(heads(&waiting, Scene::of(&nodes)), expected);
+    assert_eq!(planned_owners(&waiting, PlanInput::of(&nodes)), expected);
 }
 
 #[test]
-fn a_full_node_is_not_on_the_ladder_and_the_plan_counts_what_it_gave_away() {
+fn plan_counts_its_assignments_and_skips_full_nodes() {
     let mut hosts = hosts(2);
     hosts[0].room = Resources { cpu_milli: 150, memory_bytes: 1 << 30 };
     hosts[1].room = Resources { cpu_milli: 100, memory_bytes: 1 << 30 };
     let nodes: Vec<_> = hosts.iter().map(Host::candidate).collect();
     let spec = spec();
     let replicas: Vec<_> = (1..=3).map(replica).collect();
-    let waiting: Vec<_> = replicas.iter().map(|r| Waiting { replica: r, spec: &spec, refused_by: &[] }).collect();
-    let owners = heads(&waiting, Scene::of(&nodes));
+    let waiting: Vec<_> =
+        replicas.iter().map(|r| WaitingReplica { replica: r, spec: &spec, refused_by: &[] }).collect();
+    let owners = planned_owners(&waiting, PlanInput::of(&nodes));
     assert_eq!(owners.iter().flatten().count(), 2);
     assert_eq!(owners[2], None);
 }
 
 #[test]
-fn each_misfit_has_its_name() {
+fn misfit_names_the_reason_why_a_node_is_rejected() {
     let host = Host::new(1);
     let replica = replica(1);
     let check = |spec: &ServiceSpec, replica: &ReplicaKey, host: &Host, refused: &[NodeId]| {
-        misfit(&Waiting { replica, spec, refused_by: refused }, &host.candidate())
+        misfit(&WaitingReplica { replica, spec, refused_by: refused }, &host.candidate())
     };
     let with = |attribute: &str, op, value: &str| {
         let mut s = spec();
@@ -234,14 +237,15 @@ fn each_misfit_has_its_name() {
 }
 
 #[test]
-fn places_beyond_the_first_k_are_told_apart_of_old_replicas_only() {
+fn positions_beyond_k_are_exact_only_for_old_replicas() {
     let hosts = mixed_hosts(30);
     let nodes: Vec<_> = hosts.iter().map(Host::candidate).collect();
     let (spec, replicas) = (spec(), (1..=40).map(replica).collect::<Vec<_>>());
-    let waiting: Vec<_> = replicas.iter().map(|r| Waiting { replica: r, spec: &spec, refused_by: &[] }).collect();
+    let waiting: Vec<_> =
+        replicas.iter().map(|r| WaitingReplica { replica: r, spec: &spec, refused_by: &[] }).collect();
     for host in &hosts {
-        let exact = plan(host.node, &waiting, Scene::of(&nodes), |_| true);
-        let mixed = plan(host.node, &waiting, Scene::of(&nodes), |index| index % 2 == 0);
+        let exact = plan(host.node, &waiting, PlanInput::of(&nodes), |_| true);
+        let mixed = plan(host.node, &waiting, PlanInput::of(&nodes), |index| index % 2 == 0);
         assert!(exact.iter().flatten().any(|place| *place > K));
         for (index, (exact, mixed)) in exact.into_iter().zip(mixed).enumerate() {
             assert_eq!(mixed, if index % 2 == 0 { exact } else { exact.map(|place| place.min(K)) });
@@ -259,16 +263,16 @@ fn losing_one_node_changes_the_rank_of_no_other() {
         let hash = replica_hash(&replica);
         let mut before: Vec<_> = nodes.iter().map(|c| (rank::rank(hash, c.hash, c.weight), c.node)).collect();
         before.sort_unstable();
-        let waiting = Waiting { replica: &replica, spec: &spec, refused_by: &[] };
+        let waiting = WaitingReplica { replica: &replica, spec: &spec, refused_by: &[] };
         let without: Vec<_> = nodes.iter().filter(|c| c.node != before[0].1).copied().collect();
-        let first_k: BTreeSet<_> = ladder(&waiting, Scene::of(&without)).into_iter().take(K).collect();
+        let first_k: BTreeSet<_> = ladder(&waiting, PlanInput::of(&without)).into_iter().take(K).collect();
         let expected: BTreeSet<_> = before.iter().skip(1).take(K).map(|(_, n)| *n).collect();
         assert_eq!(first_k, expected);
     }
 }
 
 #[test]
-fn priority_then_constraints_then_size_then_hash() {
+fn replicas_are_ordered_by_priority_then_constraints_then_size() {
     let (mut urgent, mut picky, mut big, plain) = (spec(), spec(), spec(), spec());
     urgent.priority = 1;
     picky.constraints.push(Constraint {
@@ -281,7 +285,7 @@ fn priority_then_constraints_then_size_then_hash() {
     let mut waiting: Vec<_> = [&plain, &big, &picky, &urgent]
         .iter()
         .zip(&replicas)
-        .map(|(spec, replica)| Waiting { replica, spec, refused_by: &[] })
+        .map(|(spec, replica)| WaitingReplica { replica, spec, refused_by: &[] })
         .collect();
     waiting.sort_by(order);
     let specs: Vec<_> = waiting.iter().map(|w| w.spec).collect();
@@ -289,121 +293,125 @@ fn priority_then_constraints_then_size_then_hash() {
 }
 
 #[test]
-fn a_rule_to_keep_away_binds_the_other_side_too_wherever_it_goes() {
+fn anti_affinity_also_binds_its_target_and_follows_moves() {
     let hosts = hosts(3);
     let nodes: Vec<_> = hosts.iter().map(Host::candidate).collect();
-    let (plain, mut shy) = (spec(), spec());
+    let (plain, mut anti_affine) = (spec(), spec());
     let service = ServiceName::new("db").unwrap();
-    // The nodes 1 and 3 are at one place.
+    // Nodes 1 and 3 have the same `disk` label, so they form one domain.
     let label = Some("disk".to_string());
-    shy.placing.affinities.push(Affinity { stack: None, service, label, anti: true, weight: None });
+    anti_affine.placing.affinities.push(Affinity { stack: None, service, label, anti: true, weight: None });
     let (web, db) = (replica(1), ReplicaKey { service: service_key("db"), slot: Slot::Number(1) });
-    let mix = Mix::default().with(Avoided::of([(&web.service, &shy.placing)].into_iter()));
-    let [web, db] = [(&web, &shy), (&db, &plain)].map(|(replica, spec)| Waiting { replica, spec, refused_by: &[] });
-    let mut ground = Ground::new(Scene { nodes: &nodes, mix: &mix });
-    ground.take(0, &web);
-    let near = Some(Misfit::TooNear(web.replica.service.clone()));
+    let mix = WorkloadMix::default()
+        .with_anti_affinities(AntiAffinities::of([(&web.service, &anti_affine.placing)].into_iter()));
+    let [web, db] =
+        [(&web, &anti_affine), (&db, &plain)].map(|(replica, spec)| WaitingReplica { replica, spec, refused_by: &[] });
+    let mut ledger = PlanLedger::new(PlanInput { nodes: &nodes, mix: &mix });
+    ledger.assign(0, &web);
+    let near = Some(Misfit::AntiAffinity(web.replica.service.clone()));
     let (service, label, value) = (web.replica.service.clone(), "disk".to_string(), "hdd".to_string());
-    let around = Some(Misfit::TooNearAround { service, label, value });
-    assert_eq!(ground.misfits(&db), [near.clone(), None, around]);
+    let around = Some(Misfit::AntiAffinityInDomain { service, label, value });
+    assert_eq!(ledger.misfits(&db), [near.clone(), None, around]);
     let (id, replica, room, spec) = (None, web.replica, Room::needed(web.spec), Some(web.spec));
-    let there = preempt::Tenant { id, replica, room, ports: vec![], devices: vec![], spec, goes: false };
-    ground.leave(0, &there);
-    ground.take(1, &web);
-    assert_eq!(ground.misfits(&db), [None, near.clone(), None]);
-    // Who asks only now learns of all that went before.
-    let mut ground = Ground::new(Scene { nodes: &nodes, mix: &mix });
-    ground.take(0, &web);
-    ground.leave(0, &there);
-    ground.take(1, &web);
-    assert_eq!(ground.misfits(&db), [None, near, None]);
+    let there = preempt::Tenant { id, replica, room, ports: vec![], devices: vec![], spec, is_stopping: false };
+    ledger.remove_tenant(0, &there);
+    ledger.assign(1, &web);
+    assert_eq!(ledger.misfits(&db), [None, near.clone(), None]);
+    // A specification that is first seen after the moves gets the same counts.
+    let mut ledger = PlanLedger::new(PlanInput { nodes: &nodes, mix: &mix });
+    ledger.assign(0, &web);
+    ledger.remove_tenant(0, &there);
+    ledger.assign(1, &web);
+    assert_eq!(ledger.misfits(&db), [None, near, None]);
 }
 
 #[test]
-fn who_must_keep_away_leaves_room_for_the_other_and_finds_some() {
+fn anti_affine_services_leave_nodes_for_each_other() {
     let hosts = hosts(3);
     let nodes: Vec<_> = hosts.iter().map(Host::candidate).collect();
-    let (plain, mut shy) = (spec(), spec());
+    let (plain, mut anti_affine) = (spec(), spec());
     let service = ServiceName::new("db").unwrap();
-    shy.placing.affinities.push(Affinity { stack: None, service, label: None, anti: true, weight: None });
+    anti_affine.placing.affinities.push(Affinity { stack: None, service, label: None, anti: true, weight: None });
     let key = replica(1).service;
-    let mix = Mix::default().with(Avoided::of([(&key, &shy.placing)].into_iter()));
+    let mix =
+        WorkloadMix::default().with_anti_affinities(AntiAffinities::of([(&key, &anti_affine.placing)].into_iter()));
     for (webs, dbs) in [(1, 3), (3, 1), (4, 4)] {
         let db = |n| ReplicaKey { service: service_key("db"), slot: Slot::Number(n) };
         let replicas: Vec<_> =
-            (1..=webs).map(|n| (replica(n), &shy)).chain((1..=dbs).map(|n| (db(n), &plain))).collect();
+            (1..=webs).map(|n| (replica(n), &anti_affine)).chain((1..=dbs).map(|n| (db(n), &plain))).collect();
         let mut waiting: Vec<_> =
-            replicas.iter().map(|(replica, spec)| Waiting { replica, spec, refused_by: &[] }).collect();
+            replicas.iter().map(|(replica, spec)| WaitingReplica { replica, spec, refused_by: &[] }).collect();
         waiting.sort_by(order);
-        let owners = heads(&waiting, Scene { nodes: &nodes, mix: &mix });
+        let owners = planned_owners(&waiting, PlanInput { nodes: &nodes, mix: &mix });
         let on = |service: &ServiceKey| -> BTreeSet<Option<NodeId>> {
             let pairs = waiting.iter().zip(&owners);
             pairs.filter(|(waiting, _)| waiting.replica.service == *service).map(|(_, owner)| *owner).collect()
         };
-        assert!(owners.iter().all(Option::is_some), "{webs} and {dbs}: each has a place");
-        assert!(on(&key).is_disjoint(&on(&service_key("db"))), "{webs} and {dbs}: none has the other's");
+        assert!(owners.iter().all(Option::is_some), "{webs} and {dbs}: all replicas are placed");
+        assert!(on(&key).is_disjoint(&on(&service_key("db"))), "{webs} and {dbs}: the services share no node");
     }
 }
 
 #[test]
-fn nothing_could_make_way_where_its_own_like_is_too_near() {
+fn preemption_skips_nodes_blocked_by_own_anti_affinity() {
     let hosts = hosts(3);
     let nodes: Vec<_> = hosts.iter().map(Host::candidate).collect();
-    let ([one, two], mut shy) = ([1, 2].map(replica), spec());
+    let ([one, two], mut anti_affine) = ([1, 2].map(replica), spec());
     let service = one.service.service.clone();
-    shy.placing.affinities.push(Affinity { stack: None, service, label: None, anti: true, weight: None });
-    let mix = Mix::default().with(Avoided::of([(&one.service, &shy.placing)].into_iter()));
-    let [one, two] = [&one, &two].map(|replica| Waiting { replica, spec: &shy, refused_by: &[] });
-    let mut ground = Ground::new(Scene { nodes: &nodes, mix: &mix });
-    ground.take(0, &one);
-    let mut others: Vec<usize> = ground.would_suit(&two).into_iter().map(|(_, index)| index).collect();
+    anti_affine.placing.affinities.push(Affinity { stack: None, service, label: None, anti: true, weight: None });
+    let mix = WorkloadMix::default()
+        .with_anti_affinities(AntiAffinities::of([(&one.service, &anti_affine.placing)].into_iter()));
+    let [one, two] = [&one, &two].map(|replica| WaitingReplica { replica, spec: &anti_affine, refused_by: &[] });
+    let mut ledger = PlanLedger::new(PlanInput { nodes: &nodes, mix: &mix });
+    ledger.assign(0, &one);
+    let mut others: Vec<usize> = ledger.preemption_candidates(&two).into_iter().map(|(_, index)| index).collect();
     others.sort_unstable();
     assert_eq!(others, [1, 2]);
 }
 
 #[test]
-fn who_draws_from_one_range_sees_what_others_were_given() {
+fn replicas_sharing_a_port_range_see_earlier_assignments() {
     let hosts = hosts(2);
     let nodes: Vec<_> = hosts.iter().map(Host::candidate).collect();
     let mut ranged = spec();
     ranged.ports.push(PortSpec { published: None, ..port_of(1) });
     ranged.port_ranges = vec![PortRange { port: 0, first: 500, last: 500 }];
     let replicas = ["web", "db", "api"].map(|name| ReplicaKey { service: service_key(name), slot: Slot::Number(1) });
-    let waiting = replicas.each_ref().map(|replica| Waiting { replica, spec: &ranged, refused_by: &[] });
-    let owners = heads(&waiting, Scene::of(&nodes));
+    let waiting = replicas.each_ref().map(|replica| WaitingReplica { replica, spec: &ranged, refused_by: &[] });
+    let owners = planned_owners(&waiting, PlanInput::of(&nodes));
     assert!(owners[0].is_some() && owners[1].is_some() && owners[0] != owners[1], "{owners:?}");
-    assert_eq!(owners[2], None, "each node has one number");
+    assert_eq!(owners[2], None, "each node has one port in the range");
 }
 
 #[test]
-fn who_shall_get_nothing_for_now_counts_all_the_same() {
+fn replicas_on_held_down_nodes_count_for_anti_affinity() {
     let mut hosts = hosts(3);
-    // The nodes 1 and 3 are at one place.
+    // Nodes 1 and 3 have the same `disk` label, so they form one domain.
     hosts[2].services.push((service_key("db"), 1));
     let held = BTreeSet::from([hosts[2].node]);
-    let mut shy = spec();
+    let mut anti_affine = spec();
     let (service, label) = (ServiceName::new("db").unwrap(), Some("disk".to_string()));
-    shy.placing.affinities.push(Affinity { stack: None, service, label, anti: true, weight: None });
+    anti_affine.placing.affinities.push(Affinity { stack: None, service, label, anti: true, weight: None });
     let replica = replica(1);
-    let waiting = [Waiting { replica: &replica, spec: &shy, refused_by: &[] }];
+    let waiting = [WaitingReplica { replica: &replica, spec: &anti_affine, refused_by: &[] }];
     let nodes: Vec<_> = hosts.iter().map(Host::candidate).collect();
-    let places = |n: usize| plan_without(hosts[n].node, &waiting, Scene::of(&nodes), &held, |_| true).places;
+    let places = |n: usize| plan_without(hosts[n].node, &waiting, PlanInput::of(&nodes), &held, |_| true).places;
     assert_eq!([places(0), places(1), places(2)], [[None], [Some(0)], [None]]);
 }
 
 #[test]
-fn what_has_no_room_elsewhere_goes_to_who_shall_get_nothing_for_now() {
+fn held_down_node_gets_replica_that_fits_nowhere_else() {
     let mut hosts = hosts(2);
     hosts[0].room = Resources { cpu_milli: 150, memory_bytes: 1 << 30 };
     let (spec, replicas, held) = (spec(), [replica(1), replica(2)], BTreeSet::from([hosts[1].node]));
-    let waiting = replicas.each_ref().map(|replica| Waiting { replica, spec: &spec, refused_by: &[] });
+    let waiting = replicas.each_ref().map(|replica| WaitingReplica { replica, spec: &spec, refused_by: &[] });
     let nodes: Vec<_> = hosts.iter().map(Host::candidate).collect();
-    let places = |n: usize| plan_without(hosts[n].node, &waiting, Scene::of(&nodes), &held, |_| true).places;
+    let places = |n: usize| plan_without(hosts[n].node, &waiting, PlanInput::of(&nodes), &held, |_| true).places;
     assert_eq!([places(0), places(1)], [[Some(0), None], [None, Some(0)]]);
 }
 
 #[test]
-fn most_nodes_have_no_part_in_a_plan_for_a_few_and_need_not_look_at_everybody() {
+fn bystander_plan_matches_full_plan_and_applies_to_many_nodes() {
     let mut hosts = mixed_hosts(200);
     hosts.iter_mut().step_by(3).for_each(|host| host.room.cpu_milli = 250);
     hosts[7].header.drivers.clear();
@@ -411,15 +419,15 @@ fn most_nodes_have_no_part_in_a_plan_for_a_few_and_need_not_look_at_everybody() 
     let (mut big, small) = (spec(), spec());
     big.reservation.cpu_milli = 900;
     let replicas: Vec<_> = (1..=6).map(replica).collect();
-    let waiting = |(replica, spec)| Waiting { replica, spec, refused_by: &refused };
+    let waiting = |(replica, spec)| WaitingReplica { replica, spec, refused_by: &refused };
     let waiting: Vec<_> = replicas.iter().zip([&big, &small].into_iter().cycle()).map(waiting).collect();
     let nodes: Vec<_> = hosts.iter().map(Host::candidate).collect();
     let is_free = |candidate: &Candidate<'_>| !held.contains(&candidate.node);
     let (mut known, mut unfit) = (0, 0);
     for me in nodes.iter().copied().filter(is_free) {
         let others = nodes.iter().copied().filter(is_free);
-        let Some(short) = aside(&me, others, &waiting, &Avoided::NONE) else { continue };
-        assert_eq!(short, plan_without(me.node, &waiting, Scene::of(&nodes), &held, |_| false));
+        let Some(short) = bystander_plan(&me, others, &waiting, &AntiAffinities::NONE) else { continue };
+        assert_eq!(short, plan_without(me.node, &waiting, PlanInput::of(&nodes), &held, |_| false));
         known += 1;
         unfit += usize::from(short.places.contains(&None));
     }

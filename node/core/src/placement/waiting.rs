@@ -3,17 +3,18 @@
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{ReplicaKey, ServiceSpec};
 
-/// How many nodes compete by score. With 8, a real GPU trace allocates 95.2 % against 95.4 % for the best central policy,
-/// and 94.9 % with 300 decisions in flight on one stale view, where looking at all nodes collapses to 70 %.
+/// How many nodes compete by score. With 8, a real GPU trace allocates 95.2 % of the GPUs, against 95.4 % for the best
+/// central policy. With 300 decisions on one stale view it still allocates 94.9 %, while scoring all nodes drops to 70
+/// %.
 pub const K: usize = 8;
 
-/// A replica that nobody runs.
+/// A replica that needs an owner.
 #[derive(Clone, Copy, Debug)]
-pub struct Waiting<'a> {
-    /// Which.
+pub struct WaitingReplica<'a> {
+    /// Its name.
     pub replica: &'a ReplicaKey,
-    /// What it is.
+    /// Its specification.
     pub spec: &'a ServiceSpec,
-    /// Nodes that refuse it now, in order.
+    /// The nodes that currently refuse it, sorted.
     pub refused_by: &'a [NodeId],
 }

@@ -5,14 +5,14 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{AllocId, Allocation, Finish, Phase, ReplicaKey, Resources, ServiceKey};
+use dunlin_gossip::model::{AllocId, Allocation, Phase, ReplicaKey, Resources, ServiceKey, SlotResult};
 use dunlin_gossip::wire::RecordId;
 
-use super::behind::{follows, held_back};
+use super::behind::{refused_update, waits_for_old};
 use super::miss::{self, all_reasons};
-use super::waves::{about_to_be, stays};
+use super::waves::{claimable_reason, why_not_updated};
 use super::{AllocationRow, ports, unclaimed};
-use crate::allocation::learn::learns;
+use crate::allocation::learn::is_learnable;
 use crate::contract::WaitReason;
 use crate::engine::Node;
 use crate::forecast;
@@ -48,12 +48,12 @@ fn allocation_rows<'a>(
     let mut open = BTreeMap::new();
     for (key, force) in services {
         open.extend(unclaimed(node, key, force).into_iter().map(|replica| (replica, force.clone())));
-        // Those whose nodes are gone.
+        // Add finished slots whose allocations are gone.
         let ends =
             view.finished(key).filter(|end| !view.of_replica(&end.replica).any(|(at, _, a)| is_end_of(end, at, a)));
         rows.extend(ends.map(|end| (end.replica.clone(), finished_row(node, end))));
     }
-    forecast::keep_old(view, &mut open, |_| true);
+    forecast::keep_old_revisions(view, &mut open, |_| true);
     let waiting = open.iter().zip(all_reasons(node, &open));
     rows.extend(waiting.map(|((replica, force), why)| (replica.clone(), waiting_row(node, replica, force, why))));
     rows.sort_by(|a, b| (&a.0, a.1.epoch).cmp(&(&b.0, b.1.epoch)));
@@ -72,25 +72,25 @@ fn allocation_row(node: &Node, at: NodeId, id: AllocId, alloc: &Allocation, leav
     if let Some(end) = end.filter(|_| alloc.phase.is_live()) {
         return AllocationRow { restarts: record.map_or(0, |r| r.restarts), ..finished_row(node, end) };
     }
-    let reservation = if alloc.holds_room() { alloc.reservation } else { Resources::default() };
+    let reservation = if alloc.holds_resources() { alloc.reservation } else { Resources::default() };
     AllocationRow {
         id: id.to_string(),
         replica: replica_text(node.view(), &alloc.replica),
         service: alloc.replica.service.to_string(),
         node: node_name(node.view(), at),
         node_id: at.to_string(),
-        phase: if view.stands(at) || !alloc.holds_room() { alloc.phase.as_str() } else { "lost" },
-        ready: alloc.ready && view.stands(at),
+        phase: if view.is_up(at) || !alloc.holds_resources() { alloc.phase.as_str() } else { "lost" },
+        ready: alloc.ready && view.is_up(at),
         revision: alloc.revision.to_string(),
         epoch: alloc.epoch.0,
         endpoint: ports::endpoints(view, alloc),
-        network_address: alloc.address.filter(|_| alloc.holds_room()).map(|address| address.to_string()),
+        network_address: alloc.address.filter(|_| alloc.holds_resources()).map(|address| address.to_string()),
         closed_addresses: ports::closed_addresses(view, at, alloc),
         cpu_reserved_milli: reservation.cpu_milli,
         memory_reserved_bytes: reservation.memory_bytes,
         learnt: view.wanted(&alloc.replica).is_some_and(|force| {
             let spec = &force.service.spec;
-            learns(spec) && force.revision == alloc.revision && alloc.reservation != spec.reservation
+            is_learnable(spec) && force.revision == alloc.revision && alloc.reservation != spec.reservation
         }),
         restarts: record.as_ref().map_or(0, |r| r.restarts),
         since_ms: record.as_ref().map_or(0, |r| r.since.0),
@@ -101,20 +101,20 @@ fn allocation_row(node: &Node, at: NodeId, id: AllocId, alloc: &Allocation, leav
             .map(|r| r.detail)
             .filter(|detail| !detail.is_empty())
             .or(leaves)
-            .or_else(|| held_back(node, at, alloc))
-            .or_else(|| follows(node, at, alloc))
+            .or_else(|| refused_update(node, at, alloc))
+            .or_else(|| waits_for_old(node, at, alloc))
             .or_else(|| super::network::lacks_address(view, at, alloc))
-            .unwrap_or_else(|| stays(node, at, alloc)),
+            .unwrap_or_else(|| why_not_updated(node, at, alloc)),
     }
 }
 
 /// True if this claim of node `at` produced the end. Two nodes can claim a slot with the same epoch.
-fn is_end_of(end: &Finish, at: NodeId, alloc: &Allocation) -> bool {
+fn is_end_of(end: &SlotResult, at: NodeId, alloc: &Allocation) -> bool {
     (end.node, end.epoch) == (at, alloc.epoch)
 }
 
 /// A finished slot of a job, from its end record alone.
-fn finished_row(node: &Node, end: &Finish) -> AllocationRow {
+fn finished_row(node: &Node, end: &SlotResult) -> AllocationRow {
     let phase = if end.succeeded { Phase::Exited } else { Phase::Failed };
     AllocationRow {
         id: AllocId::of(&end.replica, end.epoch, end.node).to_string(),
@@ -142,7 +142,8 @@ fn finished_row(node: &Node, end: &Finish) -> AllocationRow {
 }
 
 fn waiting_row(node: &Node, replica: &ReplicaKey, force: &InForce, obstacle: Option<WaitReason>) -> AllocationRow {
-    let reason = obstacle.or_else(|| node.lease_trouble(replica)).unwrap_or_else(|| about_to_be(node, replica));
+    let reason =
+        obstacle.or_else(|| node.lease_wait_reason(replica)).unwrap_or_else(|| claimable_reason(node, replica));
     AllocationRow {
         id: String::new(),
         replica: replica_text(node.view(), replica),

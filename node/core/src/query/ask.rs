@@ -1,5 +1,6 @@
-//! Questions about placement. This module explains why a replica is where it is: each node's rank and score, or the rule
-//! that excludes it. The answers about deploys and changes of nodes come from `forecast`.
+//! Explains the placement of a replica: each node's rank and score, or the rule that excludes the node.
+//!
+//! The forecasts for deploys and node changes are re-exported from `forecast`.
 
 use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
@@ -13,20 +14,20 @@ use dunlin_gossip::model::{
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::allocation::learn::{first, learns};
+use crate::allocation::learn::{initial_reservation, is_learnable};
 use crate::contract::{Problem, ServiceProblem};
 use crate::engine::Node;
-use crate::forecast::misses::{miss, whereabouts};
+use crate::forecast::misses::{describe_data_home, describe_misfit};
 pub use crate::forecast::{Change, Headroom, Move, Planned, Supposed, plan, suppose};
-use crate::forecast::{due, index_of, refused_lately, scene, untaken};
-use crate::placement::preempt::price;
+use crate::forecast::{due, index_of, refusal_text, scene, untaken};
+use crate::placement::preempt::find_victims;
 use crate::placement::rank::{rank, replica_hash};
-use crate::placement::{Candidate, Ground, Misfit, Score, Terms, Waiting, attribute, request_text};
+use crate::placement::{Candidate, ConstraintSet, Misfit, PlanLedger, Score, WaitingReplica, attribute, request_text};
 use crate::rollout::dependency;
 use crate::text::{bytes, cpus, node_name, replica_text};
 use crate::view::{InForce, View};
 
-/// Why a replica is where it is.
+/// The explanation of a replica's placement.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
 pub struct Explained {
     /// `stack/service.slot`.
@@ -35,67 +36,67 @@ pub struct Explained {
     pub revision: String,
     /// Its priority.
     pub priority: i32,
-    /// What it asks for.
+    /// Its resource requests and placement rules.
     pub asks: Vec<String>,
-    /// Why nobody begins its revision in force who could, as `waits for db to be ready`.
+    /// What keeps its revision in force from starting on any node, such as `waits for db to be ready`.
     pub waits: Option<String>,
     /// The nodes that hold a live claim on it, newest first; empty while it waits.
     pub on: Vec<String>,
-    /// It is where it is since a node that came took it for its share.
+    /// Set if rebalancing moved the replica to its node.
     pub taken: Option<Taken>,
     /// How many nodes compete by score.
     pub k: usize,
-    /// Every node: first its ladder as it would be were it placed now, then those on which it cannot run.
+    /// Every node: first the ladder that the replica would have if placed now, then the nodes that cannot run it.
     pub nodes: Vec<CandidateRow>,
 }
 
-/// A move that nothing forced: a node that came, or was let take work again, took its share of what runs.
+/// A move by rebalancing: a node that joined or became available again took the replica from a fuller node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
 pub struct Taken {
-    /// Who took it.
+    /// The node that took the replica.
     pub by: String,
-    /// From whom.
+    /// The node that had it before.
     pub from: String,
-    /// How full the one was then, in percent.
+    /// How full the previous node was then, in percent.
     pub full_pct: u8,
-    /// How full those that suit it were in the mean, in percent.
+    /// The mean fullness of the nodes that suit the replica, in percent.
     pub mean_pct: u8,
 }
 
-/// A node, to a replica.
+/// A node as a candidate for a replica.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
 pub struct CandidateRow {
     /// Its name.
     pub node: String,
     /// Its id.
     pub node_id: String,
-    /// Its place on the ladder, from 0; none if the replica cannot run there.
+    /// Its position on the ladder, from 0; none if the replica cannot run there.
     pub place: Option<usize>,
-    /// Its place in the replica's rendezvous order: smaller is earlier; none while it is down.
+    /// Its sort key in the replica's rendezvous order, where smaller is earlier; none while it is down.
     pub rank: Option<u64>,
-    /// What it has to show against the other candidates; none beyond the first of the order on which it fits.
+    /// Its score; none unless it is among the first `k` fitting nodes of that order.
     pub score: Option<Score>,
-    /// The rule that keeps it off.
+    /// The rule that excludes the node.
     pub refused: Option<String>,
-    /// What is left there: thousandths of a cpu.
+    /// Free CPU, in thousandths.
     pub cpu_left_milli: u64,
-    /// What is left there: bytes of memory.
+    /// Free memory, in bytes.
     pub memory_left_bytes: u64,
-    /// What is left of each device, in thousandths.
+    /// The free capacity of each device, in thousandths.
     pub devices_left: Vec<u32>,
-    /// True if it is there.
+    /// True if the replica runs on this node.
     pub here: bool,
 }
 
-/// Why a replica is where it is: as if it were not there, and were placed now. `stack/web.3`, or `web.3` where that is
-/// unambiguous; of a global service, `web.NODE`.
+/// Explains a replica's placement by placing it again, without its current claims. `text` is `stack/web.3`, `web.3` if
+/// that is unambiguous, or `web.NODE` for a global service.
 ///
 /// # Errors
-/// What is wrong with the name.
+/// The name matches no replica, or several.
 pub fn explain(view: &View, text: &str) -> Result<Explained, Problem> {
     let (replica, force) = named(view, text)?;
     let standing = |(node, _, alloc): &(NodeId, AllocId, &dunlin_gossip::model::Allocation)| {
-        alloc.phase.is_live() && view.stands(*node)
+        alloc.phase.is_live() && view.is_up(*node)
     };
     let mut claims: Vec<_> = view.of_replica(&replica).filter(standing).map(|(n, id, a)| (a.epoch, n, id)).collect();
     claims.sort_unstable();
@@ -104,18 +105,18 @@ pub fn explain(view: &View, text: &str) -> Result<Explained, Problem> {
     for (_, node, id) in &claims {
         without.set_allocation(*node, *id, None);
     }
-    let mut refusals = view.refused_lately(&replica, force.revision);
-    // Who has it by now has tried it again.
+    let mut refusals = view.recent_refusals(&replica, force.revision);
+    // The current owner has retried since it refused.
     refusals.retain(|node, _| !has_begun(view, &replica, *node, &force));
     let refused_by: Vec<NodeId> = refusals.keys().copied().collect();
     let spec = &force.service.spec;
-    let waiting = Waiting { replica: &replica, spec, refused_by: &refused_by };
+    let waiting = WaitingReplica { replica: &replica, spec, refused_by: &refused_by };
     let (candidates, mix) = (without.candidates(), without.mix());
     let mut ground = scene(&candidates, &mix);
     let ladder = ground.ladder(&waiting);
     let places: BTreeMap<NodeId, usize> = ladder.iter().enumerate().map(|(at, (node, ..))| (*node, at)).collect();
-    // What keeps it off now says more than that it refused before.
-    let misfits = ground.misfits(&Waiting { refused_by: &[], ..waiting });
+    // A current obstacle is more useful to show than an earlier refusal.
+    let misfits = ground.misfits(&WaitingReplica { refused_by: &[], ..waiting });
     let mut rows: Vec<CandidateRow> = Vec::new();
     for (id, known) in view.nodes() {
         let index = index_of(&candidates, *id);
@@ -125,13 +126,13 @@ pub fn explain(view: &View, text: &str) -> Result<Explained, Problem> {
         let left = index.and_then(|index| ground.left(index)).map_or_else(last_known, |(room, _)| room);
         let refused = match (index.zip(candidate), known.state) {
             (Some((index, candidate)), _) => match misfits.get(index).and_then(Option::as_ref) {
-                Some(why) => Some(kept_off((view, &without), &waiting, (index, candidate, &mut ground), why)),
-                None => refusals.get(id).map(|words| refused_lately(words)),
+                Some(why) => Some(describe_exclusion((view, &without), &waiting, (index, candidate, &mut ground), why)),
+                None => refusals.get(id).map(|words| refusal_text(words)),
             },
             (None, Some(MemberState::Left)) => continue,
             (None, Some(MemberState::Down)) => Some("it is down".to_string()),
             (None, Some(MemberState::Suspect)) => Some("it does not answer right now".to_string()),
-            (None, Some(MemberState::Alive) | None) => Some("it was not heard of yet".to_string()),
+            (None, Some(MemberState::Alive) | None) => Some("its state is not known yet".to_string()),
         };
         rows.push(CandidateRow {
             node: node_name(view, *id),
@@ -162,82 +163,82 @@ pub fn explain(view: &View, text: &str) -> Result<Explained, Problem> {
     })
 }
 
-/// The same as a node can say that knows who of the voters is there.
+/// Runs [`explain`], and adds a missing majority of voters, which the view alone does not show.
 ///
 /// # Errors
-/// What is wrong with the name.
+/// The name matches no replica, or several.
 pub fn explain_at(node: &Node, text: &str) -> Result<Explained, Problem> {
     let mut found = explain(node.view(), text)?;
     let (_, force) = named(node.view(), text)?;
     if found.on.is_empty() && found.waits.is_none() && force.service.spec.prefer == Prefer::Majority {
-        found.waits = node.lacks_majority().map(|why| alloc::format!("waits: {why}"));
+        found.waits = node.majority_wait_reason().map(|why| alloc::format!("waits: {why}"));
     }
     Ok(found)
 }
 
-/// True if a node has a replica at this revision. One that has an old one may have refused to begin the new one.
+/// True if a node runs a replica at this revision. A node with an old revision may have refused the new one.
 fn has_begun(view: &View, replica: &ReplicaKey, node: NodeId, force: &InForce) -> bool {
     let mut claims = view.of_replica(replica).filter(|(on, _, alloc)| *on == node && alloc.phase.is_live());
     claims.any(|(_, _, alloc)| alloc.revision == force.revision)
 }
 
-/// From whom a node took this for its share, if it did.
+/// The rebalancing move that created this allocation, if any.
 fn taken(view: &View, node: NodeId, id: AllocId) -> Option<Taken> {
     let relieved = view.allocation(node, id)?.relieves.as_deref()?;
     let (by, from) = (node_name(view, node), node_name(view, relieved.node));
     Some(Taken { by, from, full_pct: relieved.full, mean_pct: relieved.mean })
 }
 
-/// The rule that keeps a replica off a node, with the figures, and what would make way there.
-fn kept_off<'a>(
+/// Describes the rule that excludes a node, with figures, and the replicas that would be preempted there.
+fn describe_exclusion<'a>(
     (view, without): (&View, &View),
-    waiting: &Waiting<'a>,
-    (index, candidate, ground): (usize, &Candidate<'_>, &mut Ground<'a>),
+    waiting: &WaitingReplica<'a>,
+    (index, candidate, ground): (usize, &Candidate<'_>, &mut PlanLedger<'a>),
     why: &Misfit,
 ) -> String {
     let (node, spec) = (candidate.node, waiting.spec);
     let more = match why {
-        // What it says of itself is the figure to a rule about that.
-        Misfit::Constraint(_) => Some(has(candidate, spec)),
+        // For a constraint, show the node's actual value.
+        Misfit::Constraint(_) => Some(actual_value(candidate, spec)),
         Misfit::PortTaken(port) => holder(without, node, spec, *port).map(|by| alloc::format!("{by} has it")),
         _ => None,
     };
-    let may_end = view.has_lesser(spec.priority) && why.may_make_way();
-    let ends = || price(waiting, (index, ground), &without.tenants(node));
+    let may_end = view.has_preemptible(spec.priority) && why.is_preemptible();
+    let ends = || find_victims(waiting, (index, ground), &without.tenants(node));
     let ends = may_end.then(ends).flatten().map(|price| price.victims).unwrap_or_default();
     let names: Vec<String> = ends.iter().map(|(_, other)| replica_text(view, other)).collect();
-    let victims = (!names.is_empty()).then(|| alloc::format!("{} would make way", names.join(", ")));
-    let why = whereabouts(view, why).unwrap_or_else(|| miss(why, spec, &candidate.room));
+    let victims = (!names.is_empty()).then(|| alloc::format!("{} would be preempted", names.join(", ")));
+    let why = describe_data_home(view, why).unwrap_or_else(|| describe_misfit(why, spec, &candidate.room));
     let parts = [Some(why), more, victims];
     parts.into_iter().flatten().collect::<Vec<_>>().join("; ")
 }
 
-/// Whose a port is that a specification wants on a node.
+/// The replica that holds a port that the specification needs on a node.
 fn holder(view: &View, node: NodeId, spec: &ServiceSpec, port: u16) -> Option<String> {
     let is_wanted = |held: &PublishedPort| {
         held.outer == port && spec.ports.iter().any(|p| p.published == Some(port) && p.protocol == held.protocol)
     };
     let known = view.nodes().get(&node)?;
-    let mut all = known.allocations.values().filter(|alloc| alloc.holds_room());
+    let mut all = known.allocations.values().filter(|alloc| alloc.holds_resources());
     all.find(|alloc| alloc.ports.iter().any(is_wanted)).map(|alloc| replica_text(view, &alloc.replica))
 }
 
-/// What a node has instead of what the first constraint that it does not meet asks for.
-fn has(candidate: &Candidate<'_>, spec: &ServiceSpec) -> String {
+/// Describes a node's actual value for the first constraint that it violates.
+fn actual_value(candidate: &Candidate<'_>, spec: &ServiceSpec) -> String {
     let Candidate { node, header, .. } = *candidate;
-    let violated = Terms::of(spec).violated(node, header);
+    let violated = ConstraintSet::of(spec).violated(node, header);
     let value =
         violated.and_then(|c| attribute(&c.attribute, Some(&node.to_string()), header).map(ToString::to_string));
     value.map_or_else(|| String::from("it has none"), |value| alloc::format!("it has {value}"))
 }
 
-/// What the claims of a service have come to reserve, whose author states nothing.
+/// The learnt reservation of a service that specifies none.
 fn learnt(view: &View, replica: &ReplicaKey, spec: &ServiceSpec) -> Option<Resources> {
     let left = Resources { cpu_milli: u64::MAX, memory_bytes: u64::MAX };
-    learns(spec).then(|| first(view, &replica.service, spec, left))
+    is_learnable(spec).then(|| initial_reservation(view, &replica.service, spec, left))
 }
 
-/// What a replica asks for, in words.
+/// Describes a replica's resource requests and placement rules.
 fn asks(force: &InForce, stack: &StackName, learnt: Option<Resources>) -> Vec<String> {
     let spec = &force.service.spec;
     let kept = |default: u64, kept: Option<u64>, text: fn(u64) -> String| match kept {
@@ -252,7 +253,7 @@ fn asks(force: &InForce, stack: &StackName, learnt: Option<Resources>) -> Vec<St
     if let Some(cron) = force.service.mode.cron() {
         let (calendar, zone) = (cron.calendar, cron.zone);
         let (overlap, missed) = (cron.overlap.as_str(), cron.missed.as_str());
-        words.push(alloc::format!("to be run at '{calendar}' {zone} (overlap {overlap}, missed {missed})"));
+        words.push(alloc::format!("runs at '{calendar}' {zone} (overlap {overlap}, missed {missed})"));
     }
     if spec.prefer == Prefer::Majority {
         words.push("a lease from more than half of the voters (`dunlin status` on its node)".to_string());
@@ -262,7 +263,7 @@ fn asks(force: &InForce, stack: &StackName, learnt: Option<Resources>) -> Vec<St
     words.extend((further.disk_bytes > 0).then(|| alloc::format!("{} of disk", bytes(further.disk_bytes))));
     words.extend(spec.placing.devices.iter().map(request_text));
     words.extend(spec.constraints.iter().map(|c| match c.data() {
-        Some(volume) => alloc::format!("the data of volume {}", VolumeName::meant(volume, stack)),
+        Some(volume) => alloc::format!("the data of volume {}", VolumeName::resolve(volume, stack)),
         None => alloc::format!("constraint {c}"),
     }));
     words.extend(spec.placing.max_per_node.map(|n| alloc::format!("at most {n} on a node")));
@@ -276,7 +277,7 @@ fn asks(force: &InForce, stack: &StackName, learnt: Option<Resources>) -> Vec<St
     words
 }
 
-/// There is nothing of that name to explain, which a cron service may well have none of.
+/// The problem for a name that matches no replica. A cron service has no replicas between its runs.
 fn no_replica(view: &View, text: &str) -> ServiceProblem {
     let is_meant = |key: &ServiceKey| key.service.as_str() == text || key.to_string() == text;
     let meant = view.services().iter().find(|(key, force)| is_meant(key) && force.service.mode.cron().is_some());
@@ -291,7 +292,7 @@ fn no_replica(view: &View, text: &str) -> ServiceProblem {
     }
 }
 
-/// The replica that is meant, whether it runs or waits.
+/// Finds a running or waiting replica by its name.
 fn named(view: &View, text: &str) -> Result<(ReplicaKey, InForce), ServiceProblem> {
     let means = |replica: &ReplicaKey| {
         let full = replica_text(view, replica);

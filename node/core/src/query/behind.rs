@@ -1,5 +1,5 @@
-//! Why replicas run on at an old revision though the turn of the new one has come: their nodes lack its image, or could
-//! not begin it. And what a new one waits for that has its node.
+//! Explains why a replica is not updated although its turn has come: its node lacks the new image, could not start the
+//! new revision, or is still stopping the old one.
 
 use alloc::format;
 use alloc::string::String;
@@ -13,8 +13,8 @@ use crate::rollout::Turns;
 use crate::text::{node_name, replica_text};
 use crate::view::InForce;
 
-/// Why an allocation does not make way for its new revision, if that did not begin on its node.
-pub(super) fn held_back(node: &Node, at: NodeId, alloc: &Allocation) -> Option<String> {
+/// A message if an allocation keeps running because its node refuses the new revision.
+pub(super) fn refused_update(node: &Node, at: NodeId, alloc: &Allocation) -> Option<String> {
     let view = node.view();
     let force =
         view.wanted(&alloc.replica).filter(|force| alloc.phase.is_live() && force.revision != alloc.revision)?;
@@ -23,28 +23,28 @@ pub(super) fn held_back(node: &Node, at: NodeId, alloc: &Allocation) -> Option<S
     Some(format!("waits for its new revision: {refusal}"))
 }
 
-/// Why a new allocation has not begun, if the one before is still ending on its node.
-pub(super) fn follows(node: &Node, at: NodeId, alloc: &Allocation) -> Option<String> {
+/// A message if a new allocation is pending because the old one is still stopping on its node.
+pub(super) fn waits_for_old(node: &Node, at: NodeId, alloc: &Allocation) -> Option<String> {
     let mut all = node.view().of_replica(&alloc.replica);
     let waits = alloc.phase == Phase::Pending && all.any(|(by, _, old)| by == at && old.phase == Phase::Stopping);
-    waits.then(|| "begins once the old one has ended".into())
+    waits.then(|| "starts once the old one has stopped".into())
 }
 
-/// The replica for which a rollout waits since its old one runs on, and why, if there is one.
-pub(super) fn holds_up(node: &Node, key: &ServiceKey, force: &InForce) -> Option<String> {
+/// Names the replica that blocks a rollout by still running the old revision, with the reason.
+pub(super) fn blocking_replica(node: &Node, key: &ServiceKey, force: &InForce) -> Option<String> {
     let view = node.view();
     let is_old = |(at, _, alloc): &(NodeId, AllocId, &Allocation)| {
-        alloc.phase.is_live() && alloc.revision != force.revision && view.stands(*at)
+        alloc.phase.is_live() && alloc.revision != force.revision && view.is_up(*at)
     };
     let old = || view.of_service(key).filter(is_old);
     let refused = old().find_map(|(at, _, alloc)| {
-        let why = held_back(node, at, alloc)?;
+        let why = refused_update(node, at, alloc)?;
         Some(format!("{} on {} {why}", replica_text(node.view(), &alloc.replica), node_name(node.view(), at)))
     });
     let Workload::Docker(image) = &force.service.spec.workload else { return refused };
     refused.or_else(|| {
         let (at, _, next) = old().next()?;
-        let has_turn = matches!(next.replica.slot, Slot::Number(slot) if slot <= Turns::open_upto(view, key));
+        let has_turn = matches!(next.replica.slot, Slot::Number(slot) if slot <= Turns::last_open_slot(view, key));
         let waits = has_turn
             && view.update_policy(key).order == UpdateOrder::StopFirst
             && view.is_superseded(&next.replica, force.revision);

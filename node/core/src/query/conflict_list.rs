@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::wire::{Record, RecordId};
 
-use crate::conflicts::{ConflictRow, row, what};
+use crate::conflicts::{ConflictRow, register_name, row};
 use crate::engine::Node;
 
 /// All conflicts, in the order of their registers.
@@ -17,7 +17,7 @@ pub fn conflicts(node: &Node) -> Vec<ConflictRow> {
 /// The register of a conflict by its name in [`ConflictRow::what`], or without the stack where that is unambiguous.
 #[must_use]
 pub fn conflict_named(node: &Node, text: &str) -> Vec<(String, RecordId)> {
-    let named = |winner: &Record| (what(node.snapshot(), winner.id()), winner.id().clone());
+    let named = |winner: &Record| (register_name(node.snapshot(), winner.id()), winner.id().clone());
     let state = node.gossip().state();
     let real = state.conflicts().filter(|(winner, siblings)| row(node.snapshot(), winner, siblings).is_some());
     let all: Vec<(String, RecordId)> = real.map(|(winner, _)| named(winner)).collect();

@@ -17,7 +17,8 @@ pub fn is_directory_needed(node: &Node, replica: &ReplicaKey) -> bool {
     }
     let Some(force) = view.wanted(replica) else { return false };
     let is_job = force.service.mode.job().is_some();
-    let is_here = view.of_replica(replica).any(|(at, _, alloc)| at == view.me() && (alloc.holds_room() || !is_job));
-    let has_moved = view.of_replica(replica).any(|(at, _, alloc)| at != view.me() && alloc.ready && view.stands(at));
+    let is_here =
+        view.of_replica(replica).any(|(at, _, alloc)| at == view.me() && (alloc.holds_resources() || !is_job));
+    let has_moved = view.of_replica(replica).any(|(at, _, alloc)| at != view.me() && alloc.ready && view.is_up(at));
     is_here || !(is_job || has_moved)
 }

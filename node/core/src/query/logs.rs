@@ -1,4 +1,4 @@
-//! Whose output is meant where people name a replica.
+//! Finds the allocation whose logs a user means by a replica's name.
 
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -57,10 +57,11 @@ pub fn node_of_allocation(node: &Node, id: AllocId) -> Option<NodeId> {
     current.map(|(at, _)| *at).or_else(|| node.past.iter().find(|past| past.id == id).map(|past| past.node))
 }
 
-/// The allocation whose output is meant by a replica (`web.1` or `shop/web.1`), and its node: a live one before an ended
-/// one, then the newest claim. What a lost node says of its own is old: it may have ended elsewhere since. Who does not
-/// follow wants what was said by now, and of a new one that waits for the end of the old one that is nothing: what has
-/// begun comes first there.
+/// Finds the allocation and node that have the logs of a replica (`web.1` or `shop/web.1`).
+///
+/// Live allocations come before ended ones, then the newest claim wins. An allocation on a down node does not count as
+/// live, since the replica may have ended elsewhere. Without `follow`, allocations that have started come first,
+/// because a pending successor has no output yet.
 #[must_use]
 pub fn logs_of(node: &Node, text: &str, follow: bool) -> Option<(NodeId, AllocId)> {
     let is_text = |replica: &str| replica == text || replica.split_once('/').is_some_and(|(_, rest)| rest == text);
@@ -68,11 +69,11 @@ pub fn logs_of(node: &Node, text: &str, follow: bool) -> Option<(NodeId, AllocId
         |replica: &ReplicaKey| is_text(&replica_text(node.view(), replica)) || is_text(&alloc::format!("{replica}"));
     let view = node.view();
     let mut best = None;
-    // To write a replica's name costs more than to see that it is another service's.
+    // Formatting a replica's name is expensive, so filter by service name first.
     let is_near = |alloc: &Allocation| text.contains(alloc.replica.service.service.as_str());
     for (at, known) in view.nodes() {
         for (id, alloc) in known.allocations.iter().filter(|(_, alloc)| is_near(alloc)) {
-            let stands = view.stands(*at);
+            let stands = view.is_up(*at);
             let says = !follow && stands && has_begun(alloc);
             let order = (says, alloc.phase.is_live() && stands, alloc.epoch, *at);
             if means(&alloc.replica) && best.is_none_or(|(so_far, _)| so_far < order) {
@@ -83,7 +84,7 @@ pub fn logs_of(node: &Node, text: &str, follow: bool) -> Option<(NodeId, AllocId
     best.map(|((.., at), id)| (at, id))
 }
 
-/// True if there may be output: it runs or has run, if only before its last restart.
+/// True if an allocation may have output: it runs or has run, possibly before its last restart.
 fn has_begun(alloc: &Allocation) -> bool {
     alloc.restarts > 0 || !matches!(alloc.phase, Phase::Pending | Phase::Starting)
 }

@@ -1,7 +1,6 @@
-//! Why nodes do not take a replica, with the figures: each reason, and on how many nodes. By that also why a service
-//! waits, and why what has to leave a drained node is still there.
+//! Explains why a replica has no node, why a service waits, and why a replica is still on a drained node.
 //!
-//! An agent answers in its only loop, so that this is found out for all replicas of an answer together.
+//! Queries run in the agent's only loop, so the reasons for all replicas of a reply are computed together.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -15,24 +14,24 @@ use super::{rollouts, unclaimed};
 use crate::contract::WaitReason;
 use crate::engine::Node;
 use crate::forecast;
-use crate::forecast::misses::{Tally, whereabouts};
+use crate::forecast::misses::{Tally, describe_data_home};
 use crate::nodes::drain;
 use crate::placement::preempt::MAX_AT_ONCE;
-use crate::placement::{Candidate, Ground, Misfit, Scene, Waiting};
+use crate::placement::{Candidate, Misfit, PlanInput, PlanLedger, WaitingReplica};
 use crate::rollout::dependency;
 use crate::text::node_name;
 use crate::view::{InForce, View};
 
-/// Why a service is not as it should be.
+/// Why a service has not reached its desired state.
 #[derive(Default)]
 pub(super) struct Wait {
-    /// True if a replica of it has no owner.
+    /// True if one of its replicas has no owner.
     pub(super) is_unclaimed: bool,
-    /// Why no node takes that one, or the one that is to begin beside its old version.
+    /// Why no node takes that replica, or the one that must start beside its old version.
     pub(super) why: Vec<String>,
 }
 
-/// The services of which a replica waits.
+/// The services that have a waiting replica.
 pub(super) fn waits(node: &Node) -> BTreeMap<ServiceKey, Wait> {
     let (mut open, mut beside, mut later) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
     for (key, force) in node.view().services() {
@@ -40,21 +39,21 @@ pub(super) fn waits(node: &Node) -> BTreeMap<ServiceKey, Wait> {
             open.insert(first, force.clone());
         } else if let Some(why) = dependency::waits(node.view(), key) {
             later.insert(key.clone(), Wait { is_unclaimed: false, why: why.into_lines() });
-        } else if let Some(first) = rollouts::seeking(node, key, force) {
+        } else if let Some(first) = rollouts::first_unplaced(node, key, force) {
             beside.insert(first, force.clone());
         }
     }
-    forecast::keep_old(node.view(), &mut open, |_| true);
+    forecast::keep_old_revisions(node.view(), &mut open, |_| true);
     let unclaimed = open.keys().zip(all_reasons(node, &open));
     let unclaimed = unclaimed.map(|(first, why)| (first.service.clone(), Wait { is_unclaimed: true, why: lines(why) }));
     let beside = beside.iter().zip(all_reasons(node, &beside)).map(|((first, force), why)| {
-        let why = rollouts::without_room(node, first, force, &lines(why)).into_iter().collect();
+        let why = rollouts::describe_unplaced(node, first, force, &lines(why)).into_iter().collect();
         (first.service.clone(), Wait { is_unclaimed: false, why })
     });
     unclaimed.chain(beside).chain(later).collect()
 }
 
-/// Why what drained nodes run is still there, by claim.
+/// For each allocation on a drained node, why it is still there.
 pub(super) fn leaving(node: &Node) -> BTreeMap<(NodeId, AllocId), String> {
     let view = node.view();
     let (mut told, mut turns) = (BTreeMap::new(), BTreeMap::new());
@@ -64,9 +63,9 @@ pub(super) fn leaving(node: &Node) -> BTreeMap<(NodeId, AllocId), String> {
         for (id, alloc) in &known.allocations {
             let replica = &alloc.replica;
             let Some(force) = view.wanted(replica).filter(|_| alloc.phase.is_live()) else { continue };
-            let turn = || drain::turn_to_move(view, &replica.service).into_iter().collect::<BTreeSet<Slot>>();
+            let turn = || drain::slots_to_move(view, &replica.service).into_iter().collect::<BTreeSet<Slot>>();
             let has_turn = turns.entry(&replica.service).or_insert_with(turn).contains(&replica.slot);
-            if let Some(why) = held_up(node, alloc, force, has_turn) {
+            if let Some(why) = drain_obstacle(node, alloc, force, has_turn) {
                 told.insert((*at, *id), why);
             } else {
                 claims.push(((*at, *id), replica));
@@ -78,25 +77,25 @@ pub(super) fn leaving(node: &Node) -> BTreeMap<(NodeId, AllocId), String> {
     for (claim, replica) in claims {
         let why = whys.get(replica).and_then(Option::as_ref).map(ToString::to_string);
         let why = why.unwrap_or_else(|| "about to be claimed elsewhere".to_string());
-        told.insert(claim, format!("has to go: {why}"));
+        told.insert(claim, format!("must move: {why}"));
     }
     told
 }
 
-/// What keeps a replica on a drained node before it looks for another one.
-fn held_up(node: &Node, alloc: &Allocation, force: &InForce, has_turn: bool) -> Option<String> {
-    // What has begun is not begun again elsewhere.
+/// What keeps a replica on a drained node from looking for another node.
+fn drain_obstacle(node: &Node, alloc: &Allocation, force: &InForce, has_turn: bool) -> Option<String> {
+    // A job's slot that has started does not move.
     if force.service.mode.job().is_some() && alloc.phase != Phase::Pending {
-        return Some("runs to its end, or to the drain's deadline".to_string());
+        return Some("runs until it finishes, or until the drain's deadline".to_string());
     }
     if let Some((successor, _)) = drain::successors(node.view(), &alloc.replica).next() {
-        return Some(format!("goes once it is ready on {}", node_name(node.view(), successor)));
+        return Some(format!("stops once it is ready on {}", node_name(node.view(), successor)));
     }
     if !has_turn {
-        return Some("goes after others of its service".to_string());
+        return Some("moves after other replicas of its service".to_string());
     }
-    let rests = node.scheduler.draining().rests(&alloc.replica.service);
-    rests.then(|| "goes once its service has rested, as between two steps of an update".to_string())
+    let rests = node.scheduler.draining().is_delayed(&alloc.replica.service);
+    rests.then(|| "moves after its service's update delay".to_string())
 }
 
 /// Why nodes do not take a replica, and how many for each reason; empty if some node could.
@@ -115,16 +114,16 @@ pub(super) fn all_reasons(node: &Node, open: &BTreeMap<ReplicaKey, InForce>) -> 
         return Vec::new();
     }
     let view = node.view();
-    // Those that are over, too: they say why it waited so long.
+    // Include expired refusals: they explain why a replica has waited so long.
     let refused = forecast::refusals(view, open);
     let (candidates, mix) = (view.candidates(), view.mix());
-    let mut ground = Ground::new(Scene { nodes: &candidates, mix: &mix });
-    let (mut told, mut all) = (Told::default(), Vec::with_capacity(open.len()));
+    let mut ground = PlanLedger::new(PlanInput { nodes: &candidates, mix: &mix });
+    let (mut told, mut all) = (ReasonCache::default(), Vec::with_capacity(open.len()));
     for (waiting, force) in forecast::waiting(open, &refused).iter().zip(open.values()) {
         let needs_majority = waiting.spec.prefer == Prefer::Majority;
-        let silence = || if needs_majority { node.lacks_majority() } else { None };
+        let silence = || if needs_majority { node.majority_wait_reason() } else { None };
         let other = dependency::waits_for(view, waiting.replica).or_else(silence);
-        let look = || against((&mut ground, view, &candidates), waiting, force.revision);
+        let look = || misfit_lines((&mut ground, view, &candidates), waiting, force.revision);
         all.push(other.or_else(|| {
             let misfits = told.of(waiting.replica, force.revision, look);
             (!misfits.is_empty()).then_some(WaitReason::NoNodeFits { misfits })
@@ -133,19 +132,19 @@ pub(super) fn all_reasons(node: &Node, open: &BTreeMap<ReplicaKey, InForce>) -> 
     all
 }
 
-/// What was found out about replicas that wait: thousands of them must not take much longer than dozens.
+/// Caches the reasons of waiting replicas, so that thousands do not take much longer than dozens.
 #[derive(Default)]
-struct Told<'a> {
-    /// For how many it was looked.
+struct ReasonCache<'a> {
+    /// The number of replicas whose reasons were computed.
     looked: usize,
-    /// What was found last, by service and revision.
+    /// The last computed reasons, by service and revision.
     last: BTreeMap<(&'a ServiceKey, RevisionId), Vec<String>>,
 }
 
-impl<'a> Told<'a> {
-    /// What stands against a replica; once it was looked for many, what does against another one of its revision.
+impl<'a> ReasonCache<'a> {
+    /// The reasons of a replica. After `MAX_AT_ONCE` computations, it reuses those of another replica of the revision.
     fn of(&mut self, replica: &'a ReplicaKey, revision: RevisionId, look: impl FnOnce() -> Vec<String>) -> Vec<String> {
-        // A slot that is a node has reasons of its own, which are found at once.
+        // A node slot has its own reasons, which are cheap to compute.
         if matches!(replica.slot, Slot::Node(_)) {
             return look();
         }
@@ -162,31 +161,31 @@ impl<'a> Told<'a> {
     }
 }
 
-/// What stands against a replica on each node where it could be meant to run; nothing if one could take it.
-fn against<'a>(
-    (ground, view, nodes): (&mut Ground<'a>, &View, &[Candidate<'_>]),
-    waiting: &Waiting<'a>,
+/// Why each possible node cannot take a replica; empty if one can.
+fn misfit_lines<'a>(
+    (ground, view, nodes): (&mut PlanLedger<'a>, &View, &[Candidate<'_>]),
+    waiting: &WaitingReplica<'a>,
     revision: RevisionId,
 ) -> Vec<String> {
-    // What is only learnt is no reason where it makes way.
-    if ground.head(waiting).is_some() {
+    // A node that can make room by shrinking learnt reservations counts as fitting.
+    if ground.best_node(waiting).is_some() {
         return Vec::new();
     }
     let (meant, refusals) = match waiting.replica.slot {
         Slot::Node(node) => {
-            // Nobody else has ever tried it.
+            // Only its own node has tried this slot.
             let own = view.refusals(waiting.replica).filter(|(_, refusal)| refusal.revision == revision);
             let own = own.map(|(node, refusal)| (node, refusal.to_string())).collect();
             (forecast::index_of(nodes, node).map_or(0..0, |index| index..index + 1), own)
         }
-        Slot::Number(_) | Slot::Run(..) => (0..nodes.len(), view.refused_lately(waiting.replica, revision)),
+        Slot::Number(_) | Slot::Run(..) => (0..nodes.len(), view.recent_refusals(waiting.replica, revision)),
     };
     let mut tally = Tally::new(waiting.spec);
     let candidates = nodes.get(meant.clone()).unwrap_or_default();
     for (candidate, misfit) in candidates.iter().zip(ground.misfits_of(meant, waiting)) {
         let Some(misfit) = misfit else { return Vec::new() };
         let refused = || refusals.get(&candidate.node).filter(|_| misfit == Misfit::Refused).cloned();
-        let words = whereabouts(view, &misfit).or_else(refused);
+        let words = describe_data_home(view, &misfit).or_else(refused);
         tally.add(misfit, words, candidate.room);
     }
     tally.lines()
@@ -199,7 +198,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_many_replicas_that_wait_few_are_looked_at() {
+    fn reasons_are_reused_after_limit_of_waiting_replicas() {
         let replica = |service: &str, slot| {
             let (stack, service) = (StackName::new("shop"), ServiceName::new(service));
             let service = ServiceKey { stack: stack.expect("a name"), service: service.expect("a name") };
@@ -207,7 +206,7 @@ mod tests {
         };
         let many: Vec<ReplicaKey> = (1..=1_000).map(|slot| replica("a", Slot::Number(slot))).collect();
         let (other, own) = (replica("b", Slot::Number(1)), replica("b", Slot::Node(NodeId([1; 16]))));
-        let (mut told, mut looks) = (Told::default(), 0_usize);
+        let (mut told, mut looks) = (ReasonCache::default(), 0_usize);
         let mut tell = |replica, revision| {
             let look = || {
                 looks += 1;
@@ -216,10 +215,10 @@ mod tests {
             told.of(replica, RevisionId(revision), look)
         };
         let found: Vec<Vec<String>> = many.iter().map(|replica| tell(replica, 1)).collect();
-        assert_eq!(found[999], [MAX_AT_ONCE.to_string()], "what was found last holds for the rest");
+        assert_eq!(found[999], [MAX_AT_ONCE.to_string()], "the rest reuse the last result");
         let found = [tell(&other, 1), tell(&many[0], 2), tell(&other, 1)].concat();
-        assert_eq!(found, ["65", "66", "65"], "one of each service and revision at least");
+        assert_eq!(found, ["65", "66", "65"], "each service and revision is computed once");
         let found = [tell(&own, 1), tell(&own, 1)].concat();
-        assert_eq!(found, ["67", "68"], "a slot that is a node has its own");
+        assert_eq!(found, ["67", "68"], "node slots are always computed");
     }
 }

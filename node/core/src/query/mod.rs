@@ -1,15 +1,15 @@
-//! Questions: pure functions of a node to rows whose field names are stable; `--json` prints them as they are.
+//! Queries: pure functions from a node to rows with stable field names, which `--json` prints unchanged.
 //!
-//! Rows are computed when asked, from the world and, for what only people read, from the records themselves. Any node
-//! answers for the whole cluster. Ids are lower-case hexadecimal; a service is `stack/service`, a replica
-//! `stack/service.slot`.
+//! Rows are computed on request from the view, and from the records themselves for fields that only people read. Any
+//! node can answer for the whole cluster. Ids are lower-case hexadecimal. A service is `stack/service`, and a replica
+//! is `stack/service.slot`.
 
 mod allocations;
 pub mod ask;
 mod behind;
+mod cluster;
 mod conflict_list;
 mod directories;
-mod flock;
 mod logs;
 pub(crate) mod miss;
 mod named;
@@ -36,9 +36,9 @@ use dunlin_gossip::time::{Instant, Wall};
 
 pub use crate::conflicts::{ConflictRow, FieldRow, VersionRow};
 pub use allocations::{allocations, allocations_of};
+pub use cluster::{Flock, FlockNode, FlockService, cluster};
 pub use conflict_list::{conflict_named, conflicts};
 pub use directories::is_directory_needed;
-pub use flock::{Flock, FlockNode, FlockService, flock};
 pub use logs::{PastAllocationRow, logs_of, node_of_allocation, past_allocations};
 pub use named::{NamedRow, named};
 pub use network::{NetworkHostRow, NetworkMemberRow, NetworkReplicaRow, NetworkReport, NetworkRow, network};
@@ -54,7 +54,7 @@ use waves::{wave_row, wave_text};
 
 use crate::engine::Node;
 use crate::images;
-use crate::placement::{self, Waiting};
+use crate::placement::{self, WaitingReplica};
 use crate::text::{node_name, register_text, token_text};
 use crate::view::{InForce, View};
 
@@ -109,33 +109,33 @@ pub fn services(node: &Node) -> Vec<ServiceRow> {
 /// How many replicas of all services should run, and how many of them are ready.
 #[must_use]
 pub fn replicas(node: &Node) -> (usize, usize) {
-    counted(node, node.view().services().iter())
+    count_replicas(node, node.view().services().iter())
 }
 
-fn counted<'a>(node: &Node, services: impl Iterator<Item = (&'a ServiceKey, &'a InForce)>) -> (usize, usize) {
+fn count_replicas<'a>(node: &Node, services: impl Iterator<Item = (&'a ServiceKey, &'a InForce)>) -> (usize, usize) {
     services.fold((0, 0), |(wanted, ready), (key, force)| {
         let live = live(node.view(), key);
-        // What a job has done is ready no more, and nobody misses it.
+        // Succeeded slots of a job are not ready, and are not wanted either.
         let open = rollouts::count_wanted(node, key, force, &live).saturating_sub(count_done(node.view(), key, force));
         (wanted + open, ready + ready_replicas(&live))
     })
 }
 
-/// How many slots of a job have done their work.
+/// The number of succeeded slots of a job.
 fn count_done(view: &View, key: &ServiceKey, force: &InForce) -> usize {
     let mode = force.service.mode;
     match mode.count() {
-        // Of these only the runs that are not over count at all.
+        // The wanted count of a cron service already excludes ended runs.
         _ if mode.cron().is_some() => 0,
         Some(_) => view.tally(key).succeeded,
-        None => view.finished(key).filter(|end| end.succeeded && view.stands(end.node)).count(),
+        None => view.finished(key).filter(|end| end.succeeded && view.is_up(end.node)).count(),
     }
 }
 
-/// The claims that a service lives by.
+/// The live, unfinished allocations of a service on nodes that are up.
 fn live<'a>(view: &'a View, key: &ServiceKey) -> Vec<&'a Allocation> {
     let all = view.of_service(key);
-    all.filter(|(at, _, alloc)| alloc.phase.is_live() && view.stands(*at) && view.finish(&alloc.replica).is_none())
+    all.filter(|(at, _, alloc)| alloc.phase.is_live() && view.is_up(*at) && view.finish(&alloc.replica).is_none())
         .map(|(_, _, alloc)| alloc)
         .collect()
 }
@@ -182,7 +182,7 @@ fn service_row(node: &Node, key: &ServiceKey, force: &InForce, wait: Wait) -> Se
     }
 }
 
-/// `complete` or `failed`, if that can be said of a job.
+/// `complete` or `failed` for a job that has ended; otherwise none.
 fn done(node: &Node, key: &ServiceKey, force: &InForce, wanted: usize) -> Option<&'static str> {
     force.service.mode.job()?;
     let tally = node.view().tally(key);
@@ -193,12 +193,12 @@ fn done(node: &Node, key: &ServiceKey, force: &InForce, wanted: usize) -> Option
     }
 }
 
-/// What moves to another node runs twice for a while, and is one replica.
+/// Counts ready slots, because a moving replica briefly has two allocations.
 fn ready_replicas(live: &[&Allocation]) -> usize {
     live.iter().filter(|a| a.ready).map(|a| a.replica.slot).collect::<BTreeSet<_>>().len()
 }
 
-/// How the answering node is.
+/// The status of this node.
 #[must_use]
 pub fn status(node: &Node, now: Instant, wall: Wall) -> StatusRow {
     let gossip = node.gossip();
@@ -221,7 +221,7 @@ pub fn status(node: &Node, now: Instant, wall: Wall) -> StatusRow {
         members,
         links: gossip.links().count(),
         synced: gossip.is_synced(),
-        adopted: node.start.is_adopted(),
+        adopted: node.startup.is_adopted(),
         waiting: node.scheduler.waiting(),
         clock: gossip.state().clock().0,
         wall_ms: wall.0,
@@ -230,8 +230,8 @@ pub fn status(node: &Node, now: Instant, wall: Wall) -> StatusRow {
         waves: node.view().waves().map(|(stack, _)| wave_text(node, stack)).collect(),
         voters: node.voters().voters.iter().map(|id| node_name(node.view(), *id)).collect(),
         voters_version: node.voters().version,
-        voters_trouble: node.lacks_majority().map(|why| why.to_string()),
-        leases: node.lease_texts(now),
+        voters_trouble: node.majority_wait_reason().map(|why| why.to_string()),
+        leases: node.describe_leases(now),
         counts: node.counts(),
     }
 }
@@ -258,7 +258,7 @@ pub fn tokens(node: &Node) -> Vec<TokenRow> {
 pub fn stacks(node: &Node) -> Vec<StackRow> {
     let view = node.view();
     let row = |(name, (_, manifest)): (&StackName, &(Hlc, StackManifest))| {
-        let (replicas_wanted, ready) = counted(node, view.services_of(name));
+        let (replicas_wanted, ready) = count_replicas(node, view.services_of(name));
         StackRow {
             stack: name.to_string(),
             services: manifest.services.keys().map(ToString::to_string).collect(),
@@ -269,7 +269,7 @@ pub fn stacks(node: &Node) -> Vec<StackRow> {
             wave: wave_row(node, name),
         }
     };
-    // A stack of which nothing is in force yet exists as well.
+    // Also list new stacks that are still in their first wave.
     let empty = (Hlc::default(), StackManifest::default());
     let held = view.stacks();
     let new = view.waves().map(|(name, _)| name).filter(|name| !held.contains_key(*name));
@@ -278,7 +278,7 @@ pub fn stacks(node: &Node) -> Vec<StackRow> {
     all.into_iter().map(row).collect()
 }
 
-/// The replicas that a service should have; of a global one, on each node where it could run.
+/// The replicas that a service should have. A global service has one on each node where it could run.
 fn wanted(node: &Node, key: &ServiceKey, force: &InForce) -> Vec<ReplicaKey> {
     let replica = |slot| ReplicaKey { service: key.clone(), slot };
     match force.service.mode.count() {
@@ -288,9 +288,9 @@ fn wanted(node: &Node, key: &ServiceKey, force: &InForce) -> Vec<ReplicaKey> {
             let candidates = node.view().candidates();
             let on = |candidate: &&placement::Candidate<'_>| {
                 let replica = replica(Slot::Node(candidate.node));
-                let waiting = Waiting { replica: &replica, spec: &force.service.spec, refused_by: &[] };
+                let waiting = WaitingReplica { replica: &replica, spec: &force.service.spec, refused_by: &[] };
                 node.view().is_taken(&replica, force.revision)
-                    || !placement::misfit(&waiting, candidate).is_some_and(|misfit| misfit.is_lasting())
+                    || !placement::misfit(&waiting, candidate).is_some_and(|misfit| misfit.is_permanent())
             };
             candidates.iter().filter(on).map(|c| replica(Slot::Node(c.node))).collect()
         }
@@ -300,7 +300,7 @@ fn wanted(node: &Node, key: &ServiceKey, force: &InForce) -> Vec<ReplicaKey> {
 fn unclaimed(node: &Node, key: &ServiceKey, force: &InForce) -> Vec<ReplicaKey> {
     let mut wanted = wanted(node, key, force);
     let view = node.view();
-    wanted.retain(|replica| !view.is_taken(replica, force.revision) && view.opens(replica, force));
+    wanted.retain(|replica| !view.is_taken(replica, force.revision) && view.is_open_slot(replica, force));
     wanted
 }
 

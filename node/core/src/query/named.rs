@@ -1,4 +1,4 @@
-//! Why a service's names answer as they do: each allocation, and what leaves it out.
+//! Explains a service's DNS answers: which allocations they include, and why they exclude the others.
 
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -13,7 +13,7 @@ use crate::dns_names;
 use crate::engine::Node;
 use crate::text::{node_name, replica_text};
 
-/// An allocation as names see it.
+/// An allocation as DNS sees it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
 pub struct NamedRow {
     /// `stack/service.slot`.
@@ -24,14 +24,14 @@ pub struct NamedRow {
     pub address: Option<String>,
     /// Its ports that every node reaches, as `name=8080/tcp`.
     pub ports: Vec<String>,
-    /// True if names answer with it.
+    /// True if DNS answers include it.
     pub answered: bool,
-    /// What leaves it out; empty if nothing does.
+    /// Why DNS answers exclude it; empty if they include it.
     pub why_not: String,
 }
 
-/// Every allocation of a service (names in any case), those that are answered with first. `left_out` says why the name that
-/// was asked for does not choose one that could be answered with.
+/// Lists the allocations of a service, those in DNS answers first. Names are case-insensitive. `left_out` returns why
+/// the queried name excludes an otherwise eligible instance.
 #[must_use]
 pub fn named(node: &Node, service: &str, stack: &str, left_out: impl Fn(&Instance) -> Option<String>) -> Vec<NamedRow> {
     let view = node.view();
@@ -50,13 +50,13 @@ pub fn named(node: &Node, service: &str, stack: &str, left_out: impl Fn(&Instanc
     rows
 }
 
-/// What leaves an allocation out of all names, by the rules of `names.rs`. Whether one on a suspect node is left out
-/// each name judges for itself.
+/// Why all DNS names exclude an allocation, by the rules of `dns_names.rs`; empty if they do not. Each name decides
+/// separately about allocations on suspect nodes.
 fn why_not(state: Option<MemberState>, alloc: &Allocation) -> &'static str {
     match state {
         Some(MemberState::Down) => return "its node is down",
         Some(MemberState::Left) => return "its node has left",
-        None => return "its node was never heard of",
+        None => return "its node's state is unknown",
         Some(MemberState::Suspect | MemberState::Alive) => {}
     }
     let Some(endpoint) = &alloc.endpoint else { return "it has no endpoint yet" };
@@ -64,7 +64,7 @@ fn why_not(state: Option<MemberState>, alloc: &Allocation) -> &'static str {
         return "it is stopping or has ended";
     }
     if !alloc.ready {
-        return "it is not ready: it starts, or its health check does not pass";
+        return "it is not ready: it is starting, or its health check fails";
     }
     match endpoint.ports.iter().any(|port| port.reach == Reach::Flock) {
         true => "",

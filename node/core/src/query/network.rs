@@ -54,7 +54,7 @@ pub struct NetworkHostRow {
 pub struct NetworkRow {
     /// Its name in the cluster.
     pub name: String,
-    /// True if it gives no way out.
+    /// True if the network has no external connectivity.
     pub internal: bool,
     /// The nodes whose whole host is a member, because a process or a host-network container there is one.
     pub admitted_hosts: BTreeSet<String>,
@@ -163,11 +163,11 @@ fn replica_row(view: &View, service: &ServiceKey, replica: &Replica) -> NetworkR
     }
 }
 
-/// Says that a running container lacks an address although its node takes part in the network.
+/// A message if a running container has no address although its node takes part in the network.
 pub(super) fn lacks_address(view: &View, node: NodeId, alloc: &Allocation) -> Option<String> {
     view.nodes().get(&node)?.stated()?.network.as_ref()?;
     let needs_one = Namespace::of(&view.network_spec(&alloc.replica.service)?.spec.workload) == Namespace::Own;
     let runs = matches!(alloc.phase, Phase::Running | Phase::Healthy | Phase::Unhealthy);
     (needs_one && runs && alloc.address.is_none())
-        .then(|| "has no address in the service network; `dunlin events` at its node says why".to_string())
+        .then(|| "has no address in the service network; `dunlin events` on its node shows why".to_string())
 }

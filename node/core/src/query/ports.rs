@@ -1,4 +1,4 @@
-//! What people are told about published ports: where they listen, where they stay closed, and who else wants them.
+//! Lists where an allocation's published ports listen and where they stay closed.
 
 use alloc::format;
 use alloc::string::{String, ToString};

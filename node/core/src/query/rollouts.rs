@@ -1,4 +1,4 @@
-//! Rollouts as people see them: how far each is, what holds it up, and which revisions there are to go back to.
+//! The rows of rollouts: their progress, what blocks them, and the revisions available for a rollback.
 
 use alloc::collections::BTreeSet;
 use alloc::string::{String, ToString};
@@ -12,7 +12,7 @@ use dunlin_gossip::wire::RecordId;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::behind::holds_up;
+use super::behind::blocking_replica;
 use super::miss::reasons;
 use super::{done, wanted, workload_text};
 use crate::engine::Node;
@@ -31,34 +31,34 @@ pub struct RolloutRow {
     pub state: &'static str,
     /// The revision in force.
     pub revision: String,
-    /// The one that was asked for; another one where that failed.
+    /// The last deployed revision. It differs from `revision` after an automatic rollback.
     pub asked: String,
-    /// The write that asked for it; null while a deploy waits to be merged with a concurrent scaling or restart.
+    /// The write of that revision; null while a deploy waits to be merged with a concurrent scaling or restart.
     pub written: Option<WriteRow>,
-    /// The one before, as far as it is known.
+    /// The previous revision, if known.
     pub from: Option<String>,
-    /// Slots that are ready at the revision in force, or ended there well for good; of a job, that have finished.
+    /// Slots that are ready or have exited successfully at the revision in force. For a job, the succeeded slots.
     pub updated: usize,
-    /// Slots that there should be.
+    /// The desired number of slots.
     pub replicas: usize,
-    /// Slots that may be under way at a time; 0 means all.
+    /// How many slots update at a time; 0 means all.
     pub parallelism: u32,
     /// `stop-first` or `start-first`.
     pub order: &'static str,
     /// `retry`, `pause`, `continue` or `rollback`.
     pub on_failure: &'static str,
-    /// For how long after the last slot was ready a failure counts (milliseconds); 0 where none does.
+    /// How long after the last slot became ready a failure still counts (milliseconds); 0 if failures never count.
     pub monitor_ms: u64,
-    /// Since when at the latest all slots have been ready (milliseconds since 1970, by their nodes' clocks); null
-    /// unless `state` is `done` and failures count.
+    /// The time by which all slots were ready (milliseconds since 1970, by their nodes' clocks). Null unless `state` is
+    /// `done` and failures count.
     pub ready_since_ms: Option<u64>,
-    /// How many go first, and wait for the others.
+    /// The number of canaries.
     pub canaries: u32,
-    /// What holds it up, and what to do about it; empty if nothing does.
+    /// What blocks the rollout and what to do about it; empty if nothing does.
     pub detail: String,
-    /// What failed in this attempt.
+    /// The failures in this attempt.
     pub failures: Vec<FailureRow>,
-    /// The revisions that there are, the newest first.
+    /// The known revisions, newest first.
     pub revisions: Vec<RevisionRow>,
 }
 
@@ -67,7 +67,7 @@ pub struct RolloutRow {
 pub struct WriteRow {
     /// Its stamp.
     pub hlc: u64,
-    /// The user who asked for it; empty if the node wrote it by itself.
+    /// The user who requested it; empty if the node wrote it by itself.
     pub author: String,
     /// The name of the node that accepted it.
     pub node: String,
@@ -82,7 +82,7 @@ pub struct FailureRow {
     pub revision: String,
     /// The name of the node on which it failed.
     pub node: String,
-    /// How.
+    /// Why it failed.
     pub reason: String,
     /// When (milliseconds since 1970).
     pub at_ms: u64,
@@ -95,7 +95,7 @@ pub struct RevisionRow {
     pub revision: String,
     /// `in-force`, `failed` or `kept`.
     pub state: &'static str,
-    /// When it was asked for, or put aside (milliseconds since 1970).
+    /// When it was deployed or replaced (milliseconds since 1970).
     pub at_ms: u64,
     /// The command or the image.
     pub workload: String,
@@ -112,17 +112,17 @@ pub fn rollouts(node: &Node) -> Vec<RolloutRow> {
 fn row(node: &Node, key: &ServiceKey, force: &InForce) -> RolloutRow {
     let view = node.view();
     let policy = view.update_policy(key);
-    let asked = view.asked(key).map_or(force.revision, |(asked, _)| asked);
+    let asked = view.last_written(key).map_or(force.revision, |(asked, _)| asked);
     let register = view.rollout(key).map(|(_, rollout)| rollout);
     let order = register.filter(|rollout| rollout.of == asked);
     let is_job = force.service.mode.job().is_some() && force.service.mode.cron().is_none();
     let new: BTreeSet<Slot> = if is_job {
-        // What has finished is not ready any more.
+        // A job's slots are not ready once they finish, so count finish records.
         view.finished(key).filter(|end| end.succeeded).map(|end| end.replica.slot).collect()
     } else {
         let new = view.of_service(key).filter(|(.., alloc)| alloc.revision == force.revision);
-        // What has ended well for good does not start again.
-        let is_well = |at, alloc: &Allocation| (alloc.ready && view.stands(at)) || alloc.phase == Phase::Exited;
+        // An allocation that exited successfully does not restart, and counts as updated.
+        let is_well = |at, alloc: &Allocation| (alloc.ready && view.is_up(at)) || alloc.phase == Phase::Exited;
         new.filter(|(at, _, alloc)| is_well(*at, alloc)).map(|(.., alloc)| alloc.replica.slot).collect()
     };
     let wanted = wanted(node, key, force);
@@ -130,7 +130,7 @@ fn row(node: &Node, key: &ServiceKey, force: &InForce) -> RolloutRow {
     let end = done(node, key, force, wanted.len()).filter(|_| is_job);
     let is_done = if is_job { end == Some("complete") } else { updated == wanted.len() };
     let is_back = asked != force.revision;
-    let halted = rollout::halted_by(node.view(), key);
+    let halted = rollout::halt_reason(node.view(), key);
     let is_paused = register.is_some_and(|rollout| rollout.paused);
     let canary = order.filter(|order| order.from.is_some() && !order.promoted && !order.undo && !is_back);
     let canary = canary.and_then(|order| order.policy.canary).filter(|canary| canaries_wait(canary, updated, &wanted));
@@ -144,13 +144,13 @@ fn row(node: &Node, key: &ServiceKey, force: &InForce) -> RolloutRow {
         () => "updating",
     };
     let failures: Vec<FailureRow> = view.failures(key, asked).map(|failed| failure(node, failed)).collect();
-    let first = (state == "updating").then(|| seeking(node, key, force)).flatten();
-    let waits = first.and_then(|first| without_room(node, &first, force, &reasons(node, &first, force)));
-    let waits = waits.or_else(|| (state == "updating").then(|| fallen(node, key, force)).flatten());
-    let waits = waits.or_else(|| (state == "updating").then(|| holds_up(node, key, force)).flatten());
+    let first = (state == "updating").then(|| first_unplaced(node, key, force)).flatten();
+    let waits = first.and_then(|first| describe_unplaced(node, &first, force, &reasons(node, &first, force)));
+    let waits = waits.or_else(|| (state == "updating").then(|| failed_replica(node, key, force)).flatten());
+    let waits = waits.or_else(|| (state == "updating").then(|| blocking_replica(node, key, force)).flatten());
     let others = (state == "updating").then(|| dependency::waits(view, key)).flatten().map(|why| why.to_string());
     let detail = others.or(waits).unwrap_or_else(|| detail(key, state, &failures, halted, canary));
-    // What fails later than that is an ordinary end.
+    // A failure after the monitor period is an ordinary crash.
     let is_way = !is_job && order.is_some_and(|order| order.from.is_some());
     let monitor = if is_way && policy.on_failure != FailureAction::Retry { policy.monitor } else { Duration::ZERO };
     RolloutRow {
@@ -176,41 +176,41 @@ fn row(node: &Node, key: &ServiceKey, force: &InForce) -> RolloutRow {
 
 fn last_write(node: &Node, key: &ServiceKey) -> Option<WriteRow> {
     let record = node.gossip().state().value(&RecordId::service(key)).filter(|_| !node.awaits_merge(key))?;
-    let author = record.asker().to_string();
+    let author = record.requester().to_string();
     Some(WriteRow { hlc: record.hlc().0, author, node: node_name(node.view(), record.author()?.node) })
 }
 
-/// Names a replica of the revision in force that has crashed, turned unhealthy or failed for good, with the reason.
-fn fallen(node: &Node, key: &ServiceKey, force: &InForce) -> Option<String> {
+/// Names a replica of the revision in force that has crashed, turned unhealthy or failed permanently, with the reason.
+fn failed_replica(node: &Node, key: &ServiceKey, force: &InForce) -> Option<String> {
     let view = node.view();
     if force.service.mode.job().is_some() {
         return None;
     }
-    let mut claims = view.of_service(key).filter(|(at, _, alloc)| alloc.revision == force.revision && view.stands(*at));
+    let mut claims = view.of_service(key).filter(|(at, _, alloc)| alloc.revision == force.revision && view.is_up(*at));
     let (_, _, down) = claims.find(|(_, _, alloc)| {
         let has_fallen = alloc.ready_once || alloc.restarts > 0;
         alloc.phase == Phase::Failed || (has_fallen && !alloc.ready && alloc.phase.is_live())
     })?;
     let (replica, why) = (replica_text(node.view(), &down.replica), &down.detail);
     Some(if down.phase == Phase::Failed {
-        let remedy = alloc::format!("deploy a better one, or start all anew: dunlin restart {key}");
-        alloc::format!("{replica} failed and is not started again: {why}; {remedy}")
+        let remedy = alloc::format!("deploy a fix, or restart the service: dunlin restart {key}");
+        alloc::format!("{replica} failed and will not restart: {why}; {remedy}")
     } else if down.ready_once {
-        alloc::format!("{replica} was ready and is not any more: {why}")
+        alloc::format!("{replica} is no longer ready: {why}")
     } else {
-        alloc::format!("{replica} ended before it was ready: {why}")
+        alloc::format!("{replica} exited before it was ready: {why}")
     })
 }
 
-/// Since when at the latest all that is ready has been so: a node says at once when something of its own is not any
-/// more, and when it is again.
+/// The time by which all ready allocations were ready. The newest record's stamp gives it, because a node writes the
+/// record whenever readiness changes.
 fn ready_since(node: &Node, key: &ServiceKey, force: &InForce) -> Option<u64> {
     let ready = node.view().of_service(key).filter(|(_, _, alloc)| alloc.ready && alloc.revision == force.revision);
     let said = ready.filter_map(|(at, id, _)| node.gossip().state().value(&RecordId::allocation(at, id)));
     said.map(|record| record.hlc().wall().0).max()
 }
 
-/// These services, and those that begin anew with them, as `depends_on` of a Compose file can ask for.
+/// These services, plus those that restart with them because of `restart: true` in `depends_on`.
 #[must_use]
 pub fn with_followers(node: &Node, services: BTreeSet<ServiceKey>) -> BTreeSet<ServiceKey> {
     let mut open: Vec<ServiceKey> = services.iter().cloned().collect();
@@ -229,8 +229,8 @@ pub fn with_followers(node: &Node, services: BTreeSet<ServiceKey>) -> BTreeSet<S
     all
 }
 
-/// How many replicas a service should have. Those of a global one count as long as they live: a suspect is no candidate
-/// for new ones, and what it runs is ready all the same.
+/// The number of replicas that a service should have. For a global service this includes all live replicas, because a
+/// suspect node is not a candidate but its replica is still ready.
 pub(super) fn count_wanted(node: &Node, key: &ServiceKey, force: &InForce, live: &[&Allocation]) -> usize {
     let mode = force.service.mode;
     match mode.count() {
@@ -243,7 +243,7 @@ pub(super) fn count_wanted(node: &Node, key: &ServiceKey, force: &InForce, live:
     }
 }
 
-/// What holds a rollout up, and what to do about it.
+/// Describes what blocks a rollout, and what to do about it.
 fn detail(
     key: &ServiceKey,
     state: &str,
@@ -255,19 +255,19 @@ fn detail(
     match state {
         "rolled-back" | "rolling-back" => {
             let why = told.unwrap_or_default();
-            alloc::format!("{why}; deploy a better one, or try again with: dunlin rollout resume {key}")
+            alloc::format!("{why}; deploy a fix, or retry with: dunlin rollout resume {key}")
         }
-        "paused" => alloc::format!("paused by hand; go on with: dunlin rollout resume {key}"),
+        "paused" => alloc::format!("paused by hand; continue with: dunlin rollout resume {key}"),
         "failed" => match halted {
             Some(why) => {
                 alloc::format!("{why}; dunlin rollout resume {key} tries again, dunlin rollback {key} goes back")
             }
-            // Of a job.
-            None => alloc::format!("dunlin ps and dunlin logs {key} say why; the same deploy again tries it again"),
+            // A failed job has no halted rollout.
+            None => alloc::format!("dunlin ps and dunlin logs {key} show why; deploy again to retry it"),
         },
         "canary" => match canary.map(|canary| canary.promotion) {
             Some(Promotion::ByHealth(wait)) => {
-                alloc::format!("the others follow once these were ready for {} s", wait.as_secs())
+                alloc::format!("the others follow once the canaries have been ready for {} s", wait.as_secs())
             }
             Some(Promotion::ByHand) | None => {
                 alloc::format!("if they are good: dunlin rollout promote {key}; else: dunlin rollback {key}")
@@ -277,8 +277,8 @@ fn detail(
     }
 }
 
-/// Which replica looks for a node for the new revision: the first one, for which those behind it wait.
-pub(super) fn seeking(node: &Node, key: &ServiceKey, force: &InForce) -> Option<ReplicaKey> {
+/// The first replica that needs a node for the new revision. The later slots wait for it.
+pub(super) fn first_unplaced(node: &Node, key: &ServiceKey, force: &InForce) -> Option<ReplicaKey> {
     let view = node.view();
     if force.service.mode.job().is_some() {
         return None;
@@ -290,8 +290,13 @@ pub(super) fn seeking(node: &Node, key: &ServiceKey, force: &InForce) -> Option<
     wanted(node, key, force).into_iter().find(seeks)
 }
 
-/// Why it finds none, if there are reasons. The old one runs on where the new one starts first.
-pub(super) fn without_room(node: &Node, first: &ReplicaKey, force: &InForce, reasons: &[String]) -> Option<String> {
+/// Describes why that replica finds no node; none without reasons. With `start-first`, the old one keeps running.
+pub(super) fn describe_unplaced(
+    node: &Node,
+    first: &ReplicaKey,
+    force: &InForce,
+    reasons: &[String],
+) -> Option<String> {
     let (text, reasons) = (replica_text(node.view(), first), reasons.join("; "));
     let why = if node.view().is_taken(first, force.revision) {
         alloc::format!("{text} has no room beside the old one: {reasons}; make room, or let the old one stop first")
@@ -333,7 +338,7 @@ fn revisions(node: &Node, key: &ServiceKey, force: &InForce, asked: RevisionId) 
     let mut rows: Vec<RevisionRow> =
         others.map(|(revision, kept)| row(revision, kept.hlc.wall().0, &kept.service.spec)).collect();
     rows.sort_by_key(|row| core::cmp::Reverse(row.at_ms));
-    if let Some((_, service)) = view.asked(key) {
+    if let Some((_, service)) = view.last_written(key) {
         rows.insert(0, row(asked, force.hlc.wall().0, &service.spec));
     }
     rows

@@ -1,4 +1,4 @@
-//! The rows: field names are stable, programs outside read them.
+//! The rows that queries return. Their field names are stable, because external programs read them.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -20,42 +20,42 @@ pub struct NodeRow {
     pub id: String,
     /// Its name; empty while its header has not arrived.
     pub name: String,
-    /// `alive`, `suspect`, `down` or `left`; none if it was not heard of.
+    /// `alive`, `suspect`, `down` or `left`; none if unknown.
     #[schemars(with = "Option<String>")]
     pub state: Option<MemberState>,
-    /// Where its port is reached, the first of them.
+    /// The first address of its gossip port.
     pub address: String,
     /// The label `zone`, empty if it has none.
     pub zone: String,
-    /// True if nothing new comes there.
+    /// True if it accepts no new replicas.
     pub cordoned: bool,
-    /// True if what runs there goes elsewhere.
+    /// True if its replicas move to other nodes.
     pub drained: bool,
-    /// When what is left there stops all the same (milliseconds since 1970); none while it may take as long as it takes.
+    /// The drain's deadline, when remaining replicas stop (milliseconds since 1970); none if there is no deadline.
     pub drained_until_ms: Option<u64>,
-    /// What keeps work off, as `KEY=VALUE:EFFECT`.
+    /// Its taints, as `KEY=VALUE:EFFECT`.
     pub taints: Vec<String>,
-    /// All labels, those that operators gave included.
+    /// All labels, including those that operators set.
     pub labels: BTreeMap<String, String>,
-    /// What its allocations may reserve: thousandths of a CPU.
+    /// Allocatable CPU, in thousandths.
     pub cpu_milli: u64,
-    /// What its allocations may reserve: bytes.
+    /// Allocatable memory, in bytes.
     pub memory_bytes: u64,
-    /// What they reserve now.
+    /// Reserved CPU, in thousandths.
     pub cpu_reserved_milli: u64,
-    /// What they reserve now.
+    /// Reserved memory, in bytes.
     pub memory_reserved_bytes: u64,
-    /// How many there are.
+    /// The number of its allocations.
     pub allocations: usize,
     /// Its devices, as `4 gpu T4`.
     pub devices: Vec<String>,
-    /// `exec`, `docker`.
+    /// Its available drivers: `exec`, `docker`.
     pub drivers: Vec<&'static str>,
     /// The agent's version.
     pub version: String,
     /// True for the node that answers.
     pub me: bool,
-    /// True if it votes about replicas of which one at most may run.
+    /// True if it votes on the leases of `partition: majority` services.
     pub voter: bool,
 }
 
@@ -68,18 +68,18 @@ pub struct ServiceRow {
     pub kind: &'static str,
     /// Its revision.
     pub revision: String,
-    /// How many should run; of a global service, on how many nodes it can; of a cron service, the slots of runs that may be
-    /// worked on now.
+    /// The desired number of replicas. For a global service, the number of suitable nodes. For a cron service, the
+    /// slots of its open runs.
     pub replicas_wanted: usize,
-    /// How many are claimed on nodes that are not down.
+    /// The number of live allocations on nodes that are not down.
     pub running: usize,
-    /// How many of these are ready.
+    /// The number of ready replicas.
     pub ready: usize,
-    /// Of a job, how many slots have finished; of a cron service, those of the runs that are kept.
+    /// The succeeded slots of a job, or of a cron service's kept runs.
     pub succeeded: usize,
-    /// Of a job, how many slots have failed for good.
+    /// The slots of a job that have failed permanently.
     pub failed: usize,
-    /// How many of these are at the revision.
+    /// The number of live allocations at the revision in force.
     pub updated: usize,
     /// Its ports, as `name:published->target/protocol`.
     pub ports: Vec<String>,
@@ -87,33 +87,34 @@ pub struct ServiceRow {
     pub workload: String,
     /// The digest of the image that every node runs; none for a process, and for an image that is used by its tag.
     pub digest: Option<String>,
-    /// `ready`, `starting`, `waiting` (replicas without an owner) or `updating`; of a job `running`, `waiting`, `complete` or
-    /// `failed`; of a cron service `scheduled`, `running`, `waiting` or `suspended` (it has no replicas).
+    /// For a service: `ready`, `starting`, `waiting` (replicas without an owner) or `updating`. For a job: `running`,
+    /// `waiting`, `complete` or `failed`. For a cron service: `scheduled`, `running`, `waiting` or `suspended` (no
+    /// replicas).
     pub state: &'static str,
     /// Why replicas wait: each reason and on how many nodes.
     pub waiting: Vec<String>,
-    /// Of a cron service, when a run is due: the expression and the time zone.
+    /// A cron service's schedule: the expression and the time zone.
     pub schedule: Option<String>,
     /// When its next run is due (milliseconds since 1970).
     pub next_run_ms: Option<u64>,
-    /// Its runs: those under way, and the last ones that are over, the newest first.
+    /// Its active runs and the last ended ones, newest first.
     pub runs: Vec<RunRow>,
 }
 
 /// A run of a cron service.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
 pub struct RunRow {
-    /// When it was due (milliseconds since 1970). Its slots are `SECONDS-1` and so on, by the same in seconds.
+    /// When it was due (milliseconds since 1970). Its slots are named by this time in seconds: `SECONDS-1` and so on.
     pub due_ms: u64,
     /// `succeeded`, `failed`, `running`, or `waiting` for a node.
     pub state: &'static str,
-    /// How many of its slots have finished.
+    /// The number of its slots that succeeded.
     pub succeeded: usize,
-    /// How many have failed for good.
+    /// The number of its slots that failed permanently.
     pub failed: usize,
     /// When the first of its slots was claimed (milliseconds since 1970).
     pub began_ms: Option<u64>,
-    /// When the last of its slots ended, if it is over.
+    /// When the last of its slots ended, if the run has ended.
     pub ended_ms: Option<u64>,
 }
 
@@ -132,7 +133,7 @@ pub struct AllocationRow {
     pub node_id: String,
     /// Its phase, or `waiting`; `lost` if its node is down.
     pub phase: &'static str,
-    /// Whether names point here.
+    /// True if it is ready to receive traffic.
     pub ready: bool,
     /// Its revision.
     pub revision: String,
@@ -144,40 +145,40 @@ pub struct AllocationRow {
     pub network_address: Option<String>,
     /// Public addresses of its host on which its fixed ports stay closed.
     pub closed_addresses: Vec<String>,
-    /// What counts against its node: thousandths of a CPU.
+    /// Reserved CPU, in thousandths.
     pub cpu_reserved_milli: u64,
-    /// What counts against its node: bytes.
+    /// Reserved memory, in bytes.
     pub memory_reserved_bytes: u64,
-    /// True if some of that was learnt from its use, since its author states nothing.
+    /// True if part of the reservation was learnt from usage, because the service specifies none.
     pub learnt: bool,
     /// Restarts on this node.
     pub restarts: u32,
-    /// Since when it is claimed (milliseconds since 1970).
+    /// When it was claimed (milliseconds since 1970).
     pub since_ms: u64,
-    /// Of a slot of a job that is finished: when it ended (milliseconds since 1970).
+    /// When a finished slot of a job ended (milliseconds since 1970).
     pub ended_ms: Option<u64>,
-    /// And with which exit code, if there was one.
+    /// The exit code of a finished slot, if it has one.
     pub exit_code: Option<i32>,
     /// Why a waiting replica has no node, as a stable code such as `no-node-fits`. None in every other phase.
     pub reason: Option<&'static str>,
-    /// What a person should know; for a waiting replica, why no node takes it.
+    /// Details for people. For a waiting replica, why no node takes it.
     pub detail: String,
 }
 
-/// How many members are in which state.
+/// The number of members in each state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, JsonSchema)]
 pub struct MemberCounts {
-    /// They answer, this node included.
+    /// Members that respond, including this node.
     pub alive: usize,
-    /// They do not answer right now.
+    /// Members that currently do not respond.
     pub suspect: usize,
-    /// They are gone.
+    /// Members that were declared down.
     pub down: usize,
-    /// They said goodbye.
+    /// Members that left in an orderly way.
     pub left: usize,
 }
 
-/// How this node is.
+/// The status of this node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
 pub struct StatusRow {
     /// The cluster's id.
@@ -186,7 +187,7 @@ pub struct StatusRow {
     pub node: String,
     /// This node's name.
     pub name: String,
-    /// This boot.
+    /// The counter of this node's boots.
     pub generation: u64,
     /// The hash of the replicated state: equal on all nodes once writes have stopped.
     pub state_hash: String,
@@ -194,11 +195,11 @@ pub struct StatusRow {
     pub records: usize,
     /// Members by state.
     pub members: MemberCounts,
-    /// Links that stand.
+    /// The number of open links.
     pub links: usize,
-    /// True once this boot has copied from a peer, or there was none.
+    /// True once this boot has synced with a peer, or if there is no peer.
     pub synced: bool,
-    /// True once the drivers told what was running.
+    /// True once the drivers have reported the running workloads.
     pub adopted: bool,
     /// Replicas that wait for an owner.
     pub waiting: usize,
@@ -206,21 +207,21 @@ pub struct StatusRow {
     pub clock: u64,
     /// This node's wall clock (milliseconds since 1970).
     pub wall_ms: u64,
-    /// True once the disk failed: nothing is accepted any more.
+    /// True once the disk has failed. The node then accepts no requests.
     pub failed: bool,
-    /// What is left out here, since a handler panicked over it: `service shop/web`.
+    /// The records that this node skips because a handler panicked on them, such as `service shop/web`.
     pub left_out: Vec<String>,
-    /// Deploys on which only some nodes act so far, and how they stand there.
+    /// The status of each deploy that is in its first wave.
     pub waves: Vec<String>,
     /// The names of the voters.
     pub voters: Vec<String>,
     /// Grows with each change of the voters: 1 for the first; 0 while there are none.
     pub voters_version: u64,
-    /// Why nothing of which one at most may run can run now, if too few voters are there.
+    /// Why `partition: majority` services cannot run now, if too few voters are available.
     pub voters_trouble: Option<String>,
-    /// Leases that this node holds or looks for: the replica, for how long, by how many voters.
+    /// The leases that this node holds or requests: the replica, the remaining time and the number of voters.
     pub leases: Vec<String>,
-    /// What this boot has put out.
+    /// Counters since this boot.
     pub counts: Counts,
 }
 
@@ -229,17 +230,17 @@ pub struct StatusRow {
 pub struct TokenRow {
     /// Its public id.
     pub id: String,
-    /// What it is for.
+    /// A label that describes its purpose.
     pub label: String,
-    /// The name of who issued it.
+    /// The name of the node that issued it.
     pub issuer: String,
-    /// When made (milliseconds since 1970).
+    /// When it was created (milliseconds since 1970).
     pub created_ms: u64,
-    /// When it ends.
+    /// When it expires (milliseconds since 1970).
     pub expires_ms: u64,
     /// How many nodes it has admitted, as far as the answering node knows; removed ones included.
     pub used: usize,
-    /// How many it may admit; none means as many as there are.
+    /// How many nodes it may admit; none means no limit.
     pub uses: Option<u32>,
 }
 
@@ -258,22 +259,22 @@ pub struct StackRow {
     pub replicas_wanted: usize,
     /// Replicas that are ready.
     pub ready: usize,
-    /// A newer deploy on which only some nodes act so far.
+    /// A newer deploy that is still in its first wave.
     pub wave: Option<WaveRow>,
 }
 
-/// A deploy whose first wave is on.
+/// A deploy that is in its first wave.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
 pub struct WaveRow {
     /// The stamp of the deploy.
     pub deployed: u64,
-    /// How long all is to be well on the first nodes (milliseconds).
+    /// How long the wave's nodes must stay healthy (milliseconds).
     pub wait_ms: u64,
-    /// The first nodes.
+    /// The nodes of the wave.
     pub nodes: Vec<WaveNodeRow>,
-    /// True if it will not go on by itself.
+    /// True if the wave has stopped and will not continue by itself.
     pub stays: bool,
-    /// The same in a sentence.
+    /// The status as one sentence.
     pub text: String,
 }
 
@@ -282,6 +283,6 @@ pub struct WaveRow {
 pub struct WaveNodeRow {
     /// Its name.
     pub node: String,
-    /// `acting`, `well`, `restarted`, `left-out`, `refused`, or what membership says if it is not alive.
+    /// `acting`, `well`, `restarted`, `left-out`, `refused`, or its member state if it is not alive.
     pub state: &'static str,
 }

@@ -1,4 +1,4 @@
-//! The runs of a cron service as rows: those under way, and the last ones that are over.
+//! The rows of a cron service's runs: the active ones and the last ended ones.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -10,7 +10,7 @@ use dunlin_gossip::model::{Cron, ServiceKey, Slot};
 use super::rows::RunRow;
 use crate::view::View;
 
-/// When a run is due, in words.
+/// The schedule as text: the cron expression and the time zone.
 pub(super) fn schedule(cron: &Cron) -> String {
     format!("{} {}", cron.calendar, cron.zone)
 }
@@ -44,7 +44,7 @@ pub(super) fn runs(view: &View, service: &ServiceKey, cron: &Cron) -> Vec<RunRow
     for (node, _, alloc) in view.of_service(service) {
         if let Slot::Run(due, _) = alloc.replica.slot
             && alloc.phase.is_live()
-            && view.stands(node)
+            && view.is_up(node)
             && view.finish(&alloc.replica).is_none()
         {
             let sum = all.entry(due).or_default();

@@ -1,4 +1,4 @@
-//! Named volumes: where the data of each is, and who mounts it.
+//! The rows of named volumes: the home of each, and the services that mount it.
 
 use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
@@ -15,18 +15,18 @@ use crate::forecast::misses::home_name;
 /// A volume that has a home.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
 pub struct VolumeRow {
-    /// What engines call it.
+    /// The volume's name in the container engine.
     pub volume: String,
-    /// The stack that made it; none if that was somebody else.
+    /// The stack that created it; none for an external volume.
     pub stack: Option<String>,
     /// The name of the node that has its data.
     pub node: String,
     /// That node's id.
     pub node_id: String,
-    /// How that node is; none if it was not heard of, or does not belong any more.
+    /// That node's state; none if it is unknown or was removed.
     #[schemars(with = "Option<String>")]
     pub state: Option<MemberState>,
-    /// Since when (milliseconds since 1970).
+    /// When the node became its home (milliseconds since 1970).
     pub since_ms: u64,
     /// The services that mount it.
     pub mounted_by: Vec<String>,

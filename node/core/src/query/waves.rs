@@ -1,4 +1,4 @@
-//! Deploys whose first wave is on, and how they stand.
+//! The status of deploys that are in their first wave.
 
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -13,7 +13,7 @@ use crate::engine::Node;
 use crate::rollout::dependency;
 use crate::text::node_name;
 
-/// A stack's wave, if one is on.
+/// The row of a stack's wave, if one is in progress.
 pub(super) fn wave_row(node: &Node, stack: &StackName) -> Option<WaveRow> {
     let view = node.view();
     let wave = view.wave(stack)?;
@@ -31,38 +31,37 @@ pub(super) fn wave_row(node: &Node, stack: &StackName) -> Option<WaveRow> {
             (_, Some(MemberState::Down)) => ("down", "it is down"),
             (_, Some(MemberState::Left) | None) => ("left", "it is gone"),
             (Some(Outcome::Well), Some(MemberState::Alive)) => ("well", outcome_text(Outcome::Well)),
-            (None, Some(MemberState::Alive)) => ("acting", "not well for long enough yet"),
+            (None, Some(MemberState::Alive)) => ("acting", "not healthy for long enough yet"),
         };
         stays |= matches!(state, "restarted" | "left-out" | "refused" | "left");
         let name = node_name(node.view(), *first);
         words.push(alloc::format!("{name}: {words_of}"));
         nodes.push(WaveNodeRow { node: name, state });
     }
-    let end =
-        if stays { "; the others stay at the deploy before until you deploy again, or with --activate" } else { "" };
+    let end = if stays { "; the others keep the previous deploy until you deploy again or use --activate" } else { "" };
     let text = alloc::format!("first wave of stack {stack} on {}{end}", words.join(", "));
     let wait_ms = u64::try_from(wave.wait.as_millis()).unwrap_or(u64::MAX);
     Some(WaveRow { deployed: wave.deployed.0, wait_ms, nodes, stays, text })
 }
 
-/// The same in a sentence.
+/// The status of a stack's wave as one sentence.
 pub(super) fn wave_text(node: &Node, stack: &StackName) -> String {
     wave_row(node, stack).map(|row| row.text).unwrap_or_default()
 }
 
 /// Why an allocation keeps its revision, if a wave or another service is the reason.
-pub(super) fn stays(node: &Node, at: NodeId, alloc: &Allocation) -> String {
+pub(super) fn why_not_updated(node: &Node, at: NodeId, alloc: &Allocation) -> String {
     let (view, service) = (node.view(), &alloc.replica.service);
     if view.wave(&service.stack).is_some_and(|wave| !wave.nodes.contains(&at)) {
-        return "its node follows once the stack's first wave has gone well".to_string();
+        return "its node follows once the stack's first wave has succeeded".to_string();
     }
-    // While others are waited for nobody runs what is in force.
+    // No replica runs the revision in force while its dependencies are unmet.
     let why = dependency::waits(view, service).filter(|_| alloc.phase.is_live());
     why.map_or_else(String::new, |why| alloc::format!("the new revision {why}"))
 }
 
 /// Why a replica waits although some node could take it.
-pub(super) fn about_to_be(node: &Node, replica: &ReplicaKey) -> WaitReason {
-    let is_new = node.view().acted_wave(&replica.service.stack).is_some() && !node.view().was_wanted(replica);
+pub(super) fn claimable_reason(node: &Node, replica: &ReplicaKey) -> WaitReason {
+    let is_new = node.view().active_wave(&replica.service.stack).is_some() && !node.view().was_wanted(replica);
     if is_new { WaitReason::FirstWave } else { WaitReason::Claimable }
 }

@@ -1,8 +1,8 @@
-//! Who has it on disk: writes that were accepted and wait for their acknowledgement, and readers that wait for a write.
+//! Tracks pending requests: writes that wait for their acknowledgement, and readers that wait for a write.
 //!
-//! Bounded; every entry has a deadline. Durable here comes first; `Stored` by others may come before it and is kept.
-//! A write for all waits for those who were there when it began, for as long as they are. One for which nobody said how
-//! many shall have it waits for another node for as long as there is any.
+//! The table is bounded, and every entry has a deadline. A write must be durable on this node before it is
+//! acknowledged; a peer's `Stored` may arrive earlier and is remembered. `Ack::All` waits for the nodes that were up at
+//! its start, for as long as they stay up. `Ack::Default` waits for one other node, for as long as any is up.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
@@ -17,35 +17,35 @@ use dunlin_gossip::time::{Duration, Instant};
 
 use crate::contract::{Ack, Admission, AgentProblem, Reply, RequestId, Written};
 
-/// Requests that may wait at once.
+/// The maximum number of pending requests.
 const MAX_PENDING: usize = 1_024;
-/// No request waits longer, whatever it asks for.
+/// The upper limit of a request's timeout.
 const MAX_WAIT: Duration = Duration::from_secs(3_600);
 
 /// What a request waits for.
 #[derive(Clone, Debug)]
 enum Wait {
-    /// A write, durable here and on others.
+    /// A write to become durable here and on other nodes.
     Write(Write),
-    /// A fact that lets somebody in, durable here.
+    /// An admission to become durable here.
     Admit { seq: PersistSeq },
-    /// A write, held here.
+    /// A write to arrive here.
     Held { hlc: Hlc },
 }
 
-/// A write, and who has it.
+/// A pending write, and the nodes that have stored it.
 #[derive(Clone, Debug)]
 struct Write {
     asked: WriteWait,
     ack: Ack,
     durable: bool,
     stored: BTreeSet<NodeId>,
-    /// Of one for all: those who were there when it began, and have not said that they have it.
+    /// For `Ack::All`: the nodes that were up at the start and have not confirmed yet.
     awaited: BTreeSet<NodeId>,
 }
 
 impl Write {
-    /// True if no other node has to say any more that it has it. One that went down gets it when it is back.
+    /// True if no further confirmation is needed. A node that went down gets the write when it returns.
     fn is_kept(&self, is_there: &impl Fn(NodeId) -> bool) -> bool {
         if self.ack == Ack::All {
             return !self.awaited.iter().any(|node| is_there(*node));
@@ -54,7 +54,7 @@ impl Write {
         kept >= usize::try_from(self.asked.wanted).unwrap_or(usize::MAX)
     }
 
-    /// What is known of it now.
+    /// The current result of the write.
     fn written(&self, me: NodeId, is_there: &impl Fn(NodeId) -> bool) -> Written {
         let WriteWait { hlc, wanted, warnings, revisions, .. } = &self.asked;
         let all = || 1 + self.stored.len() + self.awaited.iter().filter(|node| is_there(**node)).count();
@@ -82,7 +82,7 @@ pub(crate) struct Acks {
     list: Vec<Pending>,
 }
 
-/// What a write wants.
+/// The parameters of a pending write.
 #[derive(Clone, Debug)]
 pub(crate) struct WriteWait {
     pub(crate) hlc: Hlc,
@@ -97,7 +97,7 @@ impl Acks {
         Self { me, list: Vec::new() }
     }
 
-    /// True if no more may wait.
+    /// True if no further request can be queued.
     pub(crate) fn is_full(&self) -> bool {
         self.list.len() >= MAX_PENDING
     }
@@ -111,8 +111,8 @@ impl Acks {
         self.list.push(Pending { request, deadline, wait });
     }
 
-    /// In which words the last write was asked for, and, if it is for all, who is there to have it.
-    pub(crate) fn asked_for(&mut self, ack: Ack, there: BTreeSet<NodeId>) {
+    /// Sets the acknowledgement mode of the last write and, for `Ack::All`, the nodes to wait for.
+    pub(crate) fn set_mode(&mut self, ack: Ack, there: BTreeSet<NodeId>) {
         if let Some(Pending { wait: Wait::Write(write), .. }) = self.list.last_mut() {
             (write.ack, write.awaited) = (ack, there);
         }
@@ -126,12 +126,12 @@ impl Acks {
         self.list.push(Pending { request, deadline, wait: Wait::Held { hlc } });
     }
 
-    /// Bounds a wait.
+    /// The deadline for a timeout, capped at `MAX_WAIT`.
     pub(crate) fn deadline(now: Instant, timeout: Duration) -> Instant {
         now + timeout.min(MAX_WAIT)
     }
 
-    /// Everything up to this request is on our disk.
+    /// Records that all writes up to this sequence number are on this node's disk.
     pub(crate) fn durable(&mut self, upto: PersistSeq) {
         for pending in &mut self.list {
             if let Wait::Write(write) = &mut pending.wait {
@@ -140,7 +140,7 @@ impl Acks {
         }
     }
 
-    /// A peer has a batch on its disk.
+    /// Records that a peer has a batch on its disk.
     pub(crate) fn stored(&mut self, by: NodeId, batch: Hlc) {
         for pending in &mut self.list {
             if let Wait::Write(write) = &mut pending.wait
@@ -152,7 +152,7 @@ impl Acks {
         }
     }
 
-    /// No other node is there any more. Who asked for a number still waits for it.
+    /// Stops `Ack::Default` writes from waiting, because no other node is up. Writes with an explicit count still wait.
     pub(crate) fn alone(&mut self) {
         for pending in &mut self.list {
             if let Wait::Write(write) = &mut pending.wait
@@ -164,8 +164,8 @@ impl Acks {
         }
     }
 
-    /// Takes out what is answered: fulfilled, or over its time. `lacking` is what to tell a write's author of those
-    /// who do not have it.
+    /// Removes the completed and timed-out requests, and returns their replies. `lacking` gives the warnings about
+    /// nodes that do not have a write.
     pub(crate) fn answers(
         &mut self,
         now: Instant,
@@ -204,7 +204,7 @@ impl Acks {
         out
     }
 
-    /// Takes out everything, as it cannot be answered any more.
+    /// Fails all pending requests with this cause.
     pub(crate) fn give_up(&mut self, cause: &str) -> Vec<(RequestId, Reply)> {
         let failed = || AgentProblem::Failed { cause: cause.into() }.into();
         self.list.drain(..).map(|pending| (pending.request, failed())).collect()
@@ -214,7 +214,7 @@ impl Acks {
         self.list.iter().map(|p| p.deadline).min()
     }
 
-    /// How many others the most demanding write waits for, and the stamp of the oldest that waits for any.
+    /// The largest number of other nodes that a write waits for, and the stamp of the oldest write that waits for any.
     pub(crate) fn others_wanted(&self) -> (usize, Option<Hlc>) {
         let others = |pending: &Pending| match &pending.wait {
             Wait::Write(Write { asked, .. }) if asked.wanted > 1 => Some((asked.wanted, asked.hlc)),
@@ -230,14 +230,14 @@ impl Acks {
     }
 }
 
-/// When and where a write is acknowledged.
+/// The acknowledgement mode and the timeout of a write.
 #[derive(Clone, Copy)]
-pub(crate) struct Keep {
+pub(crate) struct AckPolicy {
     pub(crate) ack: Ack,
     pub(crate) timeout: Duration,
 }
 
-/// True for a member that can be waited for.
+/// True if a member is alive or suspect, so a write can wait for it.
 pub(crate) const fn is_there(state: MemberState) -> bool {
     matches!(state, MemberState::Alive | MemberState::Suspect)
 }
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_is_acknowledged_once_it_is_kept_where_it_should_be() {
+    fn write_is_acknowledged_once_durable_here_and_on_peer() {
         let mut acks = acks(2);
         acks.stored(OTHER, Hlc(7));
         assert!(answers(&mut acks, 0).is_empty(), "not on our own disk yet");
@@ -279,36 +279,36 @@ mod tests {
     }
 
     #[test]
-    fn one_for_all_waits_for_those_who_are_still_there() {
+    fn ack_all_waits_only_for_nodes_that_are_up() {
         let mut acks = acks(3);
-        acks.asked_for(Ack::All, BTreeSet::from([OTHER, GONE]));
+        acks.set_mode(Ack::All, BTreeSet::from([OTHER, GONE]));
         acks.durable(PersistSeq(3));
-        assert!(answers(&mut acks, 0).is_empty(), "one of them is");
+        assert!(answers(&mut acks, 0).is_empty(), "one node is still up");
         acks.stored(OTHER, Hlc(7));
         assert_eq!(answers(&mut acks, 0), durable_on(&[ME, OTHER], 2));
     }
 
     #[test]
-    fn only_who_asked_for_a_number_waits_when_nobody_else_is_there() {
+    fn only_explicit_count_keeps_waiting_when_node_is_alone() {
         for (ack, expected) in [(Ack::Default, durable_on(&[ME], 1)), (Ack::Nodes(2), Vec::new())] {
             let mut acks = acks(2);
-            acks.asked_for(ack, BTreeSet::new());
+            acks.set_mode(ack, BTreeSet::new());
             acks.durable(PersistSeq(3));
-            assert!(answers(&mut acks, 0).is_empty(), "somebody is");
+            assert!(answers(&mut acks, 0).is_empty(), "another node is still up");
             acks.alone();
             assert_eq!(answers(&mut acks, 0), expected);
         }
     }
 
     #[test]
-    fn what_to_do_is_said_where_the_disk_did_not_confirm() {
+    fn unconfirmed_write_has_remedy() {
         let late = answers(&mut acks(2), 100);
         let [(_, Reply::Problem(problem))] = late.as_slice() else { panic!("{late:?}") };
-        assert_eq!(problem.message().remedy, "look what is in force before you ask for it again");
+        assert_eq!(problem.message().remedy, "check whether it took effect before you retry");
     }
 
     #[test]
-    fn late_it_says_where_it_is_kept() {
+    fn timed_out_write_lists_nodes_that_have_it() {
         let mut acks = acks(2);
         acks.durable(PersistSeq(4));
         assert!(answers(&mut acks, 99).is_empty());
@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_disk_confirmed_is_not_acknowledged() {
+    fn write_not_on_local_disk_times_out() {
         let mut acks = acks(1);
         acks.durable(PersistSeq(2));
         let replies = answers(&mut acks, 100);

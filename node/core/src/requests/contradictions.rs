@@ -1,7 +1,7 @@
-//! What no flock could ever run, whatever joins it: a stack's contradictions with itself.
+//! Finds the contradictions within a stack, which no cluster could ever run.
 //!
-//! A pure function of the services alone, which knows no node, so that whoever reads a file can ask it and say the place.
-//! What merely has no node now is not its business: such a replica waits, visibly.
+//! The checks depend only on the services and not on any node, so the Compose parser can call them and report the place
+//! in the file. A replica that merely has no node now is not a contradiction: it waits and shows why.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -13,28 +13,28 @@ use dunlin_names::RESERVED;
 
 use crate::placement;
 
-/// Constraints that a service may have: each node is held against each of them.
+/// The maximum number of constraints of a service. Each is checked against every node.
 const MAX_CONSTRAINTS: usize = 64;
 
 /// The part of a service that is at fault.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Part {
-    /// A constraint, by its number.
+    /// A constraint, by its index.
     Constraint(usize),
-    /// An affinity, by its number.
+    /// An affinity, by its index.
     Affinity(usize),
-    /// A port, by its number.
+    /// A port, by its index.
     Port(usize),
-    /// How many may be on one node.
+    /// The limit of replicas per node.
     PerNode,
 }
 
-/// What can never be met.
+/// A requirement that can never be met.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Never {
-    /// Whose.
+pub struct Contradiction {
+    /// The service that has it.
     pub service: ServiceName,
-    /// Where in it.
+    /// The faulty part of the service.
     pub part: Part,
     /// What is wrong.
     pub what: String,
@@ -49,71 +49,71 @@ struct Stack<'a> {
     services: &'a BTreeMap<ServiceName, Service>,
 }
 
-/// Everything in a stack that can never be met. Its name, where it is known, tells which affinities are about itself.
+/// Finds all contradictions in a stack. The name, if known, identifies affinities that refer to the stack itself.
 #[must_use]
-pub fn never(name: Option<&StackName>, services: &BTreeMap<ServiceName, Service>) -> Vec<Never> {
+pub fn find_contradictions(name: Option<&StackName>, services: &BTreeMap<ServiceName, Service>) -> Vec<Contradiction> {
     let stack = Stack { name, services };
     let mut found = Vec::new();
     for (name, service) in services {
-        let mut add = |part, what, remedy| found.push(Never { service: name.clone(), part, what, remedy });
+        let mut add = |part, what, remedy| found.push(Contradiction { service: name.clone(), part, what, remedy });
         constraints(&service.spec, &mut add);
         ranges(&service.spec, &mut add);
-        too_many(name, service, stack, &mut add);
+        check_replica_count(name, service, stack, &mut add);
         affinities(name, service, stack, &mut add);
     }
     found
 }
 
-/// Takes what is wrong, where and the remedy.
+/// Reports a contradiction: the part, the error and the remedy.
 type Add<'a> = &'a mut dyn FnMut(Part, String, &'static str);
 
 fn constraints(spec: &ServiceSpec, add: Add<'_>) {
     if spec.constraints.len() > MAX_CONSTRAINTS {
         let what = format!("{} constraints; a service has at most {MAX_CONSTRAINTS}", spec.constraints.len());
-        return add(Part::Constraint(MAX_CONSTRAINTS), what, "write 'in' with all values that are meant");
+        return add(Part::Constraint(MAX_CONSTRAINTS), what, "use 'in' with a list of values");
     }
     for (number, constraint) in spec.constraints.iter().enumerate() {
-        if let Some(why) = placement::unreadable(constraint) {
+        if let Some(why) = placement::value_error(constraint) {
             let remedy = "correct the regular expression or the version";
             add(Part::Constraint(number), format!("the constraint {constraint} cannot be read: {why}"), remedy);
         }
     }
-    let readable = || spec.constraints.iter().filter(|constraint| placement::unreadable(constraint).is_none());
-    let Some(upto) = placement::contradiction(readable()) else { return };
+    let readable = || spec.constraints.iter().filter(|constraint| placement::value_error(constraint).is_none());
+    let Some(upto) = placement::find_contradiction(readable()) else { return };
     let Some(last) = readable().nth(upto) else { return };
     let same = readable().take(upto + 1).filter(|other| other.attribute == last.attribute);
     let all: Vec<String> = same.map(ToString::to_string).collect();
     let number = spec.constraints.iter().position(|constraint| core::ptr::eq(constraint, last)).unwrap_or(upto);
-    let remedy = "remove one of them, or write 'in' with all values that are meant";
+    let remedy = "remove one of them, or use 'in' with a list of values";
     add(Part::Constraint(number), format!("no node can meet these constraints together: {}", all.join(", ")), remedy);
 }
 
 /// True if no node can meet both sets of constraints.
 #[must_use]
-pub fn exclude(a: &[Constraint], b: &[Constraint]) -> bool {
-    placement::contradiction(a.iter().chain(b)).is_some()
+pub fn are_exclusive(a: &[Constraint], b: &[Constraint]) -> bool {
+    placement::find_contradiction(a.iter().chain(b)).is_some()
 }
 
-/// Why DNS could not answer for a service that is called so; none if it could.
+/// Why a service's name is unusable in DNS; none if it is valid.
 #[must_use]
-pub fn unanswered_service(name: &str) -> Option<&'static str> {
+pub fn service_name_error(name: &str) -> Option<&'static str> {
     name.split('.').any(str::is_empty).then_some("cannot be a name in DNS: it has an empty label")
 }
 
-/// Why DNS could not answer for a stack that is called so; none if it could.
+/// Why a stack's name is unusable in DNS; none if it is valid.
 #[must_use]
-pub fn unanswered_stack(name: &str) -> Option<&'static str> {
+pub fn stack_name_error(name: &str) -> Option<&'static str> {
     if name.contains('.') {
         return Some("cannot be a name in DNS: a dot separates labels");
     }
     if RESERVED.iter().any(|label| name.eq_ignore_ascii_case(label)) || name.bytes().all(|b| b.is_ascii_digit()) {
-        return Some("is reserved: it has a meaning of its own in DNS");
+        return Some("is reserved: it has a special meaning in DNS");
     }
     // `Shop` and `shop` would be two stacks with the same names.
-    name.bytes().any(|b| b.is_ascii_uppercase()).then_some("has capitals, which DNS does not tell from small letters")
+    name.bytes().any(|b| b.is_ascii_uppercase()).then_some("has capitals, and DNS names are case-insensitive")
 }
 
-/// How many nodes can meet the constraints at most, and which, where they name nodes or ask for data.
+/// The maximum number of nodes that can meet constraints on node names or data, and a phrase that describes them.
 fn most_nodes(spec: &ServiceSpec) -> Option<(u32, &'static str)> {
     let has_data = spec.constraints.iter().any(|constraint| constraint.data().is_some());
     let named = |attribute: &str| {
@@ -123,8 +123,8 @@ fn most_nodes(spec: &ServiceSpec) -> Option<(u32, &'static str)> {
     ["node.id", "node.hostname"].into_iter().filter_map(named).chain(has_data.then_some((1, "that has its data"))).min()
 }
 
-/// More replicas than the nodes that are named can ever have.
-fn too_many(name: &ServiceName, service: &Service, stack: Stack<'_>, add: Add<'_>) {
+/// Reports more replicas than the named nodes can hold.
+fn check_replica_count(name: &ServiceName, service: &Service, stack: Stack<'_>, add: Add<'_>) {
     let (spec, Mode::Replicated(replicas)) = (&service.spec, service.mode) else { return };
     let Some((nodes, which)) = most_nodes(spec).filter(|(nodes, _)| *nodes > 0) else { return };
     let per_node = spec.placing.max_per_node.map(|most| (most, Part::PerNode, "max_replicas_per_node"));
@@ -134,10 +134,10 @@ fn too_many(name: &ServiceName, service: &Service, stack: Stack<'_>, add: Add<'_
         affinity.anti && affinity.weight.is_none() && affinity.label.is_none() && stack.is_meant(affinity, name)
     };
     let alone = spec.placing.affinities.iter().position(alone);
-    let alone = alone.map(|number| (1, Part::Affinity(number), "an affinity that keeps its own kind away"));
+    let alone = alone.map(|number| (1, Part::Affinity(number), "an anti-affinity to itself"));
     let ranges = spec.port_ranges.iter();
     let ranged = ranges
-        .filter_map(|range| Some((range.len() / drawing(spec, range), port_of(spec, range)?, "a range of ports")));
+        .filter_map(|range| Some((range.len() / ports_using(spec, range), port_of(spec, range)?, "a range of ports")));
     let bounds = [per_node, fixed, alone].into_iter().flatten().chain(ranged);
     let Some((most, part, why)) = bounds.min() else { return };
     if u64::from(replicas) > u64::from(most) * u64::from(nodes) {
@@ -145,13 +145,13 @@ fn too_many(name: &ServiceName, service: &Service, stack: Stack<'_>, add: Add<'_
         add(
             part,
             format!("{replicas} replicas on {nodes} {which}, each with at most {most} ({why})"),
-            "have fewer replicas, name more nodes, or let more of them be on one node",
+            "use fewer replicas, name more nodes, or allow more replicas per node",
         );
     }
 }
 
-/// How many ports of a replica draw from the same range.
-fn drawing(spec: &ServiceSpec, range: &PortRange) -> u32 {
+/// The number of a replica's ports that use the same range.
+fn ports_using(spec: &ServiceSpec, range: &PortRange) -> u32 {
     let same = spec.port_ranges.iter().filter(|other| (other.first, other.last) == (range.first, range.last));
     u32::try_from(same.count().max(1)).unwrap_or(u32::MAX)
 }
@@ -161,29 +161,29 @@ fn port_of(spec: &ServiceSpec, range: &PortRange) -> Option<Part> {
     number.map(Part::Port)
 }
 
-/// A range with fewer numbers than ports that draw from it.
+/// Reports a port range that is smaller than the number of ports that use it.
 fn ranges(spec: &ServiceSpec, add: Add<'_>) {
     for range in &spec.port_ranges {
-        let wanted = drawing(spec, range);
+        let wanted = ports_using(spec, range);
         let Some(part) = port_of(spec, range).filter(|_| range.len() < wanted) else { continue };
         let what =
-            format!("{wanted} ports of one replica from {}-{}, which has {}", range.first, range.last, range.len());
+            format!("one replica needs {wanted} ports from {}-{}, which has {}", range.first, range.last, range.len());
         return add(part, what, "widen the range");
     }
 }
 
 impl<'a> Stack<'a> {
-    /// True if an affinity speaks of a service of this stack.
+    /// True if an affinity refers to a service of this stack.
     fn is_own(self, affinity: &Affinity) -> bool {
         affinity.stack.as_ref().is_none_or(|stack| self.name == Some(stack))
     }
 
-    /// True if it speaks of this very one.
+    /// True if an affinity refers to this service.
     fn is_meant(self, affinity: &Affinity, service: &ServiceName) -> bool {
         self.is_own(affinity) && affinity.service == *service
     }
 
-    /// The services of this stack to which one must be near, or from which it must keep away, and at what.
+    /// A service's hard affinities or anti-affinities within this stack, each with its index.
     fn rules(self, name: &ServiceName, anti: bool) -> impl Iterator<Item = (usize, &'a Affinity)> + use<'a> {
         let of = self.services.get(name).map_or(&[][..], |service| &service.spec.placing.affinities);
         let meant = move |(_, affinity): &(usize, &Affinity)| {
@@ -192,7 +192,7 @@ impl<'a> Stack<'a> {
         of.iter().enumerate().filter(meant)
     }
 
-    /// All services that are at the same place with one wherever it is.
+    /// The services that hard affinities with this label put in the same place as a service, including itself.
     fn together(self, name: &'a ServiceName, label: Option<&String>) -> BTreeSet<&'a ServiceName> {
         let (mut seen, mut open) = (BTreeSet::new(), Vec::from([name]));
         while let Some(next) = open.pop() {
@@ -216,8 +216,7 @@ fn affinities(name: &ServiceName, service: &Service, stack: Stack<'_>, add: Add<
         };
         let needs_me = reaches(stack, other, name);
         if needs_me {
-            let what =
-                format!("must be near {other}, which must be near to what must be near to it: neither can begin");
+            let what = format!("affinity cycle: {name} and {other} each require the other, so neither can be placed");
             add(part, what, "give one of the affinities a weight");
             continue;
         }
@@ -227,16 +226,16 @@ fn affinities(name: &ServiceName, service: &Service, stack: Stack<'_>, add: Add<
             rules.map(|(_, rule)| &rule.service).any(|from| together.contains(from))
         };
         if let Some(one) = together.iter().find(|one| keeps_off(one)).filter(|_| together.contains(other)) {
-            let what = format!("must be near {other}, while {one} must keep away from what is near it");
+            let what = format!("must be near {other}, which conflicts with an anti-affinity of {one}");
             add(part, what, "remove one of the two affinities, or give it a weight");
-        } else if label.is_none() && exclude(&service.spec.constraints, &theirs.spec.constraints) {
+        } else if label.is_none() && are_exclusive(&service.spec.constraints, &theirs.spec.constraints) {
             let what = format!("must be on a node with {other}, and no node can meet the constraints of both");
-            add(part, what, "let one of the two run where the other may, or give the affinity a weight or a label");
+            add(part, what, "relax the constraints of one, or give the affinity a weight or a label");
         }
     }
 }
 
-/// True if a service must be near to another, directly or through others.
+/// True if a chain of hard affinities leads from one service to another.
 fn reaches(stack: Stack<'_>, from: &ServiceName, to: &ServiceName) -> bool {
     let (mut seen, mut open) = (BTreeSet::new(), Vec::from([from]));
     while let Some(next) = open.pop() {

@@ -1,8 +1,8 @@
 //! Merges a new version of a service with a concurrent scaling or restart that would undo it.
 //!
-//! `scale` and `restart` write the whole service. If such an edit has not seen a deploy and has the later stamp, it wins
-//! the register with the specification that the deploy replaced. The nodes that accepted the two writes then write the
-//! service once more, with the deploy's specification and the scaling's count.
+//! `scale` and `restart` write the whole service. If such an edit has not seen a deploy and has the later stamp, it
+//! wins the register with the specification that the deploy replaced. The nodes that accepted the two writes then write
+//! the service once more, with the deploy's specification and the scaling's count.
 //!
 //! The merge is an ordinary write and no rule for reading, so nodes of older builds follow it. It never chooses between
 //! two deploys, or against a rollback or a removal: those stay in `dunlin conflicts`.
@@ -41,7 +41,7 @@ impl Merges {
         merges
     }
 
-    /// Takes note of a changed register.
+    /// Handles a changed register.
     pub(crate) fn on_changed(&mut self, state: &State, id: &RecordId, me: NodeId) {
         if id.class != Class::ManyWriters || !matches!(id.kind, Kind::SERVICE | Kind::STACK | Kind::REVISION) {
             return;
@@ -93,7 +93,7 @@ impl<'a> Race<'a> {
         let mut replaced = replaced.filter_map(|kept| kept.read_as::<Service>());
         let base = replaced.find(|base| is_same_but_restarted(&base.spec, &edited.spec))?;
         // A person may also scale to the count that the service has already.
-        let is_scaling = edited.mode.count() != base.mode.count() || (edited == base && !edit.asker().is_empty());
+        let is_scaling = edited.mode.count() != base.mode.count() || (edited == base && !edit.requester().is_empty());
         Some(Self { edit, update, count: edited.mode.count().filter(|_| is_scaling) })
     }
 }
@@ -104,7 +104,7 @@ fn is_edit(state: &State, key: &ServiceKey, edit: &Record, update: &Record) -> b
     let Some(manifests) = manifests(&records) else { return false };
     // Each request writes the manifest, which tells a deploy from an edit. A merge has no asker and writes none.
     let own = || manifests.iter().filter(|(record, _)| has_seen(record, edit));
-    let has_manifest = edit.asker().is_empty() || own().next().is_some();
+    let has_manifest = edit.requester().is_empty() || own().next().is_some();
     let is_deploy = own().any(|(_, manifest)| manifest.deployed >= edit.hlc());
     let has_later_deploy = manifests.iter().any(|(_, manifest)| manifest.deployed > update.hlc());
     let is_of_edit = |record: &Record| has_seen(edit, record) && !has_seen(update, record);
@@ -116,8 +116,8 @@ fn is_edit(state: &State, key: &ServiceKey, edit: &Record, update: &Record) -> b
         && !state.upcoming(&RecordId::wave(&key.stack)).iter().any(is_of_edit)
 }
 
-/// True if the author of `record` had seen the batch that wrote `other`, or wrote both in one batch. That batch must have
-/// written the register of `record` too.
+/// True if the author of `record` had seen the batch that wrote `other`, or wrote both in one batch. That batch must
+/// have written the register of `record` too.
 fn has_seen(record: &Record, other: &Record) -> bool {
     record.context().is_some_and(|context| {
         let mut seen = context.seen.iter();
@@ -155,7 +155,7 @@ impl Node {
         }
     }
 
-    /// Merges the services that a request builds on. Otherwise it would repeat the old specification for good.
+    /// Merges the services that a request builds on. Otherwise it would make the old specification permanent.
     pub(crate) fn merge_before(&mut self, request: &Request, now: Instant, wall: Wall) {
         let keys: Vec<ServiceKey> = match request {
             Request::Scale { service, .. } | Request::Rollout { service, .. } => Vec::from([service.clone()]),
@@ -181,7 +181,7 @@ impl Node {
         let siblings = self.gossip.state().upcoming(&RecordId::service(key));
         let Some(batch) = self.plan_merge(key, &siblings, self.snapshot().stamp(wall)) else { return };
         // If the write is refused, the conflict stays listed.
-        if self.gossip.tell(now, wall, batch, &mut self.gouts).is_ok() {
+        if self.gossip.write_internal(now, wall, batch, &mut self.gossip_out).is_ok() {
             self.log.service(key, DesiredEvent::ServiceMerged);
         }
     }

@@ -1,4 +1,5 @@
-//! Requests: checked, written as one batch, acknowledged when kept. A refusal changes nothing.
+//! Handles requests: validates each, writes it as one batch, and replies once it is durable. A refused request changes
+//! nothing.
 
 pub(crate) mod ack;
 pub mod contradictions;
@@ -20,7 +21,7 @@ use dunlin_gossip::engine::Gossip;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    Asker, Removal, RemovalKind, RevisionId, RolloutPolicy, RosterEntry, Service, ServiceKey, ServiceName,
+    Removal, RemovalKind, Requester, RevisionId, RolloutPolicy, RosterEntry, Service, ServiceKey, ServiceName,
     StackManifest, StackName, Waves,
 };
 use dunlin_gossip::time::{Duration, Instant, Wall};
@@ -35,88 +36,100 @@ use crate::forecast;
 use crate::lease;
 use crate::nodes::{roster, tokens};
 use crate::registries;
-use crate::requests::ack::{Acks, Keep, WriteWait, is_there};
+use crate::requests::ack::{AckPolicy, Acks, WriteWait, is_there};
 use crate::snapshot::Batch;
 use crate::text::{listed, node_name};
 use crate::view::{View, service_key};
 
-/// How long a token, an admission or a goodbye may take.
-const SHORT: Duration = Duration::from_secs(10);
-/// For writes whose author is not asked how many nodes shall keep them.
-const SOON: Keep = Keep { ack: Ack::Default, timeout: SHORT };
-/// How the warning about those begins who get a write later.
-const DOWN: &str = "down, and without this until they are back";
-/// A write this old that was never seen here has been superseded, if this node has synced since.
-const OLD: Duration = Duration::from_secs(60);
+/// The timeout for token writes, admissions and other requests that have none of their own.
+const SHORT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The acknowledgement policy for requests that have no `ack` field.
+const DEFAULT_ACK: AckPolicy = AckPolicy { ack: Ack::Default, timeout: SHORT_TIMEOUT };
+/// The prefix of the warning about down nodes, which get a write later.
+const DOWN: &str = "down, and will get this write when they are back";
+/// A write this old that never arrived here has been superseded, if this node has synced since.
+const SUPERSEDED_AFTER: Duration = Duration::from_secs(60);
 
-/// `Ok` if a request is under way and is answered later. `Err` has the reply that is due at once.
+/// `Ok` if a request is pending and gets its reply later. `Err` has the immediate reply.
 type Started = Result<(), Reply>;
 
-/// A write on its way: which request, for whom, and what its author should know.
-struct Asked<'a> {
+/// The request behind a write: its id, its user and the warnings for the reply.
+struct WriteRequest<'a> {
     id: RequestId,
-    asker: &'a Asker,
+    asker: &'a Requester,
     warnings: Vec<String>,
 }
 
 impl Node {
-    /// Somebody asks for something.
+    /// Handles a request.
     pub(crate) fn on_request(
         &mut self,
         id: RequestId,
-        asker: &Asker,
+        asker: &Requester,
         request: Request,
         now: Instant,
         wall: Wall,
         out: &mut Outputs,
     ) {
         self.merge_before(&request, now, wall);
-        let done = self.may_ask().and_then(|()| self.request(id, asker, request, now, wall));
+        let done = self.check_accepting().and_then(|()| self.request(id, asker, request, now, wall));
         if let Err(reply) = done {
             out.push(Output::Reply(id, reply));
         }
     }
 
-    /// Ok: the answer comes later. Err: this is the answer.
-    fn request(&mut self, id: RequestId, asker: &Asker, request: Request, now: Instant, wall: Wall) -> Started {
-        let asked = |warnings| Asked { id, asker, warnings };
+    /// Dispatches a request by its kind.
+    fn request(&mut self, id: RequestId, asker: &Requester, request: Request, now: Instant, wall: Wall) -> Started {
+        let asked = |warnings| WriteRequest { id, asker, warnings };
         let quiet = || asked(Vec::new());
         match request {
             Request::Deploy { stack, services, policies, waves, options, ack, timeout } => {
-                let (batch, warnings) = self.deployment(&stack, services, &policies, waves, &options, wall)?;
-                self.write(asked(warnings), self.with_virtual_addresses(batch, wall), Keep { ack, timeout }, now, wall)
+                let (batch, warnings) = self.plan_deploy(&stack, services, &policies, waves, &options, wall)?;
+                self.write(
+                    asked(warnings),
+                    self.with_virtual_addresses(batch, wall),
+                    AckPolicy { ack, timeout },
+                    now,
+                    wall,
+                )
             }
             Request::Add { service, specification, ack, timeout } => {
-                self.add((id, asker), &service, &specification, Keep { ack, timeout }, now, wall)
+                self.add((id, asker), &service, &specification, AckPolicy { ack, timeout }, now, wall)
             }
             Request::Drop { service, ack, timeout } => {
-                self.write(quiet(), self.dropping(&service)?, Keep { ack, timeout }, now, wall)
+                self.write(quiet(), self.plan_drop(&service)?, AckPolicy { ack, timeout }, now, wall)
             }
             Request::Scale { service, replicas, ack, timeout } => {
-                let (batch, warnings) = self.scaling(&service, replicas, wall)?;
-                self.edit(asked(warnings), batch, Keep { ack, timeout }, now, wall)
+                let (batch, warnings) = self.plan_scale(&service, replicas, wall)?;
+                self.edit(asked(warnings), batch, AckPolicy { ack, timeout }, now, wall)
             }
             Request::Restart { services, ack, timeout } => {
                 let (batch, warnings) = self.rollout_editor().restart_all(&services, wall)?;
-                self.edit(asked(warnings), batch, Keep { ack, timeout }, now, wall)
+                self.edit(asked(warnings), batch, AckPolicy { ack, timeout }, now, wall)
             }
             Request::Rollout { service, order, ack, timeout } => {
                 let batch = self.rollout_editor().order_rollout(&service, &order, wall)?;
-                self.edit(quiet(), batch, Keep { ack, timeout }, now, wall)
+                self.edit(quiet(), batch, AckPolicy { ack, timeout }, now, wall)
             }
             Request::Remove { stack, ack, timeout } => {
-                self.write(quiet(), self.removal(&stack)?, Keep { ack, timeout }, now, wall)
+                self.write(quiet(), self.removal(&stack)?, AckPolicy { ack, timeout }, now, wall)
             }
             Request::Resolve { register, keep, ack, timeout } => {
-                self.edit(quiet(), self.resolution(&register, keep, wall)?, Keep { ack, timeout }, now, wall)
+                self.edit(quiet(), self.plan_resolve(&register, keep, wall)?, AckPolicy { ack, timeout }, now, wall)
             }
             Request::CreateToken(token) => {
-                tokens::sound(&token)?;
-                self.write(quiet(), [(RecordId::token(token.id), Some(codec::encode(&token)))].into(), SOON, now, wall)
+                tokens::check_limit(&token)?;
+                self.write(
+                    quiet(),
+                    [(RecordId::token(token.id), Some(codec::encode(&token)))].into(),
+                    DEFAULT_ACK,
+                    now,
+                    wall,
+                )
             }
-            Request::RemoveTokens(tokens) => self.write(quiet(), self.revocation(&tokens)?, SOON, now, wall),
+            Request::RemoveTokens(tokens) => self.write(quiet(), self.revoke_tokens(&tokens)?, DEFAULT_ACK, now, wall),
             Request::NewVoters { lost_are_off } => {
-                self.write(quiet(), self.new_voters(lost_are_off, wall)?, SOON, now, wall)
+                self.write(quiet(), self.new_voters(lost_are_off, wall)?, DEFAULT_ACK, now, wall)
             }
             Request::CheckToken { id, secret_hash, node } => {
                 self.check_token(id, &secret_hash, node, self.gossip.median_wall(wall))?;
@@ -127,25 +140,29 @@ impl Node {
                 self.acks.held(id, Acks::deadline(now, timeout), hlc);
                 Ok(())
             }
-            Request::RemoveNode { node, ack, timeout } => self.exclude(id, node, Keep { ack, timeout }, now, wall),
+            Request::RemoveNode { node, ack, timeout } => {
+                self.remove_member(id, node, AckPolicy { ack, timeout }, now, wall)
+            }
             Request::Order { node, edit, ack, timeout } => {
-                let (batch, warnings) = self.ordering(node, &edit, wall)?;
-                self.edit(asked(warnings), batch, Keep { ack, timeout }, now, wall)
+                let (batch, warnings) = self.edit_orders(node, &edit, wall)?;
+                self.edit(asked(warnings), batch, AckPolicy { ack, timeout }, now, wall)
             }
-            Request::HouseVolume { volume, node, stack, ack, timeout } => {
+            Request::SetVolumeHome { volume, node, stack, ack, timeout } => {
                 let batch = volumes::set_home(self.snapshot(), &volume, node, stack, wall)?;
-                self.write(quiet(), batch, Keep { ack, timeout }, now, wall)
+                self.write(quiet(), batch, AckPolicy { ack, timeout }, now, wall)
             }
-            Request::SetNetworkPool { range } => self.write(quiet(), self.pool_change(range, wall)?, SOON, now, wall),
+            Request::SetNetworkPool { range } => {
+                self.write(quiet(), self.pool_change(range, wall)?, DEFAULT_ACK, now, wall)
+            }
             Request::SetRegistryLogin { registry, login } => {
                 let batch = registries::set_login(self.gossip.state(), &registry, login.as_ref())?;
-                self.write(quiet(), batch, SOON, now, wall)
+                self.write(quiet(), batch, DEFAULT_ACK, now, wall)
             }
             Request::Leave => self.leave(id, now),
         }
     }
 
-    fn may_ask(&self) -> Result<(), Reply> {
+    fn check_accepting(&self) -> Result<(), Reply> {
         if self.failed {
             return Err(AgentProblem::DiskFailed.into());
         }
@@ -157,35 +174,56 @@ impl Node {
 
     fn add(
         &mut self,
-        (id, asker): (RequestId, &Asker),
+        (id, asker): (RequestId, &Requester),
         service: &ServiceKey,
         specification: &Service,
-        keep: Keep,
+        keep: AckPolicy,
         now: Instant,
         wall: Wall,
     ) -> Result<(), Reply> {
-        let (batch, warnings) = self.addition(service, specification, wall)?;
-        self.write(Asked { id, asker, warnings }, self.with_virtual_addresses(batch, wall), keep, now, wall)
+        let (batch, warnings) = self.plan_add(service, specification, wall)?;
+        self.write(WriteRequest { id, asker, warnings }, self.with_virtual_addresses(batch, wall), keep, now, wall)
     }
 
-    fn exclude(&mut self, id: RequestId, node: NodeId, keep: Keep, now: Instant, wall: Wall) -> Result<(), Reply> {
+    fn remove_member(
+        &mut self,
+        id: RequestId,
+        node: NodeId,
+        keep: AckPolicy,
+        now: Instant,
+        wall: Wall,
+    ) -> Result<(), Reply> {
         self.remove_node(id, node, keep, now, wall)?;
         self.note_ack(keep.ack);
         Ok(())
     }
 
-    /// Writes what takes parts of old values over.
-    fn edit(&mut self, asked: Asked<'_>, batch: Batch, keep: Keep, now: Instant, wall: Wall) -> Result<(), Reply> {
+    /// Writes a batch that copies parts of old values, unless that would drop unknown fields.
+    fn edit(
+        &mut self,
+        asked: WriteRequest<'_>,
+        batch: Batch,
+        keep: AckPolicy,
+        now: Instant,
+        wall: Wall,
+    ) -> Result<(), Reply> {
         self.snapshot().may_edit(&batch)?;
         self.write(asked, batch, keep, now, wall)
     }
 
-    fn write(&mut self, asked: Asked<'_>, batch: Batch, keep: Keep, now: Instant, wall: Wall) -> Result<(), Reply> {
+    fn write(
+        &mut self,
+        asked: WriteRequest<'_>,
+        batch: Batch,
+        keep: AckPolicy,
+        now: Instant,
+        wall: Wall,
+    ) -> Result<(), Reply> {
         if self.leaving.is_some() {
             return Err(AgentProblem::Leaving.into());
         }
         let revisions = self.revisions_of(&batch);
-        let written = self.gossip.write(now, wall, asked.asker, batch, &mut self.gouts);
+        let written = self.gossip.write(now, wall, asked.asker, batch, &mut self.gossip_out);
         let (hlc, seq) = written.map_err(AgentProblem::from)?;
         let wait = WriteWait { hlc, seq, wanted: self.wanted_copies(keep.ack), warnings: asked.warnings, revisions };
         self.acks.write(asked.id, Acks::deadline(now, keep.timeout), wait);
@@ -205,14 +243,14 @@ impl Node {
         services.filter_map(revision).collect()
     }
 
-    /// Notes in which words the last write was asked for.
+    /// Records the acknowledgement mode of the last write.
     fn note_ack(&mut self, ack: Ack) {
         let all = (ack == Ack::All).then(|| self.gossip.members()).into_iter().flatten();
         let there = all.filter(|(node, state)| *node != self.me && is_there(*state)).map(|(node, _)| node).collect();
-        self.acks.asked_for(ack, there);
+        self.acks.set_mode(ack, there);
     }
 
-    /// How many nodes must keep a write, this one included.
+    /// How many nodes must store a write, including this one.
     pub(crate) fn wanted_copies(&self, ack: Ack) -> u32 {
         let others = |which: fn(MemberState) -> bool| {
             let others = self.gossip.members().filter(|(node, state)| *node != self.me && which(*state));
@@ -225,14 +263,14 @@ impl Node {
         }
     }
 
-    /// Who is not waited for though all shall have it; nor is who is being removed.
+    /// For `Ack::All`, the warning about down nodes, which the write does not wait for. It omits the `removed` node.
     pub(crate) fn absent(&self, ack: Ack, removed: Option<NodeId>) -> Option<String> {
         let is_absent = |node: &NodeId, state: MemberState| !is_there(state) && Some(*node) != removed;
         let absent = self.gossip.members().filter(|(node, state)| ack == Ack::All && is_absent(node, *state));
         named(&self.view, DOWN, absent.map(|(node, _)| node))
     }
 
-    fn deployment(
+    fn plan_deploy(
         &self,
         stack: &StackName,
         services: BTreeMap<ServiceName, Service>,
@@ -261,7 +299,7 @@ impl Node {
                 warnings.extend(validate::unordered(services));
                 return Ok((batch, warnings));
             }
-            warnings.push("the first wave would be every node: all act at once".to_string());
+            warnings.push("the first wave would include every node, so all update at once".to_string());
         }
         let target = |name: &ServiceName, service: &Service| {
             let key = ServiceKey { stack: stack.clone(), service: name.clone() };
@@ -272,7 +310,7 @@ impl Node {
         let rollouts = ordered.rollouts;
         let manifest = StackManifest { rollouts, ..manifest };
         let mut batch = self.record_origin(stack, options);
-        // Also what has not changed: a concurrent removal would otherwise take it out of a deploy that names it.
+        // Write unchanged services too. A concurrent removal would otherwise delete them from this deploy.
         for (name, service) in services {
             let key = ServiceKey { stack: stack.clone(), service: name.clone() };
             batch.push((RecordId::service(&key), Some(codec::encode(service))));
@@ -285,7 +323,7 @@ impl Node {
         Ok((batch, warnings))
     }
 
-    /// The manifest of a deploy that is newer than all that are known, with nothing attached.
+    /// The manifest of a deploy that is newer than all known ones, without rollouts.
     pub(crate) fn next_manifest(
         &self,
         stack: &StackName,
@@ -312,7 +350,7 @@ impl Node {
                 None => StackProblem::NoSuchStack { stack }.into(),
             });
         }
-        // Also those of which nothing is understood here.
+        // Also remove services that this node cannot decode.
         let named = self.snapshot().manifest(stack).services.into_keys();
         keys.extend(named.map(|service| ServiceKey { stack: stack.clone(), service }));
         let mut batch: Batch = keys.iter().map(|key| (RecordId::service(key), None)).collect();
@@ -335,7 +373,7 @@ impl Node {
             };
             self.has_uses_left(token, Some(entry.node))?;
         }
-        // By the names of now: a node that was renamed since its admission needs that one, and no longer the old one.
+        // Compare current names: a node that was renamed after its admission has freed its old name.
         let namesake = roster::admissions(self.snapshot()).into_iter().find(|other| {
             let stands =
                 matches!(self.gossip.member_state(other.node), Some(MemberState::Alive | MemberState::Suspect));
@@ -345,19 +383,19 @@ impl Node {
             return Err(NodeProblem::NameTaken { node: other.node, name: other.name }.into());
         }
         let record = RecordId::roster(entry.node);
-        let (_, seq) = self.gossip.state_fact(now, wall, record, codec::encode(entry), &mut self.gouts);
-        self.tokens.admitting(seq, entry);
-        self.acks.admit(id, now + SHORT, seq);
+        let (_, seq) = self.gossip.write_fact(now, wall, record, codec::encode(entry), &mut self.gossip_out);
+        self.tokens.record_admission(seq, entry);
+        self.acks.admit(id, now + SHORT_TIMEOUT, seq);
         Ok(())
     }
 
-    /// Tells gossip what writers wait for.
+    /// Passes the copies that pending writes need to the gossip layer.
     fn await_copies(&mut self, now: Instant) {
         let (others, oldest) = self.acks.others_wanted();
         self.gossip.await_copies(now, others, oldest);
     }
 
-    /// Answers requests that are fulfilled or late.
+    /// Replies to requests that have completed or timed out.
     pub(crate) fn answer(&mut self, now: Instant, wall: Wall, out: &mut Outputs) {
         if self.acks.is_empty() {
             return;
@@ -365,11 +403,11 @@ impl Node {
         let (view, gossip) = (&self.view, &self.gossip);
         let synced = gossip.is_synced();
         let newest = gossip.state().clock().wall();
-        // Stamps can lead ahead of the time that it is, and our own clock can show another.
+        // Stamps can be ahead of real time and our own clock can be wrong, so check both.
         let is_old = |at: Wall| at < newest && at < gossip.median_wall(wall);
-        // What this node runs itself is part of what is read then: without it a drained node would seem to be empty.
-        let is_adopted = self.start.is_adopted();
-        let holds = |hlc: Hlc| is_adopted && (view.holds(hlc) || (synced && is_old(hlc.wall().plus(OLD))));
+        // Reads include this node's own allocations. Before adoption, a drained node would look empty.
+        let is_adopted = self.startup.is_adopted();
+        let holds = |hlc: Hlc| is_adopted && (view.holds(hlc) || (synced && is_old(hlc.wall().plus(SUPERSEDED_AFTER))));
         let roster = || {
             let kinds = [Kind::ROSTER, Kind::REMOVAL];
             let records = kinds.into_iter().flat_map(|kind| gossip.state().of_kind(Class::GrowOnly, kind));
@@ -377,7 +415,7 @@ impl Node {
         };
         let durable: Option<PersistSeq> = self.durable;
         let stands = |node| gossip.member_state(node).is_some_and(is_there);
-        let told = |ack: Ack, written: &Written| lacking(view, gossip, ack, written);
+        let told = |ack: Ack, written: &Written| missing_copy_warnings(view, gossip, ack, written);
         for (id, reply) in self.acks.answers(now, durable, holds, roster, stands, told) {
             out.push(Output::Reply(id, reply));
         }
@@ -385,9 +423,9 @@ impl Node {
     }
 }
 
-/// What the author of a write should know of those who are not known to have it: if all were to, if too few have it,
-/// and if no other node has though he asked for no number, since that promises a second disk.
-fn lacking(view: &View, gossip: &Gossip, ack: Ack, written: &Written) -> Vec<String> {
+/// Warnings about the nodes that have not confirmed a write. They apply with `Ack::All`, with too few copies, and with
+/// `Ack::Default` if there is only one copy, since that mode promises a second disk.
+fn missing_copy_warnings(view: &View, gossip: &Gossip, ack: Ack, written: &Written) -> Vec<String> {
     let kept = written.durable_on.len();
     let is_alone = ack == Ack::Default && kept == 1;
     let is_short = is_alone || kept < usize::try_from(written.wanted).unwrap_or(usize::MAX);
@@ -400,9 +438,9 @@ fn lacking(view: &View, gossip: &Gossip, ack: Ack, written: &Written) -> Vec<Str
         members.map(|(node, _)| node).filter(|node| !has.contains(node))
     };
     let down = named(view, DOWN, lack(false));
-    // Also who came, or came back, while all were waited for.
-    let silent = named(view, "not known to have this yet", lack(true));
-    // A removal has said already who was down when it began.
+    // This includes nodes that joined or came back while the write waited for all.
+    let silent = named(view, "have not confirmed this write yet", lack(true));
+    // A node removal has already warned of the nodes that were down at its start.
     down.into_iter().chain(silent).filter(|text| !written.warnings.contains(text)).collect()
 }
 

@@ -1,7 +1,7 @@
-//! One service more in a stack, or one less, without a deploy of the whole: what ad hoc runs are made of.
+//! Adds or removes one service without deploying its whole stack. `dunlin run` uses this.
 //!
-//! Each writes the manifest as well. Two that do so at the same moment have written two manifests of the same deploy, and what
-//! either adds is in force ([`merged`](crate::view::merged)).
+//! Both operations also write the manifest. Two concurrent ones write two manifests of the same deploy, and the
+//! services that either adds are in force ([`merged`](crate::view::merged)).
 
 use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
@@ -19,14 +19,14 @@ use crate::lease;
 use crate::requests::validate;
 use crate::snapshot::Batch;
 
-/// Ended runs without a name of their own that a stack keeps, for those who want to see what became of them. A guess.
+/// How many ended, unnamed runs a stack keeps, so that users can see their results. The number is a guess.
 const KEPT_RUNS: usize = 100;
-/// What to do while a first wave is on.
+/// The remedy for a request that is refused during a first wave.
 const ANOTHER_STACK: &str = "use another stack";
 
 impl Node {
-    /// One service more, and the oldest ended runs that nobody named less: they would come to fill their stack.
-    pub(crate) fn addition(
+    /// The batch that adds a service. It also removes the oldest ended, unnamed runs, which would fill the stack.
+    pub(crate) fn plan_add(
         &self,
         key: &ServiceKey,
         service: &Service,
@@ -61,19 +61,19 @@ impl Node {
         let records = begun.values().map(|service| (RecordId::service(key), Some(codec::encode(service))));
         let mut batch: Batch = records.collect();
         for run in &old {
-            self.take_out(run, &mut manifest, &mut batch);
+            self.delete_service(run, &mut manifest, &mut batch);
         }
         batch.push((RecordId::stack(stack), Some(codec::encode(&manifest))));
         Ok((batch, warnings))
     }
 
-    /// One service less.
-    pub(crate) fn dropping(&self, key: &ServiceKey) -> Result<Batch, Reply> {
+    /// The batch that removes a service.
+    pub(crate) fn plan_drop(&self, key: &ServiceKey) -> Result<Batch, Reply> {
         let stack = &key.stack;
         self.rollout_editor().refuse_during_wave(stack, ANOTHER_STACK)?;
         let (mut manifest, mut batch) = (self.snapshot().manifest(stack), Batch::new());
         let is_held = self.view.held(stack).any(|(held, ..)| held == key);
-        if !self.take_out(key, &mut manifest, &mut batch) && !is_held {
+        if !self.delete_service(key, &mut manifest, &mut batch) && !is_held {
             return Err(ServiceProblem::NoSuchService { name: key.to_string() }.into());
         }
         let is_last = manifest.services.is_empty();
@@ -84,15 +84,16 @@ impl Node {
         Ok(batch)
     }
 
-    /// Takes a service and all that is held about it away; true if the manifest named it.
-    fn take_out(&self, key: &ServiceKey, manifest: &mut StackManifest, batch: &mut Batch) -> bool {
+    /// Deletes a service and its rollout records. Returns true if the manifest named it.
+    fn delete_service(&self, key: &ServiceKey, manifest: &mut StackManifest, batch: &mut Batch) -> bool {
         manifest.rollouts.remove(&key.service);
         batch.push((RecordId::service(key), None));
         self.rollout_editor().forget_rollouts(key, batch);
         manifest.services.remove(&key.service).is_some()
     }
 
-    /// What `dunlin run` left behind beyond what is kept, by when it ended: who waits for a long run still reads its end.
+    /// The ended, unnamed runs beyond `KEPT_RUNS`. They are ordered by end time, so a client that waits for a long run
+    /// can still read its result.
     fn old_runs(&self, stack: &StackName) -> Vec<ServiceKey> {
         let ended = self.view.held(stack).filter_map(|(key, service, _)| {
             let is_run = is_unnamed(&key.service) && matches!(service.mode, Mode::Job(Job { completions: 1, .. }));

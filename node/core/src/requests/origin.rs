@@ -1,4 +1,4 @@
-//! Keeps one project from replacing another that has the same name, and tells what a deploy removes.
+//! Keeps one project from replacing another with the same name, and warns of the services that a deploy removes.
 //!
 //! A stack is named after its folder by default, so `billing/deploy` and `blog/deploy` collide.
 
@@ -53,13 +53,13 @@ impl Node {
         Ok(warnings)
     }
 
-    /// What a deploy writes about its origin: nothing if that is unknown or unchanged.
+    /// The batch that records a deploy's origin; empty if that is unknown or unchanged.
     pub(crate) fn record_origin(&self, stack: &StackName, options: &DeployOptions) -> Batch {
         let changed = self.new_origin(options).filter(|new| self.last_origin(stack).as_ref() != Some(new));
         changed.map(|origin| (RecordId::origin(stack), Some(codec::encode(&origin)))).into_iter().collect()
     }
 
-    /// What the removal of a stack writes about its origin.
+    /// The batch that deletes a stack's origin.
     pub(crate) fn forget_origin(&self, stack: &StackName) -> Batch {
         self.last_origin(stack).map(|_| (RecordId::origin(stack), None)).into_iter().collect()
     }

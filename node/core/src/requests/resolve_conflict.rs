@@ -1,7 +1,7 @@
-//! How a conflict is settled: one of the versions is written again, by somebody who has seen them all.
+//! Resolves a conflict by writing the chosen version again, on a node that has seen all versions.
 //!
-//! A stack is settled as a whole: the deploy that stays gives what it wrote of each service, and services that it does not
-//! name go.
+//! A stack is resolved as a whole: each service gets the value that the chosen deploy wrote, and services that this
+//! deploy does not name are removed.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::ToString;
@@ -18,9 +18,9 @@ use crate::snapshot::Batch;
 use crate::view;
 
 impl Node {
-    /// The batch that leaves this version of a register only.
-    pub(crate) fn resolution(&self, register: &RecordId, keep: u64, wall: Wall) -> Result<Batch, Reply> {
-        // Who chose did not know what is on its way to disk: that must not be undone.
+    /// The batch that keeps only this version of a register.
+    pub(crate) fn plan_resolve(&self, register: &RecordId, keep: u64, wall: Wall) -> Result<Batch, Reply> {
+        // Include writes that are not on disk yet. The user has not seen them, and must not undo them.
         let siblings = self.gossip.state().upcoming(register);
         let Some(kept) = siblings.iter().find(|record| record.hash() == keep) else {
             return Err(RequestProblem::NoSuchVersion.into());
@@ -30,7 +30,7 @@ impl Node {
         match (register.class, register.kind, key.split_once('/')) {
             (Class::ManyWriters, Kind::STACK, None) => {
                 let stack = StackName::new(key).map_err(|e| RequestProblem::InvalidName { error: e.to_string() })?;
-                self.whole(&stack, &siblings, kept, wall)
+                self.plan_resolve_stack(&stack, &siblings, kept, wall)
             }
             (Class::ManyWriters, Kind::SERVICE, Some((stack, service))) => {
                 let names = StackName::new(stack).and_then(|stack| Ok((stack, ServiceName::new(service)?)));
@@ -62,8 +62,14 @@ impl Node {
         }
     }
 
-    /// A stack as one of its deploys, or its removal, would have it.
-    fn whole(&self, stack: &StackName, siblings: &[Record], kept: &Record, wall: Wall) -> Result<Batch, Reply> {
+    /// The batch that restores a whole stack to one of its deploys, or to its removal.
+    fn plan_resolve_stack(
+        &self,
+        stack: &StackName,
+        siblings: &[Record],
+        kept: &Record,
+        wall: Wall,
+    ) -> Result<Batch, Reply> {
         let unreadable = || Reply::from(AgentProblem::NewerRecord);
         if kept.payload().is_none() {
             return self.removal(stack);
@@ -105,7 +111,7 @@ impl Node {
         Ok(batch)
     }
 
-    /// What a deploy wrote of a service, if others wrote it as well; none leaves the register as it is.
+    /// The value that a deploy wrote for a service in conflict. None leaves the register unchanged.
     fn as_written(&self, register: &RecordId, deploy: &Record, at: Hlc) -> Option<Vec<u8>> {
         let siblings = self.gossip.state().upcoming(register);
         let by_it = |record: &&Record| record.author() == deploy.author() && record.hlc() >= at;

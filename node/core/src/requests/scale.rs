@@ -1,4 +1,4 @@
-//! What `dunlin scale` writes: the service with another count, and its specification byte for byte.
+//! Builds the write of `dunlin scale`: the service with another count, and its specification byte for byte.
 //!
 //! A scaling that races with a deploy therefore repeats the old specification. [`crate::requests::merge`] repairs that.
 
@@ -15,14 +15,19 @@ use dunlin_gossip::wire::{Record, RecordId, codec};
 use crate::conflicts;
 use crate::contract::{DeployOptions, Reply, ServiceProblem, StackProblem};
 use crate::engine::Node;
-use crate::requests::contradictions::never;
+use crate::requests::contradictions::find_contradictions;
 use crate::requests::merge::specification;
 use crate::requests::validate;
 use crate::snapshot::Batch;
 
 impl Node {
     /// The batch that scales a service, and warnings for its author.
-    pub(crate) fn scaling(&self, key: &ServiceKey, replicas: u32, wall: Wall) -> Result<(Batch, Vec<String>), Reply> {
+    pub(crate) fn plan_scale(
+        &self,
+        key: &ServiceKey,
+        replicas: u32,
+        wall: Wall,
+    ) -> Result<(Batch, Vec<String>), Reply> {
         self.view.services().get(key).ok_or_else(|| unknown(key))?;
         self.rollout_editor().refuse_during_wave(&key.stack, "deploy with --activate")?;
         // The last write counts, even if it is not on disk yet or was rolled back.
@@ -31,8 +36,8 @@ impl Node {
         let (stamp, mut manifest) = (self.snapshot().stamp(wall), self.snapshot().manifest(&key.stack));
         let payload = self.scale_value(key, &held, replicas, stamp)?;
         let is_rival = |other: &Record| specification(other).is_some_and(|spec| Some(spec) != specification(&held));
-        let has_conflict =
-            conflicts::about(self.snapshot(), &register).is_some() && state.upcoming(&register).iter().any(is_rival);
+        let has_conflict = conflicts::of_register(self.snapshot(), &register).is_some()
+            && state.upcoming(&register).iter().any(is_rival);
         let warning = has_conflict.then(|| format!("{key} had conflicting versions; scaling keeps the one in force"));
         manifest.services.insert(key.service.clone(), stamp);
         let mut batch = Batch::from([(register, Some(payload))]);
@@ -85,7 +90,9 @@ impl Node {
             self.view.services_of(&key.stack).map(|(key, force)| (key.service.clone(), (*force.service).clone()));
         let mut stacked: BTreeMap<ServiceName, Service> = stacked.collect();
         stacked.insert(key.service.clone(), Service { mode, spec: asked.spec });
-        if let Some(fault) = never(Some(&key.stack), &stacked).iter().find(|fault| fault.service == key.service) {
+        if let Some(fault) =
+            find_contradictions(Some(&key.stack), &stacked).iter().find(|fault| fault.service == key.service)
+        {
             return Err(StackProblem::Contradiction {
                 key: key.clone(),
                 what: fault.what.clone(),

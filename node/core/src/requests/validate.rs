@@ -1,7 +1,7 @@
-//! Checks before a deploy: what no flock could ever run is refused whole, before anything is written.
+//! Validates a deploy. A stack that no cluster could ever run is refused as a whole, before anything is written.
 //!
-//! What may become possible (a larger node joins, another gets a label or an engine) is a warning, not a refusal: its
-//! replicas wait, and say for what.
+//! An obstacle that may go away (a larger node joins, a node gets a label or an engine) is only a warning. The replicas
+//! then wait and show the reason.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -10,16 +10,16 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::limits::{MAX_REPLICAS, MAX_SERVICES};
 use dunlin_gossip::model::{
-    Affinity, Constraint, ContainerOption, Dependency, DriverKind, Further, Mode, Naming, ReplicaKey, Resources,
-    RestartCondition, RolloutPolicy, Service, ServiceKey, ServiceName, ServiceSpec, Slot, StackName, Until,
-    UpdateOrder, Workload,
+    Affinity, Constraint, ContainerOption, Dependency, DnsPolicy, DriverKind, ExtraResources, Mode, ReplicaKey,
+    Resources, RestartCondition, RolloutPolicy, Service, ServiceKey, ServiceName, ServiceSpec, Slot, StackName,
+    StartCondition, UpdateOrder, Workload,
 };
 use dunlin_gossip::time::Duration;
 
 use crate::contract::{Problem, StackProblem};
-use crate::jobs::cron::{Dates, is_ever};
+use crate::jobs::cron::{Dates, is_ever_due};
 use crate::network;
-use crate::placement::{self, Candidate, Misfit, Waiting, device};
+use crate::placement::{self, Candidate, Misfit, WaitingReplica, device};
 use crate::text::{bytes, cpus};
 use crate::view;
 
@@ -29,14 +29,14 @@ pub(crate) fn check(stack: &StackName, services: &BTreeMap<ServiceName, Service>
     if services.len() > MAX_SERVICES {
         faults.push(StackProblem::TooManyServices { count: services.len() });
     }
-    for fault in crate::requests::contradictions::never(Some(stack), services) {
+    for fault in crate::requests::contradictions::find_contradictions(Some(stack), services) {
         let key = key_of(stack, &fault.service);
         faults.push(StackProblem::Contradiction { key, what: fault.what, remedy: fault.remedy });
     }
     for (name, service) in services {
         let key = key_of(stack, name);
         faults.extend(replicas(&key, service.mode).err());
-        shape(&key, &service.spec, &mut faults);
+        check_command_and_ports(&key, &service.spec, &mut faults);
         job(&key, service, &mut faults);
     }
     Problem::check(faults)
@@ -47,13 +47,13 @@ pub(crate) fn warnings(key: &ServiceKey, service: &Service, nodes: &[Candidate<'
     let mut warnings = Vec::new();
     if service.mode.job().is_some() && service.mode.count() == Some(0) {
         warnings.push(match service.mode.cron() {
-            None => format!("{key}: a job of no slots is complete at once"),
-            Some(_) => format!("{key}: no run begins while it has no replicas; scale it to go on"),
+            None => format!("{key}: a job with 0 replicas completes at once"),
+            Some(_) => format!("{key}: no run starts while it has no replicas; scale it up to resume"),
         });
     }
-    placeable(key, &service.spec, nodes, &mut warnings);
+    warn_if_unplaceable(key, &service.spec, nodes, &mut warnings);
     if !network::warnings::is_everywhere(nodes) {
-        nameless(key, service, &mut warnings);
+        warn_if_no_address(key, service, &mut warnings);
     }
     warnings
 }
@@ -62,7 +62,7 @@ fn key_of(stack: &StackName, service: &ServiceName) -> ServiceKey {
     ServiceKey { stack: stack.clone(), service: service.clone() }
 }
 
-/// Checks how services go over to new revisions. The warnings, or what is wrong.
+/// Validates the rollout policies, and returns their warnings.
 pub(crate) fn rollouts(
     stack: &StackName,
     services: &BTreeMap<ServiceName, Service>,
@@ -104,7 +104,7 @@ pub(crate) fn replicas(key: &ServiceKey, mode: Mode) -> Result<(), StackProblem>
     }
 }
 
-/// Checks what is to run to completion.
+/// Validates a job or a cron service.
 fn job(key: &ServiceKey, service: &Service, faults: &mut Vec<StackProblem>) {
     let Some(job) = service.mode.job() else { return };
     if service.spec.restart.condition == RestartCondition::Any {
@@ -120,21 +120,20 @@ fn job(key: &ServiceKey, service: &Service, faults: &mut Vec<StackProblem>) {
     let Some(cron) = service.mode.cron() else { return };
     if Dates::of(cron).is_none() {
         faults.push(StackProblem::UnknownTimeZone { key: key.clone(), zone: cron.zone.to_string() });
-    } else if !is_ever(&cron.calendar) {
+    } else if !is_ever_due(&cron.calendar) {
         faults.push(StackProblem::NeverDue { key: key.clone(), calendar: cron.calendar.to_string() });
     }
 }
 
-/// Checks for how long clients may keep the names of what is new. Older nodes let in more, and what is there already stays.
+/// Validates the DNS TTLs of new services. Older nodes accept longer TTLs, and existing services keep theirs.
 pub(crate) fn naming(stack: &StackName, services: &BTreeMap<ServiceName, Service>) -> Result<(), Problem> {
     let ttls = services.iter().map(|(name, service)| (name, service.spec.naming.ttl));
-    let longer = ttls.filter(|(_, ttl)| *ttl > Naming::MAX_TTL);
+    let longer = ttls.filter(|(_, ttl)| *ttl > DnsPolicy::MAX_TTL);
     let fault = |(name, ttl): (&ServiceName, u32)| StackProblem::TtlTooLong { key: key_of(stack, name), seconds: ttl };
     Problem::check(longer.map(fault))
 }
 
-/// Checks who goes first among the services of a stack, for those that are new: what waits for what never comes would
-/// never begin.
+/// Validates the `depends_on` of a stack's new services. A dependency that can never be met would block forever.
 pub(crate) fn order(
     stack: &StackName,
     services: &BTreeMap<ServiceName, Service>,
@@ -149,7 +148,7 @@ pub(crate) fn order(
                 _ if first == *name => StackProblem::DependsOnItself { key },
                 None => StackProblem::DependsOnUnknown { key, first },
                 Some(Mode::Cron(_)) => StackProblem::DependsOnCron { key, first },
-                Some(Mode::Replicated(_) | Mode::Global) if *until == Until::Finished => {
+                Some(Mode::Replicated(_) | Mode::Global) if *until == StartCondition::Finished => {
                     StackProblem::DependsOnEndOfService { key, first }
                 }
                 Some(_) if needs(stack, services, (&first, name)) => StackProblem::DependencyCycle { key, first },
@@ -160,7 +159,7 @@ pub(crate) fn order(
     Problem::check(faults)
 }
 
-/// True if a service cannot begin before another one, directly or through others: it goes after it, or must be near it.
+/// True if a service cannot start before another, because of a chain of dependencies and hard affinities.
 fn needs(
     stack: &StackName,
     services: &BTreeMap<ServiceName, Service>,
@@ -180,19 +179,19 @@ fn needs(
     false
 }
 
-/// Checks a deploy on which only some nodes act at first.
+/// Validates a deploy that has a first wave.
 pub(crate) fn staged(stack: &StackName, services: &BTreeMap<ServiceName, Service>) -> Result<(), Problem> {
     let jobs = services.iter().filter(|(_, service)| service.mode.job().is_some());
     Problem::check(jobs.map(|(name, _)| StackProblem::JobInWave { key: key_of(stack, name) }))
 }
 
-/// What the author of such a deploy should know of its order.
+/// The warning that a first wave ignores `depends_on`.
 pub(crate) fn unordered(services: &BTreeMap<ServiceName, Service>) -> Option<String> {
     let has_order = services.values().any(|service| !service.spec.depends_on.is_empty());
-    has_order.then(|| "the nodes of the first wave begin everything at once, whatever 'depends_on' says".to_string())
+    has_order.then(|| "the nodes of the first wave ignore 'depends_on' and start all services at once".to_string())
 }
 
-fn shape(key: &ServiceKey, spec: &ServiceSpec, faults: &mut Vec<StackProblem>) {
+fn check_command_and_ports(key: &ServiceKey, spec: &ServiceSpec, faults: &mut Vec<StackProblem>) {
     if let Workload::Exec(exec) = &spec.workload
         && exec.argv.is_empty()
     {
@@ -211,8 +210,8 @@ fn shape(key: &ServiceKey, spec: &ServiceSpec, faults: &mut Vec<StackProblem>) {
     }
 }
 
-/// A name that leads nowhere, since no port is reached from other nodes.
-fn nameless(key: &ServiceKey, service: &Service, warnings: &mut Vec<String>) {
+/// Warns if a service's DNS name has no addresses because other nodes reach none of its ports.
+fn warn_if_no_address(key: &ServiceKey, service: &Service, warnings: &mut Vec<String>) {
     let spec = &service.spec;
     let all_local = (0..spec.ports.len()).all(|port| spec.is_local_port(port));
     // A container without a network of its own cannot publish a port.
@@ -222,12 +221,11 @@ fn nameless(key: &ServiceKey, service: &Service, warnings: &mut Vec<String>) {
         return;
     }
     let why = if spec.ports.is_empty() { "it publishes no port" } else { "only its own host reaches its ports" };
-    warnings
-        .push(format!("{key}: {why}, so its name has no addresses; publish one under 'ports' if others ask for it"));
+    warnings.push(format!("{key}: {why}, so its name has no addresses; publish one under 'ports' if others need it"));
 }
 
-/// What nodes could run it if they were empty.
-fn placeable(key: &ServiceKey, spec: &ServiceSpec, nodes: &[Candidate<'_>], warnings: &mut Vec<String>) {
+/// Warns if no node could run a service even when empty.
+fn warn_if_unplaceable(key: &ServiceKey, spec: &ServiceSpec, nodes: &[Candidate<'_>], warnings: &mut Vec<String>) {
     let need = &spec.reservation;
     let largest = nodes.iter().fold(Resources::default(), |most, n| most.max_each(&n.header.allocatable));
     let known = warnings.len();
@@ -247,7 +245,7 @@ fn placeable(key: &ServiceKey, spec: &ServiceSpec, nodes: &[Candidate<'_>], warn
             bytes(largest.memory_bytes)
         ));
     }
-    further(key, spec, nodes, warnings);
+    warn_of_other_resources(key, spec, nodes, warnings);
     for constraint in &spec.constraints {
         if !nodes.iter().any(|node| meets(key, spec, constraint, node)) {
             warnings.push(format!("{key}: no node meets the constraint {constraint}; {}", offered(constraint, nodes)));
@@ -264,18 +262,18 @@ fn placeable(key: &ServiceKey, spec: &ServiceSpec, nodes: &[Candidate<'_>], warn
     }
 }
 
-/// Why it could not run on a node on which nothing else runs.
+/// Why a service could not run on a node even if the node were empty.
 fn misfit_on(key: &ServiceKey, spec: &ServiceSpec, node: &Candidate<'_>) -> Option<Misfit> {
     let (free, units) = (BTreeSet::new(), device::whole(&node.header.supply));
     let empty = Candidate { room: view::offered(node.header), units: &units, taken: &free, services: &[], ..*node };
     let replica = ReplicaKey { service: key.clone(), slot: Slot::Node(node.node) };
-    placement::misfit(&Waiting { replica: &replica, spec, refused_by: &[] }, &empty)
+    placement::misfit(&WaitingReplica { replica: &replica, spec, refused_by: &[] }, &empty)
 }
 
-/// True if it could run there were the node empty, or does run there: a cordon or a taint keeps off only what is new.
+/// True if a service fits on the empty node. A cordon or a taint does not count if the service already runs there.
 fn fits_empty(key: &ServiceKey, spec: &ServiceSpec, node: &Candidate<'_>) -> bool {
     misfit_on(key, spec, node)
-        .is_none_or(|misfit| matches!(misfit, Misfit::Cordoned | Misfit::Tainted(_)) && node.has_of(key) > 0)
+        .is_none_or(|misfit| matches!(misfit, Misfit::Cordoned | Misfit::Tainted(_)) && node.replicas_of(key) > 0)
 }
 
 fn meets(key: &ServiceKey, spec: &ServiceSpec, constraint: &Constraint, node: &Candidate<'_>) -> bool {
@@ -284,7 +282,7 @@ fn meets(key: &ServiceKey, spec: &ServiceSpec, constraint: &Constraint, node: &C
         && !matches!(misfit_on(key, &alone, node), Some(Misfit::NoDriver(_)) if !meets_without_driver(key, &alone, node))
 }
 
-/// Constraints are looked at behind drivers; a node without the driver may still meet them.
+/// Checks constraints as if the node had all drivers, because placement reports a missing driver first.
 fn meets_without_driver(key: &ServiceKey, spec: &ServiceSpec, node: &Candidate<'_>) -> bool {
     let mut header = node.header.clone();
     header.drivers = Vec::from([DriverKind::Exec, DriverKind::Docker]);
@@ -292,7 +290,7 @@ fn meets_without_driver(key: &ServiceKey, spec: &ServiceSpec, node: &Candidate<'
     !matches!(misfit_on(key, spec, &node), Some(Misfit::Constraint(_)))
 }
 
-/// What the nodes have instead.
+/// Describes the values that the nodes have for an unmet constraint.
 fn offered(constraint: &Constraint, nodes: &[Candidate<'_>]) -> String {
     if constraint.address().is_some() {
         return "a port's host_ip names that address: correct it, or leave it out".to_string();
@@ -312,14 +310,14 @@ fn offered(constraint: &Constraint, nodes: &[Candidate<'_>]) -> String {
     format!("the nodes have {} = {}{more}", constraint.attribute, shown.join(", "))
 }
 
-/// Processes, disk and devices that no node has so much of.
-fn further(key: &ServiceKey, spec: &ServiceSpec, nodes: &[Candidate<'_>], warnings: &mut Vec<String>) {
+/// Warns if no node has enough processes, disk or devices for a service.
+fn warn_of_other_resources(key: &ServiceKey, spec: &ServiceSpec, nodes: &[Candidate<'_>], warnings: &mut Vec<String>) {
     let need = &spec.placing.further;
-    let most = nodes.iter().fold(Further::default(), |most, n| most.max_each(&n.header.supply.further));
+    let most = nodes.iter().fold(ExtraResources::default(), |most, n| most.max_each(&n.header.supply.further));
     let amounts = [("processes", need.pids, most.pids), ("bytes of disk", need.disk_bytes, most.disk_bytes)];
     for (what, need, most) in amounts {
         if need > most {
-            warnings.push(format!("{key}: reserves {need} {what}, and no node gives more than {most}; reserve less"));
+            warnings.push(format!("{key}: reserves {need} {what}, and no node has more than {most}; reserve less"));
         }
     }
     for request in &spec.placing.devices {

@@ -17,7 +17,7 @@ use crate::view::View;
 
 /// The node that has the data of a volume that no service mounts.
 pub(crate) fn home_of_unused(view: &View, volume: &VolumeName) -> Result<NodeId, Problem> {
-    match view.mounting(volume).next() {
+    match view.services_mounting(volume).next() {
         Some(service) => Err(VolumeProblem::RemovesUsed { volume: volume.clone(), service: service.clone() }.into()),
         None => home_of(view, volume).map(|home| home.node),
     }
@@ -44,18 +44,18 @@ pub(crate) fn set_home(
     if !volume.is_valid() {
         return Err(VolumeProblem::InvalidName { volume: volume.clone() }.into());
     }
-    if let Some(before) = before.filter(|before| view.stands(before.node)) {
+    if let Some(before) = before.filter(|before| view.is_up(before.node)) {
         let has_it = |service: &&ServiceKey| {
             let mut there = view.of_service(service).filter(|(node, ..)| *node == before.node);
-            there.any(|(_, _, alloc)| alloc.holds_room() && alloc.endpoint.is_some())
+            there.any(|(_, _, alloc)| alloc.holds_resources() && alloc.endpoint.is_some())
         };
-        if let Some(service) = view.mounting(volume).find(has_it) {
+        if let Some(service) = view.services_mounting(volume).find(has_it) {
             return Err(VolumeProblem::MovesUsed { volume: volume.clone(), service: service.clone() }.into());
         }
     }
     let stack = before.map_or(stack, |before| before.stack.clone());
     let home = |node: NodeId| -> Result<Vec<u8>, Reply> {
-        let admitted = cluster.belonging(node)?;
+        let admitted = cluster.require_member(node)?;
         let header = view.nodes().get(&node).and_then(|known| known.header.as_ref());
         let name = Some(header.map_or(admitted.name, |header| header.name.clone()));
         let (since, stack) = (home_stamp(cluster, wall), stack.clone());
@@ -70,8 +70,8 @@ pub(crate) fn warn_of_loss(view: &View, node: NodeId) -> Option<String> {
     let names: Vec<String> = there.map(|(volume, _)| volume.to_string()).collect();
     (!names.is_empty()).then(|| {
         format!(
-            "the data of these volumes is there, and what mounts them waits: {}; say where it is now by \
-             `dunlin volume home VOLUME NODE`, or give it up by `dunlin volume rm VOLUME --forget`",
+            "the node has the data of these volumes, so their services wait: {}; set the new node with \
+             `dunlin volume home VOLUME NODE`, or abandon the data with `dunlin volume rm VOLUME --forget`",
             listed(names)
         )
     })

@@ -1,4 +1,4 @@
-//! Tells people which service another one waits for. The [view](crate::view) alone decides that.
+//! Explains which service another one waits for. The [view](crate::view) makes the decision itself.
 
 use dunlin_gossip::model::{ReplicaKey, ServiceKey};
 
@@ -7,7 +7,7 @@ use crate::view::View;
 
 /// The dependency that keeps all nodes from starting the revision in force.
 pub(crate) fn waits(view: &View, service: &ServiceKey) -> Option<WaitReason> {
-    let first = view.awaited(service)?;
+    let first = view.unmet_dependency(service)?;
 
     let key = ServiceKey { stack: service.stack.clone(), service: first.service.clone() };
     let has_failed = view.tally(&key).failed > 0;
@@ -16,5 +16,5 @@ pub(crate) fn waits(view: &View, service: &ServiceKey) -> Option<WaitReason> {
 
 /// The dependency for which an unclaimed replica waits. None if it runs its previous revision meanwhile.
 pub(crate) fn waits_for(view: &View, replica: &ReplicaKey) -> Option<WaitReason> {
-    waits(view, &replica.service).filter(|_| view.meanwhile(replica).is_none())
+    waits(view, &replica.service).filter(|_| view.interim_version(replica).is_none())
 }

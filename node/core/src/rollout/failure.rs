@@ -2,11 +2,11 @@
 //!
 //! Only a rollout with a failure action has failures. These do not count:
 //!
-//! - an end after the monitored time, even if another agent or node has the replica by then;
+//! - an exit after the monitored time, even if another agent or node has the replica by then;
 //! - a replica that never ran for lack of room;
-//! - a replica that came after all others had changed over: a finished rollout stays finished.
+//! - a replica that was added after all others were updated: a finished rollout stays finished.
 //!
-//! A canary that its health promotes is monitored until another slot has followed it.
+//! A canary with promotion by health is monitored until another slot has followed it.
 
 use alloc::string::ToString;
 
@@ -16,27 +16,33 @@ use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Record, RecordId};
 
 use super::turns::{self, Turns};
-use crate::allocation::Own;
+use crate::allocation::OwnAllocation;
 use crate::snapshot::Snapshot;
 
-/// Only the agent that saw a replica become ready knows since when. Any other agent lets the replica pass once the rollout
-/// is this much older than the monitored time. Until then, a program that ends right after it is ready must not pass just
-/// because its first agent went away. A guess.
-const IN_DOUBT: Duration = Duration::from_secs(300);
+/// Only the agent that saw a replica become ready knows when that was. Any other agent monitors the replica until the
+/// rollout is this much older than the monitored time. So a program that exits soon after it is ready does not pass
+/// just because its first agent is gone. The value is a guess.
+const MONITOR_MARGIN: Duration = Duration::from_secs(300);
 
 /// True if a crash, failed check or failed start of an allocation counts against its revision now.
-pub(crate) fn is_monitored(cluster: Snapshot<'_>, turns: &Turns, own: &Own, now: Instant, wall: Wall) -> bool {
+pub(crate) fn is_monitored(
+    cluster: Snapshot<'_>,
+    turns: &Turns,
+    own: &OwnAllocation,
+    now: Instant,
+    wall: Wall,
+) -> bool {
     let (replica, revision) = (&own.record.replica, own.record.revision);
     let Some((_, rollout)) = cluster.view.rollout(&replica.service) else { return false };
     let policy = cluster.view.update_policy(&replica.service);
-    let doubted_until = rollout.attempt.wall().plus(policy.monitor).plus(IN_DOUBT);
+    let doubted_until = rollout.attempt.wall().plus(policy.monitor).plus(MONITOR_MARGIN);
     let has_passed = own.was_ready && cluster.gossip.median_wall(wall) > doubted_until;
     let is_new = || !has_passed && own.ready_at.map_or(!own.was_ready, |at| now.since(at) <= policy.monitor);
     turns::is_on_trial(cluster.view, replica, revision).unwrap_or_else(is_new) && !turns.is_newer(replica, revision)
 }
 
-/// The record to write for a replica that failed a revision. None if no rollout leads to that revision, if failures have
-/// no consequences, or if this one is recorded already.
+/// The record to write for a replica that failed a revision. None if no rollout leads to that revision, if failures
+/// have no consequences, or if this one is recorded already.
 pub(crate) fn new_failure(
     cluster: Snapshot<'_>,
     replica: ReplicaKey,
@@ -54,7 +60,7 @@ pub(crate) fn new_failure(
         return None;
     }
     // A node that is still copying the state knows only some of the nodes.
-    let knows_all = gossip.is_synced() && !gossip.owes_copy();
+    let knows_all = gossip.is_synced() && !gossip.needs_copy();
     let among = if matches!(replica.slot, Slot::Node(_)) && knows_all { view.count_nodes() } else { 0 };
     Some(Failure { attempt, replica, revision, node: me, reason: why.to_string(), at: gossip.median_wall(wall), among })
 }
@@ -66,7 +72,7 @@ fn has_joined_late(cluster: Snapshot<'_>, attempt: Hlc, replica: &ReplicaKey, re
     matches!(replica.slot, Slot::Node(_))
         && admitted > Some(attempt)
         && !claims
-            .any(|(node, _, alloc)| alloc.revision != revision && alloc.phase.is_live() && cluster.view.stands(node))
+            .any(|(node, _, alloc)| alloc.revision != revision && alloc.phase.is_live() && cluster.view.is_up(node))
 }
 
 /// True if an earlier claim of a replica was ready at this revision, and the replica has had no other revision since.

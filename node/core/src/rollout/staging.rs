@@ -7,15 +7,15 @@ use dunlin_gossip::hash::{hash64, mix};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    Asker, ReplicaKey, RolloutPolicy, Service, ServiceKey, ServiceName, Slot, StackManifest, StackName, Wave,
+    ReplicaKey, Requester, RolloutPolicy, Service, ServiceKey, ServiceName, Slot, StackManifest, StackName, Wave,
     Waves as Asked,
 };
 use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{Record, RecordId, codec};
 
-use super::order::RolloutEditor;
+use super::editor::RolloutEditor;
 use crate::contract::{Reply, StackProblem};
-use crate::placement::{self, Candidate, Waiting};
+use crate::placement::{self, Candidate, WaitingReplica};
 use crate::snapshot::Batch;
 use crate::view;
 
@@ -23,7 +23,7 @@ use crate::view;
 const MAX_FIRST: usize = 256;
 
 impl RolloutEditor<'_> {
-    /// The batch that stages a deploy, or none if its first wave would be everybody.
+    /// The batch that stages a deploy. None if its first wave would include all nodes.
     pub(crate) fn stage(
         self,
         stack: &StackName,
@@ -59,8 +59,8 @@ impl RolloutEditor<'_> {
         Ok(Some(batch))
     }
 
-    /// Chooses the first wave: nodes that run the stack, then nodes that could, then the rest. A hash of the deploy breaks
-    /// ties, so that the same nodes do not always take the risk.
+    /// Chooses the first wave: nodes that run the stack, then nodes that could, then the rest. A hash of the deploy
+    /// breaks ties, so that the same nodes do not always take the risk.
     fn first_nodes(
         self,
         stack: &StackName,
@@ -74,7 +74,7 @@ impl RolloutEditor<'_> {
             services.iter().any(|(name, service)| {
                 let key = ServiceKey { stack: stack.clone(), service: name.clone() };
                 let replica = ReplicaKey { service: key, slot: Slot::Number(1) };
-                let waiting = Waiting { replica: &replica, spec: &service.spec, refused_by: &[] };
+                let waiting = WaitingReplica { replica: &replica, spec: &service.spec, refused_by: &[] };
                 placement::misfit(&waiting, candidate).is_none()
             })
         };
@@ -90,7 +90,7 @@ impl RolloutEditor<'_> {
         ranked.into_iter().take(first).map(|(.., node)| node).collect()
     }
 
-    /// Refuses what the end of a stack's first wave would undo; `instead` is what to do but wait for that.
+    /// Refuses a change that the activation of a staged deploy would undo. `instead` names the alternative to waiting.
     pub(crate) fn refuse_during_wave(self, stack: &StackName, instead: &'static str) -> Result<(), Reply> {
         if self.cluster.view.wave(stack).is_none() && self.cluster.upcoming_wave(stack).is_none() {
             return Ok(());
@@ -109,9 +109,9 @@ impl RolloutEditor<'_> {
         staged.into_iter().map(|id| (id, None)).collect()
     }
 
-    /// The batch that puts a staged deploy in force for all nodes, and the deploy's author. None if a newer deploy is on
-    /// its way to disk, or a staged service is missing.
-    pub(super) fn activate(self, stack: &StackName, wave: &Wave, wall: Wall) -> Option<(Asker, Batch)> {
+    /// The batch that puts a staged deploy in force for all nodes, and the deploy's author. None if a newer deploy is
+    /// on its way to disk, or a staged service is missing.
+    pub(super) fn activate(self, stack: &StackName, wave: &Wave, wall: Wall) -> Option<(Requester, Batch)> {
         self.cluster.upcoming_wave(stack).filter(|upcoming| upcoming.deployed == wave.deployed)?;
         let (state, stamp) = (self.cluster.gossip.state(), self.cluster.stamp(wall));
         let (mut batch, mut targets) = (Batch::new(), BTreeMap::new());
@@ -124,32 +124,33 @@ impl RolloutEditor<'_> {
         let dropped = self.cluster.view.held(stack).filter(|(key, ..)| !wave.services.contains_key(&key.service));
         batch.extend(dropped.map(|(key, ..)| (RecordId::service(key), None)));
         let services = wave.services.keys().map(|name| (name.clone(), stamp)).collect();
-        let ordered = self.begin_rollouts(stack, &targets, &wave.policies, stamp);
-        batch.extend(ordered.batch);
-        let manifest = StackManifest { deployed: wave.deployed, services, rollouts: ordered.rollouts };
+        let begun = self.begin_rollouts(stack, &targets, &wave.policies, stamp);
+        batch.extend(begun.batch);
+        let manifest = StackManifest { deployed: wave.deployed, services, rollouts: begun.rollouts };
         batch.push((RecordId::stack(stack), Some(codec::encode(&manifest))));
         batch.extend(self.unstage(stack));
-        let asker = state.value(&RecordId::wave(stack)).map(Record::asker).unwrap_or_default();
-        Some((Asker::new(asker), batch))
+        let asker = state.value(&RecordId::wave(stack)).map(Record::requester).unwrap_or_default();
+        Some((Requester::new(asker), batch))
     }
 
-    /// The author of a deploy that is later than `deployed`, and the batch that puts it in force again. This node activated
-    /// `deployed` at `written`, and neither write knew of the other. None if there is no such deploy, or it is incomplete here.
+    /// The author of a deploy that is later than `deployed`, and the batch that puts it in force again. This node
+    /// activated `deployed` at `written`, and neither write knew of the other. None if there is no such deploy, or it
+    /// is incomplete here.
     pub(super) fn later_deploy(
         self,
         stack: &StackName,
         (deployed, written): (Hlc, Hlc),
         wall: Wall,
-    ) -> Option<(Asker, Batch)> {
+    ) -> Option<(Requester, Batch)> {
         let is_ours = |record: &Record| {
             record.hlc() == written && record.author().is_some_and(|author| author.node == self.cluster.me)
         };
         let (state, register) = (self.cluster.gossip.state(), RecordId::stack(stack));
         let siblings = state.upcoming(&register);
         let manifests = view::manifests(&siblings)?;
-        // Whatever was scaled or added since has written it anew, under another stamp.
+        // Compare by `deployed`: scaling or adding a service rewrites the manifest with another stamp.
         let is_held = manifests.iter().any(|(_, manifest)| manifest.deployed == deployed);
-        // Who knew of the end replaced it: what was written beside that is for people to settle.
+        // A deploy that knew of the activation has replaced it. Operators resolve any conflict that remains.
         let knew = |record: &Record| {
             record.context().is_some_and(|context| {
                 let mut seen = context.seen.iter();
@@ -158,7 +159,7 @@ impl RolloutEditor<'_> {
         };
         let last = manifests.into_iter().max_by_key(|(_, manifest)| manifest.deployed);
         let (last, _) = last.filter(|(record, last)| is_held && last.deployed > deployed && !knew(record))?;
-        // Another node may have ended the wave as well, later than what was named.
+        // Another node may have activated the wave too, so take the earliest value from the manifest's stamp on.
         let named = |register: &RecordId, at: Hlc| {
             let held = state.upcoming(register);
             let others = held.iter().filter(|record| record.hlc() >= at && !is_ours(record));
@@ -173,7 +174,7 @@ impl RolloutEditor<'_> {
             let value = named(&service, *at)?;
             batch.push((service, Some(value)));
             *at = stamp;
-            // Who pauses a rollout names it nowhere.
+            // A pause writes a rollout record without listing it in the manifest.
             let at = manifest.rollouts.get(name).copied();
             match named(&rollout, at.unwrap_or_default()) {
                 Some(order) => {
@@ -192,7 +193,7 @@ impl RolloutEditor<'_> {
             self.forget_rollouts(key, &mut batch);
         }
         batch.push((register, Some(codec::encode(&manifest))));
-        Some((Asker::new(last.asker()), batch))
+        Some((Requester::new(last.requester()), batch))
     }
 }
 

@@ -1,9 +1,10 @@
 //! Watches a deploy in waves: a few nodes act on it first, and the others follow once it has stayed healthy there.
 //!
-//! Such a deploy is staged in registers of its own, and nothing that is in force changes. Each node of the first wave acts on
-//! it and publishes a verdict. The verdict is *well* once its replicas of the stack have been ready at the new revision for the
-//! requested time. An agent restart, a panic over the deploy, or a replica that does not start gives a bad verdict, and the wave
-//! halts until somebody deploys again. When all verdicts are well, the first of these nodes writes the deploy for all.
+//! Such a deploy is staged in registers of its own, and nothing that is in force changes. Each node of the first wave
+//! acts on it and publishes a verdict. The verdict is *well* once its replicas of the stack have been ready at the new
+//! revision for the requested time. An agent restart, a panic over the deploy, or a replica that does not start gives a
+//! bad verdict, and the wave halts until somebody deploys again. When all verdicts are well, the first of these nodes
+//! writes the deploy for all.
 //!
 //! Nodes outside the first wave decide nothing here. They act on what is in force.
 
@@ -14,14 +15,14 @@ use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{Allocation, Asker, Outcome, Phase, ReplicaKey, Slot, StackName, Verdict, Wave};
+use dunlin_gossip::model::{Allocation, Outcome, Phase, ReplicaKey, Requester, Slot, StackName, Verdict, Wave};
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::RecordId;
 
-use super::order::RolloutEditor;
+use super::editor::RolloutEditor;
 use super::staging::staged_registers;
 use crate::allocation::earliest;
-use crate::placement::{self, Waiting};
+use crate::placement::{self, WaitingReplica};
 use crate::snapshot::{Batch, Snapshot};
 use crate::view::{InForce, View};
 
@@ -66,7 +67,7 @@ struct Activation {
 
 /// Records that put a deploy in force, to be written in the name of its author.
 pub(crate) struct DeployWrite {
-    pub(crate) asker: Asker,
+    pub(crate) asker: Requester,
     pub(crate) batch: Batch,
     /// Identifies the deploy.
     pub(crate) deployed: Hlc,
@@ -139,7 +140,7 @@ impl Waves {
         if trial.outcome.is_some() {
             return None;
         }
-        let is_acting = cluster.view.acted_wave(stack).is_some();
+        let is_acting = cluster.view.active_wave(stack).is_some();
         if is_acting && has_refused(cluster, stack) {
             return Some(trial.conclude(Outcome::Refused));
         }
@@ -152,7 +153,8 @@ impl Waves {
         None
     }
 
-    /// Returns the deploy to write for all, once all verdicts are well and the nodes before this one have not written it.
+    /// Returns the deploy to write for all, once all verdicts are well and the nodes before this one have not written
+    /// it.
     pub(crate) fn activate(
         &mut self,
         cluster: Snapshot<'_>,
@@ -212,7 +214,7 @@ impl Waves {
             return None;
         }
         let (asker, batch) = RolloutEditor::new(cluster).later_deploy(stack, (last.deployed, last.written), wall)?;
-        // People settle a deploy that has fields unknown to this version.
+        // Operators resolve a deploy that has fields unknown to this version.
         cluster.may_edit(&batch).ok()?;
         Some(DeployWrite { asker, batch, deployed: cluster.manifest(stack).deployed })
     }
@@ -241,7 +243,7 @@ pub(crate) fn ladder_position(
     position: Option<usize>,
 ) -> Option<usize> {
     let Snapshot { me, view, .. } = cluster;
-    let Some(wave) = view.acted_wave(&replica.service.stack).filter(|wave| wave.nodes.contains(&me)) else {
+    let Some(wave) = view.active_wave(&replica.service.stack).filter(|wave| wave.nodes.contains(&me)) else {
         return position;
     };
     if view.was_wanted(replica) {
@@ -250,7 +252,7 @@ pub(crate) fn ladder_position(
     match replica.slot {
         Slot::Node(_) => position,
         Slot::Number(1) => {
-            let waiting = Waiting { replica, spec: &force.service.spec, refused_by: &[] };
+            let waiting = WaitingReplica { replica, spec: &force.service.spec, refused_by: &[] };
             let nodes = view.candidates();
             let mine = nodes.iter().find(|candidate| candidate.node == me);
             let has_data = view.data_elsewhere(replica, waiting.spec, me).is_none();

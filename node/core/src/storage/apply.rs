@@ -24,12 +24,13 @@ pub(super) fn apply(
     services
 }
 
-/// Updates the revisions that `depends_on` with `restart: true` names: a changed file or image restarts the dependents too.
+/// Updates the revisions that `depends_on` with `restart: true` names, so that a changed file or image restarts
+/// dependents.
 pub(crate) fn renew_dependents(services: &mut BTreeMap<ServiceName, Service>) {
     let mut revisions: BTreeMap<ServiceName, RevisionId> = BTreeMap::new();
     let mut entered = BTreeSet::new();
     let mut open: Vec<ServiceName> = services.keys().cloned().collect();
-    // Depth first: a service comes up a second time, after everything that it names.
+    // Depth first: a service is visited a second time, after all of its dependencies.
     while let Some(name) = open.pop() {
         let Some(service) = services.get_mut(&name).filter(|_| !revisions.contains_key(&name)) else { continue };
         let named = service.spec.depends_on.iter_mut().filter(|first| first.revision.is_some());
@@ -73,7 +74,7 @@ fn apply_to(service: &mut Service, treatments: &BTreeMap<String, Treatment>) {
     if !service.mode.is_global() {
         let present: BTreeSet<&str> = service.spec.constraints.iter().filter_map(Constraint::data).collect();
         homed.retain(|folder| !present.contains(folder));
-        service.spec.constraints.extend(homed.into_iter().map(Constraint::on_data));
+        service.spec.constraints.extend(homed.into_iter().map(Constraint::on_volume));
     }
     let shipment = |(source, (purpose, tree)): (&str, (Purpose, &FileTree))| Shipment {
         source: source.to_string(),

@@ -1,4 +1,4 @@
-//! The input of a decision: what the records say, what the deploying host has, and what the nodes answer.
+//! The input of a storage decision: the records, the deploying host's files, and the nodes' reports.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -16,23 +16,23 @@ use serde::{Deserialize, Serialize};
 
 use crate::view::View;
 
-/// Characters of a file's name that the name of its copy repeats.
+/// The most characters of a file's name that appear in the name of its copy.
 const COPY_STEM: usize = 40;
 
-/// What the replicated state says.
+/// The relevant part of the replicated state.
 #[derive(Clone, Debug)]
 pub struct Cluster {
     /// The node that takes the deploy.
     pub me: NodeId,
     /// The nodes that have a container engine, with their names.
     pub nodes: BTreeMap<NodeId, String>,
-    /// The nodes among them that are down. Nobody asks them.
+    /// The nodes among them that are down. They are not queried.
     pub down: BTreeSet<NodeId>,
     /// The recorded homes of all stacks.
     pub homes: BTreeMap<VolumeName, NodeId>,
     /// The stack's services before this deploy.
     pub in_force: BTreeMap<ServiceName, Arc<Service>>,
-    /// The services among them of which a replica has started.
+    /// The services in force that have a started replica.
     pub started: BTreeSet<ServiceName>,
 }
 
@@ -78,7 +78,7 @@ pub struct PathUse {
     pub is_beside: bool,
     /// Docker Compose creates a folder there if it is missing.
     pub may_create: bool,
-    /// Its author says that every node has it (`x-dunlin: {shared: true}`).
+    /// The file declares that every node has it (`x-dunlin: {shared: true}`).
     pub is_shared: bool,
 }
 
@@ -87,7 +87,7 @@ pub struct PathUse {
 pub struct LocalPath {
     /// How the file writes it.
     pub usage: PathUse,
-    /// What is there; none if it is missing, or not beside the file.
+    /// The file or folder at the path. None if it is missing, or not beside the Compose file.
     pub found: Option<Finding>,
     /// Its content; none if it is too large or cannot be read whole.
     pub tree: Option<FileTree>,
@@ -96,17 +96,17 @@ pub struct LocalPath {
 /// A path or a named volume that exists.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Finding {
-    /// What it is.
+    /// Its type.
     pub kind: Kind,
     /// Equal for two findings if they are the same file of the same machine.
     pub identity: String,
     /// [`FileTree::digest`], if it is small enough to have one.
     pub digest: Option<u64>,
-    /// Its files keep changing. A node looks at that only for [`Occasion::NewHome`].
+    /// Its files keep changing. A node checks that only for [`Occasion::NewHome`].
     pub is_changing: bool,
 }
 
-/// What a [`Finding`] is.
+/// The type of a [`Finding`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Kind {
@@ -120,24 +120,24 @@ pub enum Kind {
     Special,
 }
 
-/// What one node asks the others.
+/// A query from one node to the others about paths and volumes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Inquiry {
-    /// Why it asks.
+    /// The reason for the query.
     pub occasion: Occasion,
     /// Paths and named volumes to look for.
     pub names: BTreeSet<VolumeName>,
 }
 
-/// Why a node asks.
+/// The reason for an [`Inquiry`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Occasion {
     /// This stack is deployed. The report has its containers of Docker Compose, and its changed copies.
     Deploy(StackName),
-    /// The asked node becomes the home of the names.
+    /// The queried node becomes the home of the paths and volumes.
     NewHome {
-        /// The operator says that the data is complete. Otherwise no replica starts while something writes to it.
+        /// The operator asserts that the data is complete. Otherwise no replica starts while something writes to it.
         is_complete: bool,
     },
 }
@@ -145,11 +145,12 @@ pub enum Occasion {
 /// One node's answer to an [`Inquiry`].
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Report {
-    /// What it has of each name; none if that is missing. A name that it cannot look at is left out.
+    /// The finding for each name, or none if it is missing. A name that the node cannot inspect is omitted.
     pub findings: BTreeMap<VolumeName, Option<Finding>>,
-    /// Running containers that dunlin did not start: those of the stack's Compose project, and those that write to a name.
+    /// Running containers that dunlin did not start and that belong to the stack's Compose project or write to a
+    /// queried name.
     pub containers: Vec<Container>,
-    /// Copies of travelling files that a container has changed.
+    /// Copies of shipped files that a container has changed.
     pub changed: Vec<ChangedCopy>,
 }
 
@@ -167,7 +168,7 @@ pub struct Container {
     pub writes: BTreeSet<VolumeName>,
 }
 
-/// A node's copy of a travelling file, which a container has changed.
+/// A node's copy of a shipped file that a container has changed.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ChangedCopy {
     /// The service that mounts it.

@@ -1,4 +1,4 @@
-//! Which node has the data of a volume or folder that has no home yet.
+//! Finds the node that has the data of a volume or folder without a home.
 
 use alloc::vec::Vec;
 
@@ -8,7 +8,7 @@ use dunlin_gossip::model::VolumeName;
 use super::Obstacle;
 use super::facts::{Cluster, Finding, Kind, Survey};
 
-/// The nodes that have something of this name. The deploying node comes first.
+/// The nodes that have a volume or path of this name. The deploying node comes first.
 pub(super) fn holders<'a>(name: &VolumeName, cluster: &Cluster, survey: &'a Survey) -> Vec<(NodeId, &'a Finding)> {
     let found = survey.iter().filter_map(|(node, report)| Some((*node, report.findings.get(name)?.as_ref()?)));
     let mut found: Vec<(NodeId, &Finding)> = found.collect();

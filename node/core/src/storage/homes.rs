@@ -1,13 +1,14 @@
 //! Decides which node is the home of a volume: the node that has its data.
 //!
 //! The first claim that needs a volume writes its home, before anything starts. The home is *vacant* until the first
-//! replica that mounts it runs; then it is written again. A vacant home is released when its claims end or its node goes down.
+//! replica that mounts it runs; then it is written again. A vacant home is released when its claims end or its node
+//! goes down.
 //!
 //! Any node may write a home, so both sides of a partition can. Afterwards all nodes choose the same one: the home that
 //! had data first. The other node stops its replicas. Its data stays in its engine, where people can find it.
 //!
-//! Once a home has data, nothing starts without that data, even if the node was removed or its engine has lost the volume.
-//! Only an operator moves such a home or gives it up.
+//! Once a home has data, nothing starts without that data, even if the node was removed or its engine has lost the
+//! volume. Only an operator moves such a home or gives it up.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -18,7 +19,7 @@ use dunlin_gossip::model::{AllocId, Allocation, Home, Mount, MountSource, Replic
 use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{Record, RecordId, codec};
 
-use crate::allocation::Own;
+use crate::allocation::OwnAllocation;
 use crate::contract::Adopted;
 use crate::placement;
 use crate::snapshot::{Batch, Snapshot};
@@ -61,11 +62,13 @@ impl VolumeHomes {
     ) -> Self {
         let uses = |alloc: &Allocation, volume: &VolumeName| {
             let service = cluster.view.at_revision(&alloc.replica.service, alloc.revision);
-            service.is_some_and(|service| placement::data(&alloc.replica, &service.spec).any(|other| other == *volume))
+            service.is_some_and(|service| {
+                placement::required_volumes(&alloc.replica, &service.spec).any(|other| other == *volume)
+            })
         };
         let is_occupied = |volume: &VolumeName| {
             // Ended allocations do not count: they predate this volume's home, or have recorded their use already.
-            let mut open = claims.iter().filter(|(_, alloc)| alloc.holds_room());
+            let mut open = claims.iter().filter(|(_, alloc)| alloc.holds_resources());
             open.any(|(id, alloc)| (alloc.endpoint.is_some() || found.contains_key(id)) && uses(alloc, volume))
         };
         let homes = cluster.view.volumes().keys().filter(|volume| vacant_home(cluster, volume).is_some());
@@ -82,7 +85,7 @@ impl VolumeHomes {
     pub(crate) fn on_started(&mut self, cluster: Snapshot<'_>, id: AllocId) {
         let Some(own) = cluster.owned.map.get(&id) else { return };
         let Some(spec) = own.spec() else { return };
-        for volume in placement::data(&own.record.replica, spec) {
+        for volume in placement::required_volumes(&own.record.replica, spec) {
             self.vacant.remove(&volume);
             if vacant_home(cluster, &volume).is_some() {
                 self.occupied.insert(volume);
@@ -99,7 +102,7 @@ impl VolumeHomes {
     ) -> Option<HomeUpdate> {
         let Snapshot { me, view, .. } = cluster;
         let new: BTreeSet<VolumeName> =
-            placement::data(replica, spec).filter(|volume| !view.volumes().contains_key(volume)).collect();
+            placement::required_volumes(replica, spec).filter(|volume| !view.volumes().contains_key(volume)).collect();
         if new.is_empty() {
             let nothing = HomeUpdate { homes: Vec::new(), purpose: Purpose::Claim { vacant: BTreeSet::new() } };
             return view.data_elsewhere(replica, spec, me).is_none().then_some(nothing);
@@ -109,7 +112,7 @@ impl VolumeHomes {
         }
         // A volume that was forgotten while in use still has its data here. An ended allocation proves nothing: its data
         // was given up and may be gone.
-        let has_run = |own: &&Own| own.record.holds_room() && own.record.endpoint.is_some();
+        let has_run = |own: &&OwnAllocation| own.record.holds_resources() && own.record.endpoint.is_some();
         let is_vacant =
             |volume: &&VolumeName| !cluster.owned.map.values().filter(has_run).any(|own| mounts(own, volume));
         let vacant: BTreeSet<VolumeName> = new.iter().filter(is_vacant).cloned().collect();
@@ -131,7 +134,7 @@ impl VolumeHomes {
         Self::plan_claim(cluster, &user.record.replica, user.spec()?, wall)
     }
 
-    /// Records since when the homes have data on which a replica has run for the first time.
+    /// Marks the homes on which a replica has run for the first time as having data, with a new timestamp.
     pub(crate) fn plan_first_use(&self, cluster: Snapshot<'_>, wall: Wall) -> Option<HomeUpdate> {
         if self.occupied.is_empty() {
             return None;
@@ -179,22 +182,22 @@ impl VolumeHomes {
 pub(crate) fn data_here(cluster: Snapshot<'_>, replica: &ReplicaKey, spec: &ServiceSpec) -> BTreeSet<VolumeName> {
     let homes = cluster.view.volumes();
     let is_here = |volume: &VolumeName| homes.get(volume).is_some_and(|home| home.node == cluster.me && !home.vacant);
-    placement::data(replica, spec).filter(is_here).collect()
+    placement::required_volumes(replica, spec).filter(is_here).collect()
 }
 
 /// True if a node is down and any vacant home is on a node that is down. The homes of other nodes count, because this
 /// node may have been the one to release them.
 pub(crate) fn may_have_orphaned(view: &View, node: NodeId) -> bool {
-    !view.stands(node) && view.volumes().values().any(|home| home.vacant && !view.stands(home.node))
+    !view.is_up(node) && view.volumes().values().any(|home| home.vacant && !view.is_up(home.node))
 }
 
 /// The batch that releases the homes whose node went away before anything started there. Homes with data stay.
 pub(crate) fn release_orphans(cluster: Snapshot<'_>) -> Batch {
     let view = cluster.view;
     let is_orphan = |volume: &VolumeName, home: &Home| {
-        // The node may have gone before it could record the first use. Its claims tell.
-        let mut claims = view.mounting(volume).flat_map(|service| view.of_service(service));
-        (!view.stands(home.node) || cluster.gossip.roster().is_removed(home.node))
+        // The node may have gone down before it could record the first use. Its claims show whether a replica ran.
+        let mut claims = view.services_mounting(volume).flat_map(|service| view.of_service(service));
+        (!view.is_up(home.node) || cluster.gossip.roster().is_removed(home.node))
             && home.vacant
             && !claims.any(|(node, _, alloc)| node == home.node && alloc.endpoint.is_some())
     };
@@ -230,6 +233,6 @@ fn all_homes(cluster: Snapshot<'_>, volume: &VolumeName) -> Vec<Home> {
 }
 
 /// True if a volume ties an allocation to its node.
-fn mounts(own: &Own, volume: &VolumeName) -> bool {
-    own.spec().is_some_and(|spec| placement::data(&own.record.replica, spec).any(|other| other == *volume))
+fn mounts(own: &OwnAllocation, volume: &VolumeName) -> bool {
+    own.spec().is_some_and(|spec| placement::required_volumes(&own.record.replica, spec).any(|other| other == *volume))
 }

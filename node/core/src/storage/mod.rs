@@ -1,19 +1,20 @@
-//! Where the data and files of a deploy are: which folders get a home, which files travel, which volumes exist already.
+//! Locates the data and files of a deploy: which folders get a home, which files are shipped, which volumes exist.
 //!
-//! The agent that takes a deploy asks the nodes what they have ([`Deploy::inquiry`]), lets [`Deploy::decide`] turn the
-//! answers into specifications and homes, and writes these. Only this step looks at disks. Placement goes by records alone.
+//! The agent that takes a deploy asks the nodes what they have ([`Deploy::inquiry`]). [`Deploy::decide`] turns the
+//! answers into specifications and homes, and the agent writes these. Only this step looks at disks. Placement uses
+//! records alone.
 //!
 //! A folder with a home is a volume whose name is its path, so [`crate::placement`] treats both alike.
 //!
-//! Reading order: `facts` (the input), `before` (what the last deploy decided), `paths` (the rule for one path), `holders`
-//! (which node has the data), `apply` (the changed specifications), `notes` (what people are told).
-//! `homes` maintains the homes once replicas are claimed.
+//! Reading order: `facts` (the input), `last_deploy` (the previous decisions), `paths` (the rule for one path),
+//! `holders` (which node has the data), `apply` (the changed specifications), `notes` (the messages). `homes` maintains
+//! the homes once replicas are claimed.
 
 pub(crate) mod apply;
-mod before;
 mod facts;
 mod holders;
 pub(crate) mod homes;
+mod last_deploy;
 mod notes;
 mod paths;
 #[cfg(test)]
@@ -42,24 +43,24 @@ pub struct Deploy {
     pub stack: StackName,
     /// Its services, as the Compose file has them.
     pub services: BTreeMap<ServiceName, Service>,
-    /// What the deploying host has at each mounted path, by [`normalize`]d path. A path that is not here is mounted as it
-    /// stands, unless it has a home.
+    /// The deploying host's content at each mounted path, by [`normalize`]d path. A path that is not listed is mounted
+    /// unchanged, unless it has a home.
     pub paths: BTreeMap<String, LocalPath>,
 }
 
-/// A deploy as it is written.
+/// A deploy that is ready to be written.
 #[derive(Clone, Debug)]
 pub struct Decided {
     /// The services, with their files and with a constraint for each folder that has a home.
     pub services: BTreeMap<ServiceName, Service>,
     /// Homes to record before the services: the data exists already.
     pub homes: Vec<FoundHome>,
-    /// What the author should know.
+    /// Notes for the user who deploys.
     pub notes: Vec<Note>,
 }
 
 impl Deploy {
-    /// What the nodes have to be asked before [`Self::decide`]. None if the records say enough, as for most updates.
+    /// The query to send to the nodes before [`Self::decide`]. None if the records are enough, as for most updates.
     #[must_use]
     pub fn inquiry(&self, cluster: &Cluster) -> Option<Inquiry> {
         let survey = Survey::new();
@@ -70,12 +71,12 @@ impl Deploy {
         (is_new || !names.is_empty()).then(|| Inquiry { occasion: Occasion::Deploy(self.stack.clone()), names })
     }
 
-    /// Decides what becomes of each mounted path and named volume.
+    /// Decides how to treat each mounted path and named volume.
     ///
     /// # Errors
-    /// Everything that its author has to settle first.
+    /// All obstacles that the user has to resolve first.
     pub fn decide(mut self, cluster: &Cluster, survey: &Survey) -> Result<Decided, Vec<Obstacle>> {
-        let mut notes = before::keep_folders(&mut self, cluster, survey);
+        let mut notes = last_deploy::keep_folders(&mut self, cluster, survey);
         let (treatments, services) = self.treat_paths(cluster, survey)?;
         let mut obstacles = Vec::new();
         let mut found: BTreeMap<VolumeName, Option<NodeId>> = BTreeMap::new();
@@ -100,7 +101,7 @@ impl Deploy {
         if obstacles.is_empty() { Ok(Decided { services, homes, notes }) } else { Err(obstacles) }
     }
 
-    /// Applies the rules. While a specification outgrows its record, its largest shipment counts as too large to travel.
+    /// Applies the rules. While a specification exceeds the size of a record, its largest shipment counts as too large.
     fn treat_paths(&mut self, cluster: &Cluster, survey: &Survey) -> Result<Treated, Vec<Obstacle>> {
         loop {
             let treatments = Rules::new(self, cluster, survey).treat_all()?;
@@ -115,7 +116,7 @@ impl Deploy {
             }
             for path in largest {
                 if self.paths.get_mut(path).and_then(|local| local.tree.take()).is_none() {
-                    return Err(Vec::from([notes::cannot_travel(path, false, cluster, survey)]));
+                    return Err(Vec::from([notes::cannot_ship(path, false, cluster, survey)]));
                 }
             }
         }

@@ -1,4 +1,4 @@
-//! What the author of a deploy is told about its data and files, and why a deploy is refused.
+//! The notes that a deploy shows about its data and files, and the reasons for refusing a deploy.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -17,39 +17,39 @@ use crate::contract::{Message, Problem, VolumeProblem};
 use crate::images::stored::MAX_STORED_FILES;
 use crate::text::listed;
 
-/// Endings by which a missing path looks like a file.
+/// File extensions that make a missing path look like a file.
 const FILE_ENDINGS: [&str; 16] =
     ["cfg", "cnf", "conf", "crt", "env", "ini", "json", "key", "pem", "sh", "sql", "toml", "txt", "xml", "yaml", "yml"];
 
-/// Something worth knowing about a deploy that is accepted.
+/// A note about a deploy that is accepted.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[expect(missing_docs, reason = "the line of each variant explains its fields")]
 pub enum Note {
     /// A volume or folder exists on this node, which becomes its home.
     Found { volume: VolumeName, node: String },
-    /// These nodes did not say whether they have a volume or folder that now begins empty.
+    /// These nodes did not report whether they have a volume or folder that now starts empty.
     NotAsked { volume: VolumeName, nodes: Vec<String> },
-    /// A volume or folder is not on the node that somebody calls its home.
+    /// A volume or folder is not on the node that an operator declares as its home.
     NotThere { volume: VolumeName, node: String },
-    /// The node that somebody calls the home of a volume or folder did not say whether it has it.
+    /// The node that an operator declares as the home of a volume or folder did not report whether it has it.
     NotChecked { volume: VolumeName, node: String },
-    /// These containers write to a volume or folder. Without any, its files keep changing.
+    /// These containers write to a volume or folder. An empty list means that its files keep changing.
     BeingWritten { volume: VolumeName, node: String, containers: Vec<String> },
     /// A path that looks like a file exists nowhere, and becomes a folder.
     FolderForFile { path: String },
     /// A path exists nowhere, and the file does not ask to create it.
     Missing { path: String },
-    /// A service that may move writes to a path of which each node has its own.
+    /// A service that may move writes to a path that is separate on each node.
     EachNodesOwn { service: ServiceKey, path: String },
     /// A path is missing beside the file, and keeps the content of the last deploy.
     CopyKept { path: String },
     /// A container has changed its copy of a file, which the deploy does not replace.
     CopyChanged { service: ServiceKey, path: String, node: String, copy: String },
-    /// The content beside the file is not what the service gets: the folder is data on another host.
+    /// The service does not get the content beside the Compose file, because the folder is data on another host.
     NotCopied { path: String, node: Option<String> },
-    /// The file is deployed from another folder, and its services keep the data that they have.
+    /// The file is deployed from another folder, and its services keep their existing data.
     FolderKept { written: String, kept: String, node: String },
-    /// A service mounts another path where it had its data.
+    /// A service mounts another path in place of the one that holds its data.
     FolderLeft { written: String, left: String, node: String },
     /// Docker Compose still runs containers of a project with the stack's name.
     ComposeRuns(ComposeProject),
@@ -61,7 +61,7 @@ pub enum Note {
 pub enum Obstacle {
     /// Several nodes have different data of this name.
     SeveralHolders { volume: VolumeName, nodes: Vec<String> },
-    /// A path is too large to travel, or unreadable. It could be copied to `target`, or stay `here`.
+    /// A path is too large to ship, or unreadable. It could be copied to `target`, or stay `here`.
     CannotTravel { path: String, target: String, here: Option<String> },
     /// A folder's path is too long for the key of its record.
     PathTooLong { path: String },
@@ -165,7 +165,7 @@ fn writers(report: &Report, volume: &VolumeName, of_project: bool) -> Vec<String
     writing.filter(|container| container.is_of_project == of_project).map(|container| container.name.clone()).collect()
 }
 
-/// Notes on copies that containers have changed, as far as the services still mount them.
+/// Notes on copies that containers have changed and that the services still mount.
 pub(super) fn about_copies(
     stack: &StackName,
     services: &BTreeMap<ServiceName, Service>,
@@ -183,7 +183,8 @@ pub(super) fn about_copies(
     notes
 }
 
-/// Names what Docker Compose still runs. Two databases on the same files would damage them, so that case is an obstacle.
+/// Reports the containers that Docker Compose still runs. Two databases on the same files would damage them, so that
+/// case is an obstacle.
 pub(super) fn about_compose(
     stack: &StackName,
     found: &[FoundHome],
@@ -191,9 +192,9 @@ pub(super) fn about_compose(
     survey: &Survey,
 ) -> (Vec<Note>, Vec<Obstacle>) {
     let (mut notes, mut obstacles) = (Vec::new(), Vec::new());
-    let mut told: Vec<Vec<String>> = Vec::new();
+    let mut reported: Vec<Vec<String>> = Vec::new();
     let mut reports: Vec<(&NodeId, &Report)> = survey.iter().collect();
-    // Nodes that share an engine report the same containers: the node with the data speaks for them.
+    // Nodes that share an engine report the same containers. Prefer the report of the node with the data.
     reports.sort_by_key(|(node, _)| (!found.iter().any(|home| home.node == **node), **node != cluster.me));
     for (node, report) in reports {
         let running = report.containers.iter().filter(|container| container.is_of_project);
@@ -207,22 +208,22 @@ pub(super) fn about_compose(
         let mut here = homes.filter(|(_, home)| *home == node).map(|(volume, _)| volume);
         match here.find(|volume| !writers(report, volume, true).is_empty()) {
             Some(volume) => obstacles.push(Obstacle::ComposeWrites { volume: volume.clone(), project }),
-            None if told.contains(&containers) => {}
+            None if reported.contains(&containers) => {}
             None => notes.push(Note::ComposeRuns(project)),
         }
-        told.push(containers);
+        reported.push(containers);
     }
     (notes, obstacles)
 }
 
-/// The refusal of a path that cannot travel; `is_here` if the deploying node has it.
-pub(super) fn cannot_travel(path: &str, is_here: bool, cluster: &Cluster, survey: &Survey) -> Obstacle {
+/// The obstacle for a path that cannot be shipped. `is_here` is true if the deploying node has it.
+pub(super) fn cannot_ship(path: &str, is_here: bool, cluster: &Cluster, survey: &Survey) -> Obstacle {
     let target = survey.keys().find(|node| !is_here || **node != cluster.me);
     let target = target.map_or_else(|| "NODE".to_string(), |node| cluster.name(*node));
     Obstacle::CannotTravel { path: path.to_string(), target, here: is_here.then(|| cluster.name(cluster.me)) }
 }
 
-/// What somebody should know who calls a node the home of a volume or folder, by that node's report.
+/// Checks a node's report when an operator declares it the home of a volume or folder. Returns a warning, if any.
 #[must_use]
 pub fn check_home(volume: &VolumeName, node: String, report: Option<&Report>) -> Option<Note> {
     let volume = volume.clone();
@@ -234,7 +235,7 @@ pub fn check_home(volume: &VolumeName, node: String, report: Option<&Report>) ->
     (found.is_changing || !containers.is_empty()).then_some(Note::BeingWritten { volume, node, containers })
 }
 
-/// A word as a shell reads it.
+/// Quotes a word for a shell, if necessary.
 fn quoted(word: &str) -> String {
     let is_plain = word.bytes().all(|b| b.is_ascii_alphanumeric() || b"/._-".contains(&b));
     if is_plain { word.to_string() } else { format!("'{}'", word.replace('\'', r"'\''")) }
@@ -245,7 +246,7 @@ impl ComposeProject {
         let Self { stack, node, containers } = self;
         Message {
             error: format!("Docker Compose still runs {} on {node}", listed(containers.clone())),
-            remedy: format!("stop that there: `docker compose -p {stack} down`"),
+            remedy: format!("stop it on that node: `docker compose -p {stack} down`"),
         }
     }
 }
@@ -259,25 +260,27 @@ impl fmt::Display for ComposeProject {
 impl fmt::Display for Note {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Found { volume, node } => write!(f, "{} is on {node}, so its services run there", volume.described()),
+            Self::Found { volume, node } => write!(f, "{} is on {node}, so its services run there", volume.describe()),
             Self::NotAsked { volume, nodes } => write!(
                 f,
-                "{} begins empty, and {} did not answer; if its data is there: `dunlin volume home {} NODE`",
-                volume.described(),
+                "{} starts empty, and {} did not answer; if its data is there: `dunlin volume home {} NODE`",
+                volume.describe(),
                 listed(nodes.clone()),
                 quoted(&volume.0)
             ),
             Self::NotThere { volume, node } => {
-                write!(f, "{node} has no {}; its services wait until it is there", volume.described())
+                write!(f, "{node} has no {}; its services wait until it is there", volume.describe())
             }
-            Self::NotChecked { volume, node } => write!(f, "{node} did not say whether it has {}", volume.described()),
+            Self::NotChecked { volume, node } => {
+                write!(f, "{node} did not report whether it has {}", volume.describe())
+            }
             Self::BeingWritten { volume, node, containers } => {
                 let by =
                     if containers.is_empty() { String::new() } else { format!(" by {}", listed(containers.clone())) };
                 write!(
                     f,
-                    "{} is being written to on {node}{by}; let that end before its services start",
-                    volume.described()
+                    "{} is being written to on {node}{by}; stop the writes before its services start",
+                    volume.describe()
                 )
             }
             Self::FolderForFile { path } => {
@@ -288,7 +291,7 @@ impl fmt::Display for Note {
             }
             Self::EachNodesOwn { service, path } => write!(
                 f,
-                "{service} writes to {path}, which is each node's own; to stay on one: `dunlin volume home {} NODE`",
+                "{service} writes to {path}, which is separate on each node; to keep it on one: `dunlin volume home {} NODE`",
                 quoted(path)
             ),
             Self::CopyKept { path } => write!(f, "{path} does not exist here, so the content of the last deploy stays"),
@@ -311,7 +314,7 @@ impl fmt::Display for Note {
                 quoted(written)
             ),
             Self::FolderLeft { written, left, node } => {
-                write!(f, "{written} takes the place of {left}, whose data stays on {node}")
+                write!(f, "{written} replaces {left}, whose data stays on {node}")
             }
             Self::ComposeRuns(project) => project.fmt(f),
         }
@@ -322,7 +325,7 @@ impl Obstacle {
     fn message(&self) -> Message {
         let (error, remedy) = match self {
             Self::SeveralHolders { volume, nodes } => (
-                format!("{} has different data on {}", volume.described(), listed(nodes.clone())),
+                format!("{} has different data on {}", volume.describe(), listed(nodes.clone())),
                 format!("choose one with `dunlin volume home {} NODE` and deploy again", quoted(&volume.0)),
             ),
             Self::CannotTravel { path, target, here } => {
@@ -331,7 +334,7 @@ impl Obstacle {
                 let copy = format!("copy it with `rsync -aR {word} {target}:/` to each node that may run it");
                 (
                     format!(
-                        "{path} is too large to travel ({most} KiB a service, {stored} MiB if read-only) or cannot be read"
+                        "{path} is too large to ship ({most} KiB per service, {stored} MiB if read-only) or cannot be read"
                     ),
                     copy + stay.as_deref().unwrap_or_default(),
                 )
@@ -342,7 +345,7 @@ impl Obstacle {
             ),
             Self::ComposeWrites { volume, project } => {
                 let Message { error, remedy } = project.message();
-                (format!("{} is in use: {error}", volume.described()), remedy)
+                (format!("{} is in use: {error}", volume.describe()), remedy)
             }
         };
         Message { error, remedy }

@@ -9,26 +9,27 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::limits::MAX_FOLDER;
 use dunlin_gossip::model::{FileTree, VolumeName};
 
-use super::before::Before;
 use super::facts::{Cluster, Finding, Kind, LocalPath, Survey, binds, is_within, lineage};
 use super::holders::{holders, is_missing_somewhere, is_same, sole_holder};
+use super::last_deploy::LastDeploy;
 use super::{Deploy, Obstacle, notes};
 
 /// The first bytes of an SQLite database.
 const SQLITE: &[u8] = b"SQLite format 3\0";
 
-/// What becomes of a mounted path.
+/// How a mounted path is provided.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Treatment {
     /// Each node mounts what it has there. A node that has nothing refuses the replica.
     Own,
     /// Each node creates the folder if it is missing, and fills it with the seed. It has no home.
     Created { seed: Option<FileTree> },
-    /// The content travels, and each node mounts its copy.
+    /// The content is shipped, and each node mounts its copy.
     Copied(FileTree),
     /// It is, or lies in, a folder with a home. The service runs where all these folders are.
     Data { folders: BTreeSet<String>, seed: Option<(String, FileTree)> },
-    /// It gets a home now: this node, or else the first that claims a replica. The folders with a home inside it count too.
+    /// It gets a home: `home`, or else the first node that claims a replica. The service is also tied to the homes of
+    /// the folders `inside` it.
     NewData { home: Option<NodeId>, inside: BTreeSet<String>, seed: Option<FileTree> },
 }
 
@@ -41,17 +42,17 @@ pub(super) struct Usage {
     is_state: bool,
     /// Some service has several replicas.
     has_replicas: bool,
-    /// Some service has constraints of its author's.
+    /// Some service has constraints that the user wrote.
     is_constrained: bool,
 }
 
-/// Everything that the rule looks at.
+/// The input of the rule.
 #[derive(Debug)]
 pub(super) struct Rules<'a> {
     pub(super) deploy: &'a Deploy,
     pub(super) cluster: &'a Cluster,
     pub(super) survey: &'a Survey,
-    pub(super) before: Before<'a>,
+    pub(super) before: LastDeploy<'a>,
     pub(super) usage: BTreeMap<String, Usage>,
     /// Folders that have a home, or get one.
     folders: BTreeSet<String>,
@@ -69,7 +70,7 @@ impl<'a> Rules<'a> {
                 usage.is_constrained |= service.spec.constraints.iter().any(|constraint| constraint.data().is_none());
             }
         }
-        let before = Before::of(cluster);
+        let before = LastDeploy::of(cluster);
         let recorded = cluster.homes.keys().filter(|volume| volume.is_folder()).map(|volume| volume.0.clone());
         let folders = recorded.chain(before.data.iter().cloned()).collect();
         Self { deploy, cluster, survey, before, usage, folders }
@@ -174,7 +175,7 @@ impl<'a> Rules<'a> {
         Usage { is_written: usage.is_written || has_state, is_state: usage.is_state || has_state, ..usage }
     }
 
-    /// A path such as `/srv/media` or `/var/run/docker.sock`. It never travels.
+    /// Treats a path such as `/srv/media` or `/var/run/docker.sock`. It is never shipped.
     fn absolute(&self, path: &str, usage: Usage, local: &LocalPath) -> Result<Treatment, Obstacle> {
         if !is_missing_somewhere(&VolumeName(path.to_string()), self.survey) {
             return Ok(Treatment::Own);
@@ -188,14 +189,14 @@ impl<'a> Rules<'a> {
         }
     }
 
-    /// A path such as `./data` or `./nginx.conf`.
+    /// Treats a path such as `./data` or `./nginx.conf`.
     fn beside(&self, path: &str, usage: Usage, local: &LocalPath) -> Result<Treatment, Obstacle> {
         let holders = self.holders(path);
         let has_content = holders.iter().any(|(_, found)| found.kind != Kind::EmptyFolder);
         let has_no_folder = holders.iter().any(|(_, found)| matches!(found.kind, Kind::File | Kind::Special));
         match (kind(local), self.before.copies.get(path)) {
             (Some(Kind::Special), _) => Ok(Treatment::Own),
-            // The Compose file came without what lies beside it.
+            // The Compose file was copied without the files beside it.
             (None, Some(tree)) => Ok(Treatment::Copied((*tree).clone())),
             (None, None) if holders.is_empty() => self.missing(path, usage, local),
             (None, None) if has_no_folder || !usage.is_written => Ok(Treatment::Own),
@@ -206,7 +207,7 @@ impl<'a> Rules<'a> {
         }
     }
 
-    /// A path that no node has.
+    /// Treats a path that no node has.
     fn missing(&self, path: &str, usage: Usage, local: &LocalPath) -> Result<Treatment, Obstacle> {
         match (local.usage.may_create, usage.is_state) {
             (false, _) => Ok(Treatment::Own),
@@ -215,7 +216,7 @@ impl<'a> Rules<'a> {
         }
     }
 
-    /// A single file travels, unless it holds a program's state and this node can stay its home.
+    /// Ships a single file, unless it holds a program's state and this node can be its home.
     fn file(&self, path: &str, usage: Usage, local: &LocalPath) -> Result<Treatment, Obstacle> {
         let bytes = local.tree.as_ref().and_then(FileTree::as_file);
         let is_state = usage.is_state && bytes.is_none_or(|bytes| bytes.is_empty() || bytes.starts_with(SQLITE));
@@ -225,7 +226,7 @@ impl<'a> Rules<'a> {
         self.copy(path, local)
     }
 
-    /// Content that travels as a copy, unless the nodes have their own.
+    /// Ships content as a copy, unless the nodes have their own.
     fn copy(&self, path: &str, local: &LocalPath) -> Result<Treatment, Obstacle> {
         let holders = self.holders(path);
         let differs = holders.iter().any(|(_, other)| local.found.as_ref().is_none_or(|own| !is_same(own, other)));
@@ -238,17 +239,18 @@ impl<'a> Rules<'a> {
         }
     }
 
-    /// Content that cannot travel. The deploy goes on once another node has it, or if there is no other node.
+    /// Treats content that cannot be shipped. The deploy is accepted once another node has it, or if there is no other
+    /// node.
     fn copied_by_hand(&self, path: &str, local: &LocalPath) -> Result<Treatment, Obstacle> {
         let is_here = self.is_on_this_node(path, local);
         let mut filled = self.holders(path).into_iter().filter(|(_, found)| found.kind != Kind::EmptyFolder);
         if filled.any(|(node, _)| !is_here || node != self.cluster.me || self.cluster.nodes.len() == 1) {
             return Ok(Treatment::Own);
         }
-        Err(notes::cannot_travel(path, is_here, self.cluster, self.survey))
+        Err(notes::cannot_ship(path, is_here, self.cluster, self.survey))
     }
 
-    /// A folder beside the file that a service writes to, and that exists here or on a node.
+    /// Treats a folder beside the Compose file that a service writes to, and that exists here or on a node.
     fn written_folder(&self, path: &str, usage: Usage, local: &LocalPath) -> Result<Treatment, Obstacle> {
         let is_filled = kind(local) == Some(Kind::Folder);
         if self.is_everywhere(path) && (usage.has_replicas || !usage.is_state) {
@@ -266,8 +268,8 @@ impl<'a> Rules<'a> {
         }
         match &local.tree {
             Some(tree) if is_filled => self.new_data(path, None, Some(tree.clone())),
-            None if is_filled => Err(notes::cannot_travel(path, false, self.cluster, self.survey)),
-            // Somebody may have prepared the empty folder with an owner. Constraints say more about the place than it does.
+            None if is_filled => Err(notes::cannot_ship(path, false, self.cluster, self.survey)),
+            // The user may have prepared the empty folder with an owner. Constraints take precedence over its location.
             Some(_) | None => self.new_data(path, holder.filter(|_| !usage.is_constrained), None),
         }
     }

@@ -1,4 +1,4 @@
-//! The rules for paths and volumes, on a cluster of three whose first node takes the deploy.
+//! Tests the rules for paths and volumes on a cluster of three nodes. The first node takes the deploy.
 
 use alloc::format;
 use alloc::sync::Arc;
@@ -6,7 +6,7 @@ use alloc::vec;
 
 use dunlin_gossip::model::{
     Constraint, ContainerOption, Dependency, EntryKind, FileBytes, FileTree, HostPath, Image, Mode, Mount, MountSource,
-    Purpose, RevisionId, ServiceSpec, TreeEntry, Until,
+    Purpose, RevisionId, ServiceSpec, StartCondition, TreeEntry,
 };
 
 use super::*;
@@ -36,7 +36,7 @@ fn tree(kind: Kind, content: &[u8]) -> FileTree {
     })
 }
 
-/// What machine `n` has. Machine 0 is a laptop.
+/// A finding on machine `n`. Machine 0 is a laptop outside the cluster.
 fn finding(n: u8, kind: Kind, content: &[u8]) -> Finding {
     let digest = (content.len() <= MAX_SPEC).then(|| tree(kind, content).digest());
     Finding { kind, identity: format!("machine {n}"), digest, is_changing: false }
@@ -59,7 +59,7 @@ impl World {
         }
     }
 
-    /// A service mounts a path, which ends in `:ro` if it is read-only. The target is named after the path's last part.
+    /// Mounts a path in a service. A trailing `:ro` makes it read-only. The target is the path's last component.
     fn mount(mut self, service: &str, text: &str, usage: PathUse) -> Self {
         let (path, read_only) = text.strip_suffix(":ro").map_or((text, false), |path| (path, true));
         let options = vec![ContainerOption::Mounts(Vec::new())];
@@ -74,13 +74,13 @@ impl World {
         self
     }
 
-    /// Node `n` has this.
+    /// Puts a file or folder on node `n`.
     fn on(mut self, n: u8, path: &str, kind: Kind, content: &[u8]) -> Self {
         self.survey.get_mut(&node(n)).unwrap().findings.insert(volume(path), Some(finding(n, kind, content)));
         self
     }
 
-    /// The command runs on machine `n`, which has this.
+    /// Runs the command on machine `n`, and puts a file or folder there.
     fn local(mut self, n: u8, path: &str, kind: Kind, content: &[u8]) -> Self {
         let local = self.deploy.paths.get_mut(path).unwrap();
         local.found = Some(finding(n, kind, content));
@@ -98,7 +98,7 @@ impl World {
         self
     }
 
-    /// These services are in force, and have started.
+    /// Makes these services the started result of an earlier deploy.
     fn after(mut self, services: &BTreeMap<ServiceName, Service>) -> Self {
         self.cluster.in_force =
             services.iter().map(|(name, service)| (name.clone(), Arc::new(service.clone()))).collect();
@@ -160,7 +160,7 @@ fn config(text: &str) -> World {
 fn with_volume() -> World {
     let world = World::new().mount("db", "/etc/localtime:ro", PathUse::default());
     let world = (1..=3).fold(world, |world, n| world.on(n, "/etc/localtime", Kind::File, b"utc"));
-    world.with("db", |db| db.spec.constraints.push(Constraint::on_data("_data")))
+    world.with("db", |db| db.spec.constraints.push(Constraint::on_volume("_data")))
 }
 
 #[test]
@@ -221,7 +221,7 @@ fn folder_around_a_recorded_one_is_tied_to_it() {
 }
 
 #[test]
-fn read_only_folder_around_a_written_one_does_not_travel() {
+fn read_only_folder_around_a_written_one_is_not_shipped() {
     let world = data().mount("backup", "/p:ro", BESIDE).local(1, "/p", Kind::Folder, b"compose.yaml");
     let decided = world.decide();
     assert_eq!((decided.folders("backup"), decided.folders("db")), (vec!["/p"], vec!["/p"]));
@@ -229,7 +229,7 @@ fn read_only_folder_around_a_written_one_does_not_travel() {
 }
 
 #[test]
-fn second_deploy_changes_nothing_and_asks_nobody() {
+fn second_deploy_changes_nothing_and_queries_no_node() {
     let world = || data().mount("db", "/p/init.sql:ro", BESIDE).mount("db", "/var/log/db:ro", ABSOLUTE);
     let first = world().local(1, "/p/init.sql", Kind::File, b"sql").decide();
     let created = world().local(1, "/p/init.sql", Kind::File, b"sql").local(1, "/p/data", Kind::Folder, b"rows");
@@ -240,7 +240,7 @@ fn second_deploy_changes_nothing_and_asks_nobody() {
 }
 
 #[test]
-fn files_travel_whether_or_not_they_are_read_only() {
+fn files_are_shipped_whether_or_not_they_are_read_only() {
     for text in ["/p/app.yml", "/p/app.yml:ro"] {
         let decided = config(text).local(1, "/p/app.yml", Kind::File, b"a: 1").decide();
         assert_eq!(decided.shipped("web"), [(Purpose::Copy, &tree(Kind::File, b"a: 1"))]);
@@ -257,7 +257,7 @@ fn written_file_that_holds_state_stays_on_the_deploying_node() {
 }
 
 #[test]
-fn read_only_folder_travels_from_a_node() {
+fn read_only_folder_is_shipped_from_a_node() {
     let decided = config("/p/conf.d:ro").local(1, "/p/conf.d", Kind::Folder, b"server").decide();
     assert_eq!(decided.shipped("web"), [(Purpose::Copy, &tree(Kind::Folder, b"server"))]);
 }
@@ -289,7 +289,7 @@ fn files_that_outgrow_a_record_together_refuse_the_largest() {
     let world = config("/p/a:ro").mount("web", "/p/b:ro", BESIDE);
     let world =
         world.local(1, "/p/a", Kind::File, &[1; MAX_SPEC / 2]).local(1, "/p/b", Kind::File, &[1; MAX_SPEC / 2 + 9]);
-    assert!(world.refusal().starts_with("/p/b is too large to travel (96 KiB a service,"));
+    assert!(world.refusal().starts_with("/p/b is too large to ship (96 KiB per service,"));
 }
 
 #[test]
@@ -306,14 +306,14 @@ fn paths_that_the_nodes_have_keep_their_meaning_and_revision() {
 }
 
 #[test]
-fn file_of_which_every_node_has_its_own_version_does_not_travel() {
+fn file_that_differs_on_every_node_is_not_shipped() {
     let world = config("/p/id:ro").local(1, "/p/id", Kind::File, b"1").on(2, "/p/id", Kind::File, b"2");
     assert_eq!(world.decide().shipped("web").len(), 1, "one node lacks it");
     assert_eq!(world.on(3, "/p/id", Kind::File, b"3").decide().shipped("web"), []);
 }
 
 #[test]
-fn stack_that_runs_with_paths_of_each_node_is_left_as_it_is() {
+fn running_stack_with_node_local_paths_is_unchanged() {
     let world = data().mount("db", "/p/app.yml", BESIDE).local(1, "/p/app.yml", Kind::File, b"a");
     let services = world.deploy.services.clone();
     let world = world.local(1, "/p/data", Kind::Folder, b"rows").after(&services);
@@ -321,7 +321,7 @@ fn stack_that_runs_with_paths_of_each_node_is_left_as_it_is() {
 }
 
 #[test]
-fn stack_that_never_started_for_want_of_its_folder_gets_it() {
+fn missing_folder_is_created_for_a_stack_that_never_started() {
     let services = data().deploy.services;
     let mut world = data().after(&services);
     world.cluster.started.clear();
@@ -378,20 +378,20 @@ fn deploy_from_another_checkout_keeps_the_data() {
 }
 
 #[test]
-fn changed_copy_is_named() {
+fn changed_copy_gets_a_note() {
     let mut world = config("/p/app.yml").local(1, "/p/app.yml", Kind::File, b"a");
     let path = format!("/var/lib/dunlin/files/shop/web/{}", copy_name("/app.yml"));
     world.survey.get_mut(&node(2)).unwrap().changed.push(ChangedCopy { service: name("web"), path: path.clone() });
     let first = world.decide();
-    let said = world.after(&first.services).decide().notes[0].to_string();
+    let note = world.after(&first.services).decide().notes[0].to_string();
     assert!(
-        said.starts_with("shop/web has changed /p/app.yml on n2, and that version is kept") && said.contains(&path)
+        note.starts_with("shop/web has changed /p/app.yml on n2, and that version is kept") && note.contains(&path)
     );
 }
 
 #[test]
 fn changed_file_restarts_the_dependents_that_ask_for_it() {
-    let first = Dependency { service: name("web"), until: Until::Started, revision: Some(RevisionId(1)) };
+    let first = Dependency { service: name("web"), until: StartCondition::Started, revision: Some(RevisionId(1)) };
     let of = |content: &[u8]| {
         let world = config("/p/app.yml").local(1, "/p/app.yml", Kind::File, content).mount("app", "/x:ro", ABSOLUTE);
         world.with("app", |app| app.spec.depends_on.push(first.clone())).decide().spec("app").clone()
@@ -421,7 +421,7 @@ fn empty_volumes_on_several_nodes_choose_no_home() {
 }
 
 #[test]
-fn silent_node_is_named_when_a_volume_begins_empty() {
+fn unresponsive_node_gets_a_note_when_a_volume_starts_empty() {
     let mut world = with_volume();
     world.survey.remove(&node(3));
     assert_eq!(world.decide().notes, [Note::NotAsked { volume: volume("shop_data"), nodes: vec!["n3".into()] }]);
@@ -436,9 +436,9 @@ fn running_compose_project_is_named_and_refused_while_it_writes_to_the_data() {
         world.survey.get_mut(&node(2)).unwrap().containers.push(container);
         world
     };
-    let told = "Docker Compose still runs shop-db-1 on n2; stop that there: `docker compose -p shop down`";
-    assert_eq!(running(&[]).decide().notes.last().unwrap().to_string(), told);
-    assert_eq!(running(&["shop_data"]).refusal(), format!("volume shop_data is in use: {told}"));
+    let expected = "Docker Compose still runs shop-db-1 on n2; stop it on that node: `docker compose -p shop down`";
+    assert_eq!(running(&[]).decide().notes.last().unwrap().to_string(), expected);
+    assert_eq!(running(&["shop_data"]).refusal(), format!("volume shop_data is in use: {expected}"));
 }
 
 #[test]

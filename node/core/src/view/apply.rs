@@ -1,4 +1,4 @@
-//! From a changed register to a changed world, and to what exactly changed in it.
+//! Applies a changed register to the view, and reports what changed.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -8,100 +8,100 @@ use dunlin_gossip::hash::hash64;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    Affinity, Allocation, Placing, ReplicaKey, RevisionId, Service, ServiceKey, ServiceName, StackManifest, StackName,
-    Token, TokenId, VolumeName,
+    Affinity, Allocation, PlacementRules, ReplicaKey, RevisionId, Service, ServiceKey, ServiceName, StackManifest,
+    StackName, Token, TokenId, VolumeName,
 };
 use dunlin_gossip::state::State;
 use dunlin_gossip::time::{Instant, Wall};
 use dunlin_gossip::wire::{Class, Kind, Record, RecordId, codec};
 
 use super::{InForce, Register, View};
-use crate::placement::{self, Avoided};
+use crate::placement::{self, AntiAffinities};
 use crate::poison;
 use crate::view::merged;
 
-/// Stamps remembered for readers of their own writes.
+/// How many stamps are remembered for read-your-writes requests.
 const MAX_STAMPS: usize = 4_096;
 
-/// A service that came into force, changed, or went.
+/// A service that was added, changed or removed.
 #[derive(Clone, Debug)]
 pub(crate) struct ServiceChange {
     pub(crate) service: ServiceKey,
     pub(crate) before: Option<InForce>,
 }
 
-/// What a record changed in the world.
+/// The effect of a record on the view.
 #[derive(Clone, Debug)]
 pub(crate) enum Change {
-    /// Nothing that means anything here.
+    /// Nothing relevant changed.
     Nothing,
     /// Services in force changed.
     Services(Vec<ServiceChange>),
-    /// Something of a service's rollout changed, and with it perhaps what is in force.
+    /// A service's rollout changed, which may also change the revision in force.
     Rollout {
-        /// Whose.
+        /// The service of the rollout.
         service: ServiceKey,
-        /// What came into force, changed or went.
+        /// The services that were added, changed or removed as a result.
         services: Vec<ServiceChange>,
     },
     /// An allocation of another node changed.
     Allocation {
-        /// Whose.
+        /// The node that owns the allocation.
         node: NodeId,
-        /// What it was.
+        /// The previous value.
         before: Option<Arc<Allocation>>,
-        /// What it is.
+        /// The new value.
         after: Option<Arc<Allocation>>,
-        /// Its service waited for others until this claim.
+        /// True if this claim is the first of a service that was waiting for its dependencies.
         begins: bool,
     },
-    /// A node's header came, changed or went.
+    /// A node's header was added, changed or removed.
     Header(NodeId),
-    /// Somebody refuses a replica, or no longer.
+    /// A refusal of the replica was added or removed.
     Refusal(ReplicaKey),
-    /// A slot of a job is finished, or that is no longer held.
+    /// The finish record of a job's slot was added or removed.
     Finish(ReplicaKey),
-    /// A stack's wave began, or a node said something of it.
+    /// A stack's wave started, or a node reported its verdict.
     Wave(StackName, Option<NodeId>),
-    /// A token came or went.
+    /// A join token was added or removed.
     Token(TokenId),
-    /// Something else is ordered of a node.
+    /// A node's orders changed.
     Orders(NodeId),
-    /// A volume has another home, or none any more.
+    /// A volume's home changed or was removed.
     Volume {
-        /// Which.
+        /// The volume's name.
         volume: VolumeName,
-        /// It had one with data.
+        /// True if the previous home had data.
         had_data: bool,
     },
     /// A service has another virtual address.
     VirtualAddress {
-        /// Whose.
+        /// The service.
         service: ServiceKey,
         /// The old address.
         from: Ipv4Addr,
         /// The new address.
         to: Ipv4Addr,
     },
-    /// The record's meaning could not be read.
+    /// The record could not be decoded.
     Unreadable,
-    /// The record's meaning is left out.
+    /// The record is poisoned and was skipped.
     LeftOut,
 }
 
-/// The revision of a specification: the hash of its bytes as its author wrote them, which follow the mode. Fields that this
-/// version does not know are part of it, so that all nodes name a revision alike.
+/// Computes a revision: the hash of the specification's bytes as written, which follow the mode in the payload. Unknown
+/// fields are included, so all versions of dunlin agree on the revision.
 pub(super) fn revision(record: &Record, service: &Service) -> RevisionId {
     let mode = codec::encode(&service.mode).len();
     RevisionId(hash64(record.payload().and_then(|payload| payload.get(mode..)).unwrap_or_default()))
 }
 
 impl View {
-    /// Everything that a state holds, at boot. Returns the records whose meaning could not be read.
+    /// Loads the whole state at boot. Returns the records that could not be decoded.
     pub(crate) fn load(&mut self, state: &State, now: Instant, wall: Wall) -> Vec<RecordId> {
         let kinds = [
-            // First, so that nothing is in force for a moment that failed long ago. Of a global service the more
-            // failures are borne the more nodes there are.
+            // Headers and rollout records load first, so that a revision that failed long ago is never briefly in
+            // force. The number of failures that a global service tolerates depends on the number of nodes.
             (Class::OneWriter, Kind::HEADER),
             (Class::ManyWriters, Kind::REVISION),
             (Class::ManyWriters, Kind::FAILURE),
@@ -127,7 +127,7 @@ impl View {
         self.load_some(state, kinds.into_iter().flat_map(of_kind), now, wall)
     }
 
-    /// Some registers of a state, at boot. Returns those whose meaning could not be read.
+    /// Loads the given registers at boot. Returns those that could not be decoded.
     pub(crate) fn load_some(
         &mut self,
         state: &State,
@@ -140,24 +140,24 @@ impl View {
         others.filter(|id| matches!(self.apply(state, id, now, wall), Change::Unreadable)).collect()
     }
 
-    /// Takes note of a changed register. Own one-writer records never come here: their author knows better.
+    /// Applies a changed register. This node's own one-writer records never come here: it sets them directly.
     pub(crate) fn apply(&mut self, state: &State, id: &RecordId, now: Instant, wall: Wall) -> Change {
         let siblings = state.siblings(id);
-        // Nearly always it is the only one, and no search by order is needed to tell which of them is in force.
+        // A register nearly always has one record, which needs no search for the winner.
         let record = match siblings {
             [] | [_] => siblings.first().filter(|record| record.payload().is_some()),
             _ => state.value(id),
         };
         match (id.class, id.kind) {
             (Class::OneWriter, _) => {}
-            // What they name may come later, and `holds` knows only of the last one whether it has.
+            // The services may arrive later, and `holds` can check that only for the newest record.
             (Class::ManyWriters, Kind::STACK | Kind::WAVE) => self.stamp(siblings.iter().map(Record::hlc).max()),
             (Class::ManyWriters | Class::GrowOnly, _) => {
                 siblings.iter().for_each(|record| self.stamp(Some(record.hlc())));
             }
         }
         self.note_repair(id, siblings);
-        if self.skip.leaves_out(id, state) {
+        if self.skip.should_skip(id, state) {
             return Change::LeftOut;
         }
         self.at_hand.take(record.map_or(0, Record::hash));
@@ -166,7 +166,7 @@ impl View {
         }
         let change = match (id.class, id.kind) {
             (Class::ManyWriters, Kind::SERVICE) => {
-                self.choose_way(state, id);
+                self.remerge_rollout(state, id);
                 self.apply_service(id, record)
             }
             (Class::ManyWriters, Kind::STACK) => self.apply_stack(state, id),
@@ -208,7 +208,7 @@ impl View {
             Some(record) => {
                 let Some(service) = record.read_as::<Service>() else { return Change::Unreadable };
                 poison::panic_if_poisoned_for_tests(&service, "read");
-                self.registers.insert(key.clone(), reading(record, service));
+                self.registers.insert(key.clone(), decode_register(record, service));
             }
             None => drop(self.registers.remove(&key)),
         }
@@ -235,7 +235,8 @@ impl View {
         self.settle_named(state, &name)
     }
 
-    /// What is not held of hours that are settled does not come any more. Who joins may hear that last.
+    /// Rechecks incomplete stacks, since missing records of settled hours will never arrive. A joining node may learn
+    /// which hours are settled after everything else.
     fn apply_settled(&mut self, state: &State) -> Change {
         let waiting: Vec<StackName> = self.stacks.keys().filter(|stack| !self.is_whole(stack)).cloned().collect();
         let mut changes = Vec::new();
@@ -247,7 +248,7 @@ impl View {
         if changes.is_empty() { Change::Nothing } else { Change::Services(changes) }
     }
 
-    /// Settles a stack after a look at what its manifest names: that may have been deleted before this boot.
+    /// Applies a stack after checking its manifest for registers that were deleted, possibly before this boot.
     fn settle_named(&mut self, state: &State, stack: &StackName) -> Change {
         if let Some((_, manifest)) = self.stacks.get(stack) {
             let key = |service: &ServiceName| ServiceKey { stack: stack.clone(), service: service.clone() };
@@ -259,8 +260,8 @@ impl View {
         self.settle(stack)
     }
 
-    /// Notes whether a register was deleted. So was what a manifest names that is of a settled hour and not held: there the
-    /// deletion is forgotten as well.
+    /// Records whether a register was deleted. A missing register also counts as deleted if the manifest names it with
+    /// a stamp in a settled hour, because its tombstone has been garbage collected.
     fn note_deleted(&mut self, state: &State, id: &RecordId) {
         let forgotten = || {
             let ServiceKey { stack, service } = service_key(&id.key)?;
@@ -275,15 +276,15 @@ impl View {
         };
     }
 
-    /// A service is wanted otherwise, or no longer: so may be its rules about who else is there, and its data.
-    pub(super) fn note_rules(&mut self, service: &ServiceKey) {
+    /// Updates the indexes of placement rules, volumes and peers after a service changed or was removed.
+    pub(super) fn update_indexes(&mut self, service: &ServiceKey) {
         let spec = self.services.get(service).map(|force| &force.service.spec);
         if spec
             .is_some_and(|spec| placement::has_hard_rules(&spec.placing) || spec.data(&service.stack).next().is_some())
         {
-            self.particular.insert(service.clone());
+            self.constrained.insert(service.clone());
         } else {
-            self.particular.remove(service);
+            self.constrained.remove(service);
         }
         if spec.is_some_and(|spec| spec.workload.peers().next().is_some()) {
             self.with_peers.insert(service.clone());
@@ -292,32 +293,32 @@ impl View {
         }
     }
 
-    /// The services with rules about who else is there that must hold, and what they say.
-    fn rules(&self) -> impl Iterator<Item = (&ServiceKey, &Placing)> {
-        self.particular.iter().filter_map(|key| Some((key, &self.services.get(key)?.service.spec.placing)))
+    /// The placement rules of the services that have hard rules or volumes.
+    fn rules(&self) -> impl Iterator<Item = (&ServiceKey, &PlacementRules)> {
+        self.constrained.iter().filter_map(|key| Some((key, &self.services.get(key)?.service.spec.placing)))
     }
 
-    /// Who must keep away from whom.
-    pub(crate) fn avoided(&self) -> Avoided {
-        Avoided::of(self.rules())
+    /// The hard anti-affinities between services.
+    pub(crate) fn anti_affinities(&self) -> AntiAffinities {
+        AntiAffinities::of(self.rules())
     }
 
-    /// True if where replicas of a service are decides where those of some service can be.
-    pub(crate) fn is_minded(&self, service: &ServiceKey) -> bool {
+    /// True if the placement of this service's replicas restricts where replicas of any service can run.
+    pub(crate) fn affects_placement(&self, service: &ServiceKey) -> bool {
         self.rules().any(|(key, placing)| {
-            // Who must keep away from others keeps them away as well.
+            // Anti-affinity is symmetric.
             let is_own = |a: &Affinity| a.anti && key == service;
             let mut hard = placing.affinities.iter().filter(|affinity| affinity.weight.is_none());
             (key == service && (placing.max_per_node.is_some() || !placing.skews.is_empty()))
-                || hard.any(|affinity| is_own(affinity) || affinity.meant(&key.stack) == *service)
+                || hard.any(|affinity| is_own(affinity) || affinity.target(&key.stack) == *service)
         })
     }
 
-    /// True if one of two services must keep away from the other, which on one node they do not.
-    pub(crate) fn are_apart(&self, one: &ServiceKey, other: &ServiceKey) -> bool {
+    /// True if either service has an anti-affinity that forbids sharing a node with the other.
+    pub(crate) fn must_be_apart(&self, one: &ServiceKey, other: &ServiceKey) -> bool {
         let shuns = |own: &ServiceKey, other: &ServiceKey| {
-            let force = self.particular.get(own).and_then(|own| self.services.get(own));
-            force.is_some_and(|force| placement::shuns(own, &force.service.spec.placing, other))
+            let force = self.constrained.get(own).and_then(|own| self.services.get(own));
+            force.is_some_and(|force| placement::must_avoid(own, &force.service.spec.placing, other))
         };
         shuns(one, other) || shuns(other, one)
     }
@@ -327,7 +328,7 @@ impl View {
         self.services.range(ServiceKey::before_all(stack)..).take_while(move |(key, _)| key.stack == *stack)
     }
 
-    /// What was added to a stack at the same time as something else, as far as it is held.
+    /// The services that only some concurrent manifests of a stack name, if their records have arrived.
     pub(crate) fn added<'a>(&'a self, stack: &'a StackName) -> impl Iterator<Item = (ServiceName, Hlc)> + use<'a> {
         let is_held = |name: &ServiceName| {
             let key = ServiceKey { stack: stack.clone(), service: name.clone() };
@@ -337,7 +338,7 @@ impl View {
         all.filter(move |(name, _)| is_held(name)).map(|(name, stamp)| (name.clone(), *stamp))
     }
 
-    /// The current registers of a stack's services: value and stamp, removed ones left out.
+    /// The value and stamp of each service register of a stack, without deleted ones.
     pub(crate) fn held<'a>(
         &'a self,
         stack: &'a StackName,
@@ -382,12 +383,12 @@ impl View {
             }
             None => None,
         };
-        let waits = |view: &Self| after.as_ref().is_some_and(|claim| view.is_unbegun(&claim.replica.service));
+        let waits = |view: &Self| after.as_ref().is_some_and(|claim| view.is_unstarted(&claim.replica.service));
         let waited = waits(self);
         let before = self.set_allocation(node, alloc, after.clone());
         let begins = waited && !waits(self);
         let same = match (&before, &after) {
-            (Some(old), Some(new)) => old.acts_like(new),
+            (Some(old), Some(new)) => old.is_equivalent_to(new),
             (None, None) => true,
             (None, Some(_)) | (Some(_), None) => false,
         };
@@ -395,13 +396,13 @@ impl View {
     }
 }
 
-/// What a service's record says.
-pub(super) fn reading(record: &Record, service: Service) -> Register {
+/// Builds the view's register from a service's record.
+pub(super) fn decode_register(record: &Record, service: Service) -> Register {
     let revision = revision(record, &service);
     Register { hlc: record.hlc(), value: Arc::new(service), revision, record: record.hash() }
 }
 
-/// The manifests among a stack's records, in canonical order; none if one of them cannot be read.
+/// Decodes the manifests among a stack's records, in canonical order. None if one is unreadable.
 pub(crate) fn manifests(siblings: &[Record]) -> Option<Vec<(&Record, StackManifest)>> {
     let live = siblings.iter().filter(|record| record.payload().is_some());
     live.map(|record| Some((record, record.read_as()?))).collect()

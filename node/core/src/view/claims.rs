@@ -1,5 +1,7 @@
-//! The allocations of one replica, in the order of their nodes and ids: nearly always a single one, which then lies where it is
-//! looked up, so that a page of replicas is copied without asking for memory for each.
+//! The allocations of one replica, ordered by node and id.
+//!
+//! A replica nearly always has one allocation. It is stored inline, so copying a page of replicas does not allocate
+//! memory for each.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -8,10 +10,10 @@ use core::slice;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, Allocation};
 
-/// An allocation of a replica: whose, and what it is.
+/// An allocation with its node and id.
 pub(super) type Claim = (NodeId, AllocId, Arc<Allocation>);
 
-/// All of them; never none.
+/// A non-empty list of claims.
 #[derive(Clone, Debug)]
 pub(super) enum Claims {
     One(Claim),
@@ -26,7 +28,7 @@ impl Claims {
         }
     }
 
-    /// Adds one, or puts it in place of what it was before.
+    /// Inserts a claim, or replaces the one with the same node and id.
     pub(super) fn put(&mut self, claim: Claim) {
         let key = |claim: &Claim| (claim.0, claim.1);
         match self {
@@ -43,7 +45,7 @@ impl Claims {
         }
     }
 
-    /// Takes one out if others remain; true if it is the only one.
+    /// Removes a claim if others remain. Returns true if it is the only one: the caller then drops the list.
     pub(super) fn drop_or_last(&mut self, node: NodeId, id: AllocId) -> bool {
         let is_it = |claim: &Claim| (claim.0, claim.1) == (node, id);
         match self {
@@ -76,17 +78,17 @@ mod tests {
     use crate::view::View;
 
     #[test]
-    fn claims_are_found_by_replica_and_by_node_alike() {
+    fn lookup_by_replica_and_by_node_find_same_claims() {
         let (stack, service) = (StackName::new("shop").expect("a name"), ServiceName::new("web").expect("a name"));
         let service = ServiceKey { stack, service };
         let run = |due| ReplicaKey { service: service.clone(), slot: Slot::Run(due, 1) };
         let (mut view, spec) = (View::empty(NodeId([9; 16])), ServiceSpec::bare(Workload::program("web")));
         view.suppose(&service, Some(Service { mode: Mode::Replicated(1), spec }));
         let force = view.services()[&service].clone();
-        let (_, claim) = rules::first(view.me(), &run(0), &force, Vec::new(), Vec::new(), Epoch(0), Wall(0));
+        let (_, claim) = rules::new_claim(view.me(), &run(0), &force, Vec::new(), Vec::new(), Epoch(0), Wall(0));
         let (mut oracle, mut rng) = (BTreeMap::new(), Seed(1).rng());
         for step in 0..1_500 {
-            // The same few again and again, and then more on each node than are looked through.
+            // First overwrite a few ids repeatedly, then give each node too many claims for a linear scan.
             let ids = if step < 500 { 3 } else { 200 };
             let [node, id, due] = [3, ids, 4].map(|bound| rng.below(bound));
             let (node, id) = (NodeId(u128::from(node).to_be_bytes()), AllocId(id));

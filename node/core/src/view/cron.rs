@@ -1,9 +1,11 @@
-//! What is known of work that is done again and again: which runs may be worked on now.
+//! Decides which runs of a cron service are open, that is, may be worked on now.
 //!
-//! That is a function of the deploy, of a wall clock, of ends (which only grow), and of which runs are known to have been begun.
-//! Every node comes to its own answer by the cluster's clock, and nobody leads; who knows less of ends or beginnings has other runs
-//! open for a while, hence at least once. Never again: a run whose end is known, and none that is older than the last
-//! ones of which it is kept how they ended, since the ends of those are gone.
+//! The answer depends on the deploy, the cluster's wall clock, the finish records (which only grow) and the runs known
+//! to have started. Each node computes it without a leader. A node with less information may briefly open other runs,
+//! so a run executes at least once.
+//!
+//! A run is never reopened once its end is known. Runs older than the kept history stay closed too, because their
+//! finish records are gone.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -11,72 +13,71 @@ use alloc::vec::Vec;
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{Allocation, Cron, Finish, Missed, Overlap, ReplicaKey, ServiceKey, Slot};
+use dunlin_gossip::model::{Allocation, Cron, MissedPolicy, Overlap, ReplicaKey, ServiceKey, Slot, SlotResult};
 use dunlin_gossip::time::Wall;
 
 use super::View;
 use crate::jobs::cron::Dates;
 
-/// So many runs are under way at most, where they may overlap: what never ends must not pile up for ever.
+/// The maximum number of overlapping runs, so that runs that never end do not pile up.
 pub(crate) const MOST_RUNS: usize = 64;
 
-/// Of all services.
+/// The run state of all cron services.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Crons(BTreeMap<ServiceKey, Runs>);
 
-/// Of one service.
+/// The run state of one cron service.
 #[derive(Clone, Debug)]
 struct Runs {
     cron: Cron,
-    /// None where this version knows no such time zone: nothing is ever due here then.
+    /// None if this version does not know the time zone. No run is ever due on this node then.
     dates: Option<Dates>,
-    /// Runs that somebody has begun, as far as we know, and that are not over: they go on, however late it is.
+    /// Unfinished runs that some node is known to have started. They stay open past their deadline.
     begun: BTreeSet<u64>,
-    /// Runs that may be worked on, as last judged.
+    /// The open runs, as of the last evaluation.
     open: BTreeSet<u64>,
     /// Runs that were due earlier than this have been replaced.
     replaced: u64,
-    /// Runs that were due earlier than this are over, whatever is known of them.
+    /// Runs that were due before this count as ended, even without finish records.
     floor: u64,
-    /// When the next one is due, as last judged.
+    /// When the next run is due, as of the last evaluation.
     next: Option<u64>,
 }
 
-/// A run that is over.
+/// A run that has ended.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) struct Ended {
+pub(super) struct EndedRun {
     /// When it was due (seconds since 1970).
     pub(super) due: u64,
     /// When the last of its slots ended.
     pub(super) at: Wall,
-    /// When the last of them was told of.
-    pub(super) told: Hlc,
+    /// The stamp of its newest finish record.
+    pub(super) stamp: Hlc,
 }
 
-impl Ended {
-    /// False of a run that is yet to come due, and that a clock ahead of most had begun all the same: it says nothing
-    /// of those before it. One that ended after it was due counts for a clock that is behind as well, or that would
-    /// begin again what is not kept any more.
+impl EndedRun {
+    /// False for a future run that a node with a fast clock ran early: it must not close the runs before it. A run that
+    /// ended after it was due counts even if our clock is behind. Otherwise we would repeat runs whose history is gone.
     const fn is_due(&self, now: u64) -> bool {
         self.due <= now || self.due.saturating_mul(1_000) <= self.at.0
     }
 }
 
-/// What a look at the calendar came to.
-pub(crate) struct Judged {
-    /// The runs that may be worked on from now on, and those that may not any more.
+/// The result of evaluating a schedule.
+pub(crate) struct RunChanges {
+    /// The runs that were opened or closed.
     pub(crate) touched: BTreeSet<u64>,
-    /// When to look again (seconds since 1970).
+    /// When to evaluate again (seconds since 1970).
     pub(crate) again: Option<u64>,
 }
 
 impl Runs {
-    /// Judges by a clock, by the runs that somebody claims, by those of them that go on where they were claimed, and by
-    /// those that are over, the newest first.
-    fn judge(&mut self, now: u64, claimed: BTreeSet<u64>, going: &BTreeSet<u64>, ended: &[Ended]) -> Judged {
+    /// Recomputes the open runs. `claimed` has the runs with any claim, `going` those still active on a live node, and
+    /// `ended` the ended runs, newest first.
+    fn judge(&mut self, now: u64, claimed: BTreeSet<u64>, going: &BTreeSet<u64>, ended: &[EndedRun]) -> RunChanges {
         let since = self.cron.job.since.wall().0 / 1_000;
         let mut due = ended.iter().filter(|ended| ended.is_due(now));
-        self.floor = due.nth(self.cron.kept() - 1).map_or(0, |ended| ended.due);
+        self.floor = due.nth(self.cron.history_len() - 1).map_or(0, |ended| ended.due);
         let floor = if planted(Bug::CronFloorForgotten) { since } else { self.floor.max(since) };
         let is_over = |run: u64| ended.iter().any(|ended| ended.due == run);
         self.begun.extend(claimed);
@@ -88,7 +89,7 @@ impl Runs {
         let window = self.cron.window_s();
         let is_fresh = |run: u64| window.is_none_or(|window| now < run.saturating_add(window));
         let may_begin = |run: u64| is_fresh(run) && !is_over(run);
-        // What an earlier deploy began is not open any more, and still runs.
+        // A run from an earlier deploy is not open, but may still be running.
         let is_free = open.is_empty() && !going.iter().any(|run| *run > self.floor && !is_over(*run));
         match self.cron.overlap {
             Overlap::Allow => {
@@ -97,7 +98,7 @@ impl Runs {
                     self.due(latest, floor).take_while(|run| is_fresh(*run)).filter(|run| !is_over(*run)).take(places),
                 );
             }
-            // What came due before the one before it had ended is skipped.
+            // Skip a run that came due before the previous one ended.
             Overlap::Forbid if is_free || planted(Bug::OverlapAllowed) => {
                 let has_waited = |run: &u64| ended.iter().all(|ended| ended.due >= *run || ended.at.0 <= *run * 1_000);
                 open.extend(latest.filter(|run| may_begin(*run) && has_waited(run)));
@@ -114,25 +115,25 @@ impl Runs {
         let again = ends.filter(|at| *at > now).chain(next).min();
         self.next = next;
         let old = core::mem::replace(&mut self.open, open.clone());
-        Judged { touched: &old ^ &open, again }
+        RunChanges { touched: &old ^ &open, again }
     }
 
-    /// The runs that were due, the last one first; only that one where what was missed is made up for.
+    /// The runs that have come due, newest first. With `MissedPolicy::RunOnce`, only the newest.
     fn due(&self, latest: Option<u64>, floor: u64) -> impl Iterator<Item = u64> {
         let earlier = move |run: &u64| match self.cron.missed {
-            Missed::RunOnce => None,
-            Missed::Skip => self.dates.as_ref()?.upto(run - 1, floor),
+            MissedPolicy::RunOnce => None,
+            MissedPolicy::Skip => self.dates.as_ref()?.upto(run - 1, floor),
         };
         core::iter::successors(latest, earlier).take(MOST_RUNS)
     }
 }
 
 impl View {
-    /// Work is due by the calendar from now on, or otherwise, or not any more.
+    /// Sets, changes or removes a service's schedule.
     pub(super) fn set_cron(&mut self, service: &ServiceKey, cron: Option<Cron>) {
         let Some(cron) = cron else { return drop(self.crons.0.remove(service)) };
         match self.crons.0.get_mut(service) {
-            Some(runs) if runs.cron.keeps_time_with(&cron) => runs.cron = cron,
+            Some(runs) if runs.cron.has_same_schedule(&cron) => runs.cron = cron,
             Some(runs) => (runs.cron, runs.dates) = (cron, Dates::of(&cron)),
             None => {
                 let (begun, open) = (BTreeSet::new(), BTreeSet::new());
@@ -142,17 +143,16 @@ impl View {
         }
     }
 
-    /// Which runs may be worked on, by a clock.
-    pub(crate) fn judge_runs(&mut self, service: &ServiceKey, wall: Wall) -> Option<Judged> {
+    /// Recomputes a service's open runs for the given time.
+    pub(crate) fn update_open_runs(&mut self, service: &ServiceKey, wall: Wall) -> Option<RunChanges> {
         let ended = self.ledgers.ended(service, self.crons.0.get(service)?.cron.job.completions);
         let claimed = self.claimed_runs(service, |_, _| true);
-        // Until its end is told a run is not over, whatever its claim says.
-        let going =
-            self.claimed_runs(service, |node, alloc| self.stands(node) && self.finish(&alloc.replica).is_none());
+        // A run is active until its finish record exists, whatever the phase of its claim.
+        let going = self.claimed_runs(service, |node, alloc| self.is_up(node) && self.finish(&alloc.replica).is_none());
         Some(self.crons.0.get_mut(service)?.judge(wall.0 / 1_000, claimed, &going, &ended))
     }
 
-    /// The runs of a service of which there are such claims.
+    /// The runs of a service that have a claim that matches the predicate.
     fn claimed_runs(&self, service: &ServiceKey, is_meant: impl Fn(NodeId, &Allocation) -> bool) -> BTreeSet<u64> {
         let meant = self.of_service(service).filter(|(node, _, alloc)| is_meant(*node, alloc));
         let dues = meant.filter_map(|(.., alloc)| match alloc.replica.slot {
@@ -162,25 +162,25 @@ impl View {
         dues.collect()
     }
 
-    /// The services that are due by the calendar.
+    /// The cron services.
     pub(crate) fn scheduled(&self) -> impl Iterator<Item = &ServiceKey> {
         self.crons.0.keys()
     }
 
-    /// The slots of the runs of a service that may be worked on, in order.
+    /// The slots of a service's open runs, in order.
     pub fn open_runs(&self, service: &ServiceKey) -> impl Iterator<Item = Slot> + use<> {
         let runs = self.crons.0.get(service).map(|runs| (runs.open.clone(), runs.cron.job.completions));
         let (open, count) = runs.unwrap_or_default();
         open.into_iter().flat_map(move |due| (1..=count).map(move |n| Slot::Run(due, n)))
     }
 
-    /// All slots of some runs of a service.
+    /// All slots of the given runs.
     pub(crate) fn slots_of_runs(&self, service: &ServiceKey, runs: &BTreeSet<u64>) -> Vec<Slot> {
         let count = self.crons.0.get(service).map_or(0, |runs| runs.cron.job.completions);
         runs.iter().flat_map(|due| (1..=count).map(|n| Slot::Run(*due, n))).collect()
     }
 
-    /// When the next run of a service is due (seconds since 1970), as of the last look at the calendar.
+    /// When the next run of a service is due (seconds since 1970), as of the last evaluation.
     #[must_use]
     pub fn next_run(&self, service: &ServiceKey) -> Option<u64> {
         self.crons.0.get(service)?.next
@@ -191,29 +191,30 @@ impl View {
         self.crons.0.get(service).is_some_and(|runs| runs.open.contains(&due))
     }
 
-    /// True if a later run takes the place of this one.
+    /// True if a later run replaces this one.
     pub(crate) fn is_replaced(&self, service: &ServiceKey, due: u64) -> bool {
         self.crons.0.get(service).is_some_and(|runs| runs.cron.overlap == Overlap::Replace && due < runs.replaced)
     }
 
-    /// Runs that were due earlier than this are over by ends that had been told of before a moment, hence as others see it too.
+    /// The due time below which all runs have ended. It uses only finish records stamped before `moment`, which other
+    /// nodes have too.
     pub(super) fn floor_before(&self, service: &ServiceKey, moment: Hlc) -> u64 {
         let Some(runs) = self.crons.0.get(service) else { return 0 };
         let ended = self.ledgers.ended(service, runs.cron.job.completions);
         let now = moment.wall().0 / 1_000;
-        let mut old = ended.iter().filter(|ended| ended.told < moment && ended.is_due(now));
-        old.nth(runs.cron.kept() - 1).map_or(0, |ended| ended.due)
+        let mut old = ended.iter().filter(|ended| ended.stamp < moment && ended.is_due(now));
+        old.nth(runs.cron.history_len() - 1).map_or(0, |ended| ended.due)
     }
 
-    /// True if so many later runs have ended that it is not kept how this one did.
+    /// True if so many later runs have ended that this one has dropped out of the history.
     pub(crate) fn is_past(&self, service: &ServiceKey, due: u64) -> bool {
         self.crons.0.get(service).is_some_and(|runs| due < runs.floor)
     }
 
-    /// What is known of the last runs of a service, the newest first: when each was due, and the ends of its slots.
+    /// The recent runs of a service, newest first: the due time and the finish records of each.
     #[must_use]
-    pub fn last_runs(&self, service: &ServiceKey) -> Vec<(u64, Vec<&Finish>)> {
-        let mut runs: BTreeMap<u64, Vec<&Finish>> = BTreeMap::new();
+    pub fn last_runs(&self, service: &ServiceKey) -> Vec<(u64, Vec<&SlotResult>)> {
+        let mut runs: BTreeMap<u64, Vec<&SlotResult>> = BTreeMap::new();
         for finish in self.finished(service) {
             if let ReplicaKey { slot: Slot::Run(due, _), .. } = finish.replica {
                 runs.entry(due).or_default().push(finish);
@@ -243,10 +244,10 @@ mod tests {
         Cron::of(parse("@hourly").expect("a calendar"), Job { since, ..Job::default() })
     }
 
-    /// What is open at an hour and some seconds of it, while these are claimed and those have ended at their times.
+    /// The open runs at the given hour and second. Runs are named by their hour; `ended` also has the end time.
     fn open(runs: &mut Runs, (hour, seconds): (u64, u64), claimed: &[u64], ended: &[(u64, u64)]) -> Vec<u64> {
-        let end = |(due, at): &(u64, u64)| Ended { due: due * HOUR, at: Wall(at * 1_000), told: Hlc(0) };
-        let mut ended: Vec<Ended> = ended.iter().map(end).collect();
+        let end = |(due, at): &(u64, u64)| EndedRun { due: due * HOUR, at: Wall(at * 1_000), stamp: Hlc(0) };
+        let mut ended: Vec<EndedRun> = ended.iter().map(end).collect();
         ended.sort_by(|a, b| b.cmp(a));
         let claimed: BTreeSet<u64> = claimed.iter().map(|due| due * HOUR).collect();
         runs.judge(hour * HOUR + seconds, claimed.clone(), &claimed, &ended);
@@ -254,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_due_before_the_deploy_is_not_run() {
+    fn run_due_before_deploy_is_skipped() {
         let mut runs = runs(hourly());
         assert!(open(&mut runs, (9, 5), &[], &[]).is_empty());
         assert_eq!(runs.next, Some(10 * HOUR));
@@ -263,36 +264,36 @@ mod tests {
     }
 
     #[test]
-    fn of_all_that_was_missed_the_last_one_is_made_up_for() {
+    fn only_latest_missed_run_is_caught_up() {
         let mut every = runs(hourly());
         assert_eq!(open(&mut every, (15, 1_800), &[], &[]), [15]);
         let deadline = Some(Duration::from_secs(600));
         let mut soon = runs(Cron { deadline, ..hourly() });
         assert!(open(&mut soon, (15, 1_800), &[], &[]).is_empty());
         assert_eq!(open(&mut soon, (16, 599), &[], &[]), [16]);
-        // What has been begun goes on, its deadline over or not, by all that have heard of it.
+        // A started run stays open past its deadline on every node that has seen its claim.
         assert_eq!(open(&mut soon, (16, 599), &[16], &[]), [16]);
         assert_eq!(open(&mut soon, (16, 1_800), &[], &[]), [16]);
         assert!(open(&mut soon, (16, 1_801), &[], &[(16, 17 * HOUR)]).is_empty());
     }
 
     #[test]
-    fn what_is_to_be_skipped_is_skipped_each_by_itself() {
+    fn missed_skip_applies_deadline_to_each_run() {
         let deadline = Some(Duration::from_secs(2 * HOUR));
-        let mut both = runs(Cron { missed: Missed::Skip, deadline, ..hourly() });
+        let mut both = runs(Cron { missed: MissedPolicy::Skip, deadline, ..hourly() });
         assert_eq!(open(&mut both, (15, 1_800), &[], &[]), [14, 15]);
-        let mut grace = runs(Cron { missed: Missed::Skip, ..hourly() });
+        let mut grace = runs(Cron { missed: MissedPolicy::Skip, ..hourly() });
         assert_eq!(open(&mut grace, (15, 59), &[], &[]), [15]);
         assert!(open(&mut grace, (15, 60), &[], &[]).is_empty());
     }
 
     #[test]
-    fn what_overlaps_runs_or_is_skipped_or_replaces() {
+    fn overlap_policy_allows_skips_or_replaces_run() {
         let mut allow = runs(hourly());
         assert_eq!(open(&mut allow, (11, 0), &[10], &[]), [10, 11]);
         let mut forbid = runs(Cron { overlap: Overlap::Forbid, ..hourly() });
         assert_eq!(open(&mut forbid, (11, 0), &[10], &[]), [10]);
-        // It ends at half past eleven: what was due at eleven is skipped, whatever is made up for otherwise.
+        // The run ends at 11:30, so the 11:00 run is skipped regardless of the `missed` policy.
         let ended = [(10, 11 * HOUR + 1_800)];
         assert!(open(&mut forbid, (11, 1_801), &[], &ended).is_empty());
         assert_eq!(open(&mut forbid, (12, 0), &[], &ended), [12]);
@@ -300,26 +301,26 @@ mod tests {
         assert_eq!(open(&mut replace, (10, 5), &[10], &[]), [10]);
         assert_eq!(open(&mut replace, (11, 0), &[10], &[]), [11]);
         assert_eq!(replace.replaced, 11 * HOUR);
-        // Somebody's clock is ahead: his run counts.
+        // A node with a fast clock has claimed the next run, which replaces this one.
         assert_eq!(open(&mut replace, (11, 3_590), &[12], &[]), [12]);
     }
 
     #[test]
-    fn what_an_earlier_deploy_began_is_not_overlapped_where_that_is_forbidden() {
+    fn overlap_forbid_waits_for_run_of_earlier_deploy() {
         assert_eq!(open(&mut runs(hourly()), (10, 0), &[8], &[]), [10]);
         let mut forbid = runs(Cron { overlap: Overlap::Forbid, ..hourly() });
         assert!(open(&mut forbid, (10, 0), &[8], &[]).is_empty());
         let ended = [(8, 10 * HOUR + 1_800)];
         assert!(open(&mut forbid, (10, 1_801), &[8], &ended).is_empty());
         assert_eq!(open(&mut forbid, (11, 0), &[8], &ended), [11]);
-        // Its node has died, and nobody else goes on with it.
+        // The old run's node has died, and no other node continues that run.
         let mut forbid = runs(Cron { overlap: Overlap::Forbid, ..hourly() });
         forbid.judge(10 * HOUR, BTreeSet::from([8 * HOUR]), &BTreeSet::new(), &[]);
         assert_eq!(forbid.open, BTreeSet::from([10 * HOUR]));
     }
 
     #[test]
-    fn a_run_whose_end_is_not_kept_any_more_is_not_run_again() {
+    fn run_older_than_history_is_not_repeated() {
         let mut runs = runs(Cron { history: 2, ..hourly() });
         assert_eq!(open(&mut runs, (10, 0), &[10], &[]), [10]);
         let ended = [(12, 12 * HOUR + 9), (13, 13 * HOUR + 9)];
@@ -328,20 +329,20 @@ mod tests {
     }
 
     #[test]
-    fn runs_that_a_clock_far_ahead_had_begun_keep_none_before_them_from_being_run() {
+    fn runs_started_early_by_fast_clock_do_not_block_earlier_runs() {
         let mut runs = runs(Cron { history: 2, ..hourly() });
         let early = [(14, 10 * HOUR + 9), (15, 10 * HOUR + 99)];
         assert_eq!(open(&mut runs, (11, 0), &[], &early), [11]);
         assert!(open(&mut runs, (14, 0), &[], &early).is_empty(), "it has been run");
         assert!(open(&mut runs, (15, 0), &[], &early).is_empty());
         assert_eq!(runs.floor, 14 * HOUR);
-        // A clock that is behind goes by what others have done.
+        // A node with a slow clock respects the runs that others have finished.
         let in_time = [(14, 14 * HOUR + 9), (15, 15 * HOUR + 9)];
         assert!(open(&mut runs, (11, 0), &[], &in_time).is_empty());
     }
 
     #[test]
-    fn what_never_ends_does_not_pile_up() {
+    fn overlapping_runs_are_capped() {
         let mut runs = runs(hourly());
         let claimed: Vec<u64> = (10..10 + MOST_RUNS as u64).collect();
         let now = 10 + MOST_RUNS as u64;

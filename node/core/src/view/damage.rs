@@ -1,4 +1,4 @@
-//! Records that this node's disk held damaged. The rest of their stack stays in force, and nothing of it is stopped.
+//! Tracks records that are damaged on this node's disk. The rest of their stack stays in force and keeps running.
 //!
 //! A peer sends such a record again within seconds. On a cluster of one, only a new deploy replaces it.
 

@@ -1,79 +1,82 @@
-//! Who goes first: whether a service may begin as it is in force, or others of its stack have to come before it.
+//! Implements `depends_on`: decides whether a service's revision in force may start or must wait for other services.
 //!
-//! The gate stands before the claim: one that waited would hold room that others may need to come. It is open for good
-//! once anybody has claimed a replica at the revision in force, so that no failover, no power cut and no end of what
-//! went first holds anybody up later.
+//! The check comes before the claim, because a waiting claim would reserve resources that the dependencies may need.
+//! Once any node has claimed a replica at the revision in force, the service stops waiting permanently. A later
+//! failover, power cut or exit of a dependency blocks nothing.
 //!
-//! Each node keeps that it has seen such a claim, or the gate open: what goes first may change a thousand times before
-//! that. Who begins in the middle sees the claims that there are, and is at most more careful than the others.
+//! Each node remembers that it saw such a claim or saw the dependencies met, since their state may change many times
+//! before the claim. A node that boots in between sees only the current claims, and at worst waits longer than the
+//! others.
 
 use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    AllocId, Allocation, Dependency, Phase, ReplicaKey, RevisionId, ServiceKey, Slot, StackName, Until,
+    AllocId, Allocation, Dependency, Phase, ReplicaKey, RevisionId, ServiceKey, Slot, StackName, StartCondition,
 };
 
 use super::{InForce, View};
-use crate::placement::{self, Candidate, Waiting};
+use crate::placement::{self, Candidate, WaitingReplica};
 
-/// An allocation of a service: whose, and what it is.
+/// An allocation with its node and id.
 type Claim<'a> = (NodeId, AllocId, &'a Allocation);
 
 impl View {
-    /// For whom a service waits before anybody begins it as it is in force: the first of those that have not come.
+    /// The first unmet dependency that keeps a service's revision in force from starting.
     #[must_use]
-    pub fn awaited(&self, service: &ServiceKey) -> Option<&Dependency> {
-        // Nearly always nobody waits.
-        if self.followers.get(service) != Some(&false) || self.waits_for_nobody(service) {
+    pub fn unmet_dependency(&self, service: &ServiceKey) -> Option<&Dependency> {
+        // Usually no service is waiting.
+        if self.dependents.get(service) != Some(&false) || self.skips_dependencies(service) {
             return None;
         }
         let after = &self.services.get(service)?.service.spec.depends_on;
-        after.iter().find(|first| !self.has_come(&service.stack, first))
+        after.iter().find(|first| !self.is_dependency_met(&service.stack, first))
     }
 
-    /// True for a service that goes after others, and that nobody is known to have begun as it is in force.
-    pub(crate) fn is_unbegun(&self, service: &ServiceKey) -> bool {
-        self.followers.contains_key(service)
+    /// True if a service has dependencies and its revision in force has no known claim yet.
+    pub(crate) fn is_unstarted(&self, service: &ServiceKey) -> bool {
+        self.dependents.contains_key(service)
     }
 
-    /// The revision that a service runs: the one in force, or, while nobody has begun that, what it ran last.
+    /// The revision that a service runs: the one in force or, until that has a claim, the last one that ran.
     pub(crate) fn running(&self, service: &ServiceKey) -> Option<RevisionId> {
         let force = self.services.get(service)?.revision;
-        if !self.is_unbegun(service) {
+        if !self.is_unstarted(service) {
             return Some(force);
         }
         let old = self.of_service(service).map(|(.., alloc)| alloc).filter(|alloc| alloc.revision != force);
         old.max_by_key(|alloc| alloc.epoch).map(|alloc| alloc.revision)
     }
 
-    /// True for what somebody has begun and given up, of which a refusal is left. For what is ordered back to what ran:
-    /// it must not wait for what the new version has harmed. And on the nodes of a first wave: they are few, and what
-    /// goes first may have its place on others, which follow later.
-    fn waits_for_nobody(&self, service: &ServiceKey) -> bool {
+    /// True if a service ignores its dependencies, which has three causes:
+    /// - A refusal shows that some node has already started this revision.
+    /// - It is rolled back manually, and must not wait for services that the new version has broken.
+    /// - This node is in a first wave. The dependencies may run on nodes that follow later.
+    fn skips_dependencies(&self, service: &ServiceKey) -> bool {
         let Some(force) = self.services.get(service).map(|force| force.revision) else { return false };
         let mut refusals = self.refusals_of(service).flat_map(|(_, by)| by.values());
         refusals.any(|refusal| refusal.revision == force)
             || self.rollout(service).is_some_and(|(_, way)| way.undo && way.of == force)
-            || self.acted_wave(&service.stack).is_some()
+            || self.active_wave(&service.stack).is_some()
     }
 
-    /// What a replica runs until those that go first have come: what it ran before. Work that ends by itself waits.
-    pub(crate) fn meanwhile(&self, replica: &ReplicaKey) -> Option<InForce> {
-        self.before_of(replica).filter(|before| before.service.mode.job().is_none())
+    /// The previous revision, which a replica runs until its dependencies are met. None for a job, which waits.
+    pub(crate) fn interim_version(&self, replica: &ReplicaKey) -> Option<InForce> {
+        self.previous_version(replica).filter(|before| before.service.mode.job().is_none())
     }
 
-    /// The services that waited until now, and that anybody may begin from now on: of those that go after this one, or
-    /// after any.
+    /// Marks and returns the waiting services whose dependencies are met. With `first`, it checks only the services
+    /// that depend on that one.
     pub(crate) fn release(&mut self, first: Option<&ServiceKey>) -> Vec<ServiceKey> {
-        let waiting = self.followers.iter().filter(|(_, may_begin)| !**may_begin).map(|(service, _)| service);
-        let meant = waiting.filter(|service| first.is_none_or(|first| self.goes_after(service, first)));
-        let released: Vec<ServiceKey> = meant.filter(|service| self.awaited(service).is_none()).cloned().collect();
-        self.followers.extend(released.iter().map(|service| (service.clone(), true)));
+        let waiting = self.dependents.iter().filter(|(_, may_begin)| !**may_begin).map(|(service, _)| service);
+        let meant = waiting.filter(|service| first.is_none_or(|first| self.depends_on(service, first)));
+        let released: Vec<ServiceKey> =
+            meant.filter(|service| self.unmet_dependency(service).is_none()).cloned().collect();
+        self.dependents.extend(released.iter().map(|service| (service.clone(), true)));
         released
     }
 
-    fn goes_after(&self, service: &ServiceKey, first: &ServiceKey) -> bool {
+    fn depends_on(&self, service: &ServiceKey, first: &ServiceKey) -> bool {
         let is_after = |force: &InForce| {
             let mut after = force.service.spec.depends_on.iter();
             after.any(|dependency| dependency.service == first.service)
@@ -81,50 +84,50 @@ impl View {
         service.stack == first.stack && self.services.get(service).is_some_and(is_after)
     }
 
-    /// True once a service is as far as those that go after it need it, or is not wanted any more. While some of it
-    /// has to go over to its revision in force it is not, unless it went back: what is new may need what is new there.
-    fn has_come(&self, stack: &StackName, dependency: &Dependency) -> bool {
+    /// True if a dependency's condition is met or its service is not wanted. It is unmet while the service is updating,
+    /// except in a rollback, because the dependent's new revision may need the new version.
+    fn is_dependency_met(&self, stack: &StackName, dependency: &Dependency) -> bool {
         let first = ServiceKey { stack: stack.clone(), service: dependency.service.clone() };
         let force = self.services.get(&first).filter(|force| force.service.mode.count() != Some(0));
         let Some(force) = force else { return true };
-        if dependency.until == Until::Finished {
+        if dependency.until == StartCondition::Finished {
             return self.is_job_complete(&first, force);
         }
         let is_far = |node: NodeId, alloc: &Allocation| match dependency.until {
-            // What has ended well for good was there.
+            // An allocation that exited successfully meets every condition.
             _ if alloc.phase == Phase::Exited => true,
-            Until::Started => {
+            StartCondition::Started => {
                 let runs = matches!(alloc.phase, Phase::Running | Phase::Healthy | Phase::Unhealthy);
                 // Without a health check readiness is a second away, and only then does the service's name resolve.
                 let is_about_to_be_ready = force.service.spec.health.is_none() && !alloc.ready && alloc.restarts == 0;
-                // What has ended badly for good had started.
-                (runs && !is_about_to_be_ready && self.stands(node)) || alloc.phase == Phase::Failed
+                // An allocation that failed permanently had started.
+                (runs && !is_about_to_be_ready && self.is_up(node)) || alloc.phase == Phase::Failed
             }
-            Until::Healthy | Until::Finished => alloc.ready && self.stands(node),
+            StartCondition::Healthy | StartCondition::Finished => alloc.ready && self.is_up(node),
         };
         let is_there = |(node, _, alloc): Claim<'_>| {
-            alloc.revision == force.revision && self.is_of_this_run(alloc) && is_far(node, alloc)
+            alloc.revision == force.revision && self.is_current_run(alloc) && is_far(node, alloc)
         };
-        // What is its node's own nobody else can begin, if that node refuses to: as when it cannot have the image.
+        // No other node can start a node slot that its node refuses, for example for lack of the image.
         let is_refused = |replica: &ReplicaKey| {
             let mut refusals = self.refusals(replica);
             matches!(replica.slot, Slot::Node(_)) && refusals.any(|(_, refusal)| refusal.revision == force.revision)
         };
-        // Who cannot act on the new revision keeps the old one beside it, and holds nobody up.
+        // An old allocation blocks nothing if its node refuses the new revision or the new one already runs.
         let is_behind = |(node, _, alloc): Claim<'_>| {
-            let is_old = alloc.revision != force.revision && alloc.phase.is_live() && self.stands(node);
+            let is_old = alloc.revision != force.revision && alloc.phase.is_live() && self.is_up(node);
             is_old && !is_refused(&alloc.replica) && !self.of_replica(&alloc.replica).any(is_there)
         };
-        // Of thousands that have still to go over the first one tells.
+        // `any` stops at the first outdated replica, even if there are thousands.
         if !self.is_rolled_back(&first) && self.of_service(&first).any(is_behind) {
             return false;
         }
         let tally = self.tally(&first);
-        let has_ended = tally.succeeded > 0 || (tally.failed > 0 && dependency.until == Until::Started);
+        let has_ended = tally.succeeded > 0 || (tally.failed > 0 && dependency.until == StartCondition::Started);
         has_ended || self.of_service(&first).any(is_there)
     }
 
-    /// True if a job has done all that there is to do now. Of a global one that is a slot on each node that suits it.
+    /// True if all slots of a job have succeeded. A global job has one slot on each node that suits it.
     fn is_job_complete(&self, job: &ServiceKey, force: &InForce) -> bool {
         let tally = self.tally(job);
         if tally.failed > 0 {
@@ -135,49 +138,49 @@ impl View {
         }
         let is_done = |candidate: Candidate<'_>| {
             let replica = ReplicaKey { service: job.clone(), slot: Slot::Node(candidate.node) };
-            let waiting = Waiting { replica: &replica, spec: &force.service.spec, refused_by: &[] };
+            let waiting = WaitingReplica { replica: &replica, spec: &force.service.spec, refused_by: &[] };
             self.finish(&replica).is_some()
-                || placement::misfit(&waiting, &candidate).is_some_and(|why| why.is_lasting())
+                || placement::misfit(&waiting, &candidate).is_some_and(|why| why.is_permanent())
         };
-        // Who is suspected is no candidate, and works on.
-        let is_under_way = |(node, _, alloc): Claim<'_>| alloc.phase.is_live() && self.stands(node);
+        // A suspect node is not a candidate, but its slot may still be running.
+        let is_under_way = |(node, _, alloc): Claim<'_>| alloc.phase.is_live() && self.is_up(node);
         !self.of_service(job).any(is_under_way) && self.each_candidate().all(is_done)
     }
 
-    /// A service is wanted otherwise: has it to wait for others? That there are to be more of it closes no gate.
-    pub(super) fn note_follower(&mut self, service: &ServiceKey, before: Option<RevisionId>) {
+    /// Decides whether a changed service must wait for its dependencies. Scaling alone does not make it wait.
+    pub(super) fn update_dependent(&mut self, service: &ServiceKey, before: Option<RevisionId>) {
         let force = self.services.get(service);
         if force.map(|force| force.revision) == before {
             return;
         }
-        if force.is_some_and(|force| self.is_held_back(service, force)) {
-            self.followers.insert(service.clone(), false);
+        if force.is_some_and(|force| self.must_wait(service, force)) {
+            self.dependents.insert(service.clone(), false);
         } else {
-            self.followers.remove(service);
+            self.dependents.remove(service);
         }
     }
 
-    /// Somebody claims a replica: if it is as it is in force, its service waits for nobody any more.
-    pub(super) fn note_begun(&mut self, claim: &Allocation) {
-        if !self.followers.is_empty() && self.is_as_wanted(claim) {
-            self.followers.remove(&claim.replica.service);
+    /// Ends a service's wait for its dependencies if this claim is at the revision in force.
+    pub(super) fn note_started(&mut self, claim: &Allocation) {
+        if !self.dependents.is_empty() && self.is_current_claim(claim) {
+            self.dependents.remove(&claim.replica.service);
         }
     }
 
-    fn is_held_back(&self, service: &ServiceKey, force: &InForce) -> bool {
+    fn must_wait(&self, service: &ServiceKey, force: &InForce) -> bool {
         !force.service.spec.depends_on.is_empty()
-            // What a rollout went back to of itself has run before.
+            // The target of an automatic rollback has run before.
             && !self.is_rolled_back(service)
-            && !self.of_service(service).any(|(.., alloc)| self.is_as_wanted(alloc))
+            && !self.of_service(service).any(|(.., alloc)| self.is_current_claim(alloc))
             && !self.finished(service).any(|end| end.revision == force.revision)
     }
 
-    /// True for a claim at the revision in force. What is about to end may be left of a stack that was removed, and is
-    /// deployed anew.
-    fn is_as_wanted(&self, claim: &Allocation) -> bool {
+    /// True for a claim at the revision in force. A stopping claim does not count: it may be left over from a stack
+    /// that was removed and deployed again.
+    fn is_current_claim(&self, claim: &Allocation) -> bool {
         let force = self.services.get(&claim.replica.service);
         let is_current = force.is_some_and(|force| force.revision == claim.revision);
-        is_current && claim.phase != Phase::Stopping && self.is_of_this_run(claim)
+        is_current && claim.phase != Phase::Stopping && self.is_current_run(claim)
     }
 }
 
@@ -205,24 +208,25 @@ pub(crate) mod tests {
         ServiceKey { stack: StackName::new("shop").expect("a name"), service: named(name) }
     }
 
-    /// Two replicas of a program are wanted, after these.
-    fn want(view: &mut View, name: &str, program: &str, after: &[(&str, Until)]) {
-        let first = |(name, until): &(&str, Until)| Dependency { service: named(name), until: *until, revision: None };
+    /// Deploys two replicas of a program with these dependencies.
+    fn want(view: &mut View, name: &str, program: &str, after: &[(&str, StartCondition)]) {
+        let first =
+            |(name, until): &(&str, StartCondition)| Dependency { service: named(name), until: *until, revision: None };
         let depends_on = after.iter().map(first).collect();
         let (probe, second) = (Probe::Command(Vec::new()), Duration::from_secs(1));
         let health = Some(HealthCheck { probe, interval: second, timeout: second, retries: 1, start_period: second });
         let spec = ServiceSpec { depends_on, health, ..ServiceSpec::bare(Workload::program(program)) };
         let before = view.services().get(&key(name)).map(|force| force.revision);
         view.suppose(&key(name), Some(Service { mode: Mode::Replicated(2), spec }));
-        view.note_follower(&key(name), before);
+        view.update_dependent(&key(name), before);
     }
 
-    /// Somebody claims a slot as it is in force, and is so far.
+    /// Claims a slot at the revision in force, with this phase and readiness.
     fn claimed(view: &mut View, name: &str, slot: u32, (phase, ready): (Phase, bool)) -> AllocId {
         let replica = ReplicaKey { service: key(name), slot: Slot::Number(slot) };
         let force = view.services()[&key(name)].clone();
         let epoch = Epoch(force.revision.0);
-        let (id, claim) = rules::first(HERE, &replica, &force, Vec::new(), Vec::new(), epoch, Wall(0));
+        let (id, claim) = rules::new_claim(HERE, &replica, &force, Vec::new(), Vec::new(), epoch, Wall(0));
         view.set_allocation(HERE, id, Some(Arc::new(Allocation { phase, ready, ..claim })));
         id
     }
@@ -233,27 +237,27 @@ pub(crate) mod tests {
         view
     }
 
-    /// A view in which a service waits for another one, and its name.
+    /// A view in which one service waits for another, and the key of the waiting service.
     pub(crate) fn waiting() -> (View, ServiceKey) {
         let mut view = view();
         want(&mut view, "db", "db", &[]);
-        want(&mut view, "web", "web", &[("db", Until::Started)]);
+        want(&mut view, "web", "web", &[("db", StartCondition::Started)]);
         assert!(waits(&view, "web"));
         (view, key("web"))
     }
 
     fn waits(view: &View, name: &str) -> bool {
-        view.awaited(&key(name)).is_some()
+        view.unmet_dependency(&key(name)).is_some()
     }
 
     #[test]
-    fn a_service_has_come_once_none_of_it_is_behind_and_some_is_as_far_as_it_must_be() {
+    fn dependency_is_met_once_updated_and_one_replica_meets_condition() {
         let mut view = view();
         want(&mut view, "db", "old", &[]);
         let old = [1, 2].map(|slot| claimed(&mut view, "db", slot, (Phase::Healthy, true)));
         want(&mut view, "db", "new", &[]);
-        want(&mut view, "web", "web", &[("db", Until::Healthy)]);
-        want(&mut view, "log", "log", &[("db", Until::Started)]);
+        want(&mut view, "web", "web", &[("db", StartCondition::Healthy)]);
+        want(&mut view, "log", "log", &[("db", StartCondition::Started)]);
         let both = |view: &View| [waits(view, "web"), waits(view, "log")];
         assert_eq!(both(&view), [true, true], "only the old one is there");
         claimed(&mut view, "db", 1, (Phase::Healthy, true));
@@ -261,54 +265,54 @@ pub(crate) mod tests {
         claimed(&mut view, "db", 2, (Phase::Running, false));
         assert_eq!(both(&view), [true, false], "it runs");
         claimed(&mut view, "db", 2, (Phase::Healthy, true));
-        assert_eq!(both(&view), [false, false], "whoever keeps the old one beside it holds nobody up");
+        assert_eq!(both(&view), [false, false], "old allocations beside new ones block nothing");
         old.into_iter().for_each(|id| drop(view.set_allocation(HERE, id, None)));
         claimed(&mut view, "db", 1, (Phase::Unhealthy, false));
         claimed(&mut view, "db", 2, (Phase::Unhealthy, false));
-        assert_eq!(both(&view), [true, false], "nobody has begun yet");
+        assert_eq!(both(&view), [true, false], "neither has a claim yet");
         assert_eq!(view.release(Some(&key("web"))), []);
         assert_eq!(view.release(Some(&key("db"))), [key("log")]);
-        assert_eq!(view.release(None), [], "it is told once");
+        assert_eq!(view.release(None), [], "a service is released once");
         for slot in [1, 2] {
             claimed(&mut view, "db", slot, (Phase::Pending, false));
         }
-        assert_eq!(both(&view), [true, false], "who may begin does not wait again");
+        assert_eq!(both(&view), [true, false], "a released service does not wait again");
         view.suppose(&key("db"), None);
-        assert_eq!(view.release(None), [key("web")], "what is not wanted is not waited for");
+        assert_eq!(view.release(None), [key("web")], "a removed dependency is met");
     }
 
     #[test]
-    fn what_has_ended_badly_had_started() {
+    fn failed_dependency_counts_as_started() {
         let mut view = view();
         want(&mut view, "seed", "seed", &[]);
-        want(&mut view, "web", "web", &[("seed", Until::Started)]);
-        want(&mut view, "log", "log", &[("seed", Until::Healthy)]);
+        want(&mut view, "web", "web", &[("seed", StartCondition::Started)]);
+        want(&mut view, "log", "log", &[("seed", StartCondition::Healthy)]);
         claimed(&mut view, "seed", 1, (Phase::Failed, false));
         assert_eq!([waits(&view, "web"), waits(&view, "log")], [false, true]);
     }
 
     #[test]
-    fn who_refuses_a_revision_has_begun_it() {
+    fn refusal_of_current_revision_ends_dependency_wait() {
         let (mut view, web) = waiting();
         let replica = ReplicaKey { service: web.clone(), slot: Slot::Number(1) };
         for (revision, is_open) in [(RevisionId(1), false), (view.services()[&web].revision, true)] {
             let refusal =
                 RefusalView { revision, reason: RefusalReason::NeverReady, holder: None, until: Instant::ZERO };
             view.set_refusal(HERE, &replica, Some(refusal));
-            assert_eq!(view.awaited(&web).is_none(), is_open);
+            assert_eq!(view.unmet_dependency(&web).is_none(), is_open);
         }
     }
 
     #[test]
-    fn what_nobody_has_begun_is_not_what_a_service_runs() {
+    fn running_revision_is_old_one_until_new_one_is_claimed() {
         let mut view = view();
         want(&mut view, "db", "db", &[]);
-        want(&mut view, "web", "old", &[("db", Until::Healthy)]);
+        want(&mut view, "web", "old", &[("db", StartCondition::Healthy)]);
         assert_eq!(view.running(&key("web")), None);
         claimed(&mut view, "web", 1, (Phase::Healthy, true));
         let old = view.running(&key("web"));
         for program in ["new", "newer"] {
-            want(&mut view, "web", program, &[("db", Until::Healthy)]);
+            want(&mut view, "web", program, &[("db", StartCondition::Healthy)]);
             assert!(old.is_some() && view.running(&key("web")) == old, "{program} waits");
         }
         claimed(&mut view, "web", 1, (Phase::Pending, false));
@@ -316,9 +320,9 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn what_was_begun_waits_for_nobody_until_it_is_wanted_otherwise() {
+    fn started_service_waits_again_only_for_new_revision() {
         let mut view = view();
-        let after = [("db", Until::Healthy)];
+        let after = [("db", StartCondition::Healthy)];
         want(&mut view, "db", "db", &[]);
         want(&mut view, "web", "old", &after);
         claimed(&mut view, "web", 2, (Phase::Stopping, false));
@@ -327,7 +331,7 @@ pub(crate) mod tests {
         assert!(!waits(&view, "web"));
         view.set_allocation(HERE, begun, None);
         want(&mut view, "web", "old", &after);
-        assert!(!waits(&view, "web"), "nor once nothing is left of that claim");
+        assert!(!waits(&view, "web"), "removing the claim changes nothing");
         want(&mut view, "web", "new", &after);
         assert!(waits(&view, "web"));
     }

@@ -5,10 +5,10 @@ use alloc::sync::Arc;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::model::{RevisionId, Service};
 
-/// A service as it should be now.
+/// The currently desired version of a service.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct InForce {
-    /// How many of what.
+    /// Its mode and specification.
     pub service: Arc<Service>,
     /// The hash of its specification.
     pub revision: RevisionId,

@@ -1,7 +1,7 @@
-//! What is known of work that runs to completion: which slots are finished, and which may begin.
+//! Tracks jobs: which slots are finished, and which may start.
 //!
-//! Both are functions of facts that only grow: a slot is finished once anybody said so, and slots go in their order, so many
-//! at a time. A node that knows less is more careful than the others, never less.
+//! Both follow from finish records, which only grow. A slot is finished once any node has recorded that, and slots
+//! start in order, `parallelism` at a time. A node with less information never opens a later slot than the others.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -9,42 +9,42 @@ use alloc::vec::Vec;
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{Allocation, Epoch, Finish, Job, Mode, Phase, ReplicaKey, RevisionId, ServiceKey, Slot};
+use dunlin_gossip::model::{Allocation, Epoch, Job, Mode, Phase, ReplicaKey, RevisionId, ServiceKey, Slot, SlotResult};
 use dunlin_gossip::state::State;
 use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{Record, RecordId};
 
 use super::apply::{Change, service_key};
-use super::cron::Ended;
+use super::cron::EndedRun;
 use super::{InForce, View};
 
-/// Of all services.
+/// The ledgers of all jobs.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Ledgers(BTreeMap<ServiceKey, Ledger>);
 
-/// Of one service: the ends that are held, and what they come to for what is in force.
+/// The finish records of one job, and their totals for the revision in force.
 #[derive(Clone, Debug, Default)]
 struct Ledger {
-    /// With the stamp of the record.
-    ends: BTreeMap<Slot, (Hlc, Finish)>,
-    /// What of them counts: of which revision, from which claims on.
+    /// Each slot's finish record, with its stamp.
+    ends: BTreeMap<Slot, (Hlc, SlotResult)>,
+    /// The revision and mode in force, which decide which finish records are valid.
     counts: Option<(RevisionId, Mode)>,
-    /// How far the slots have begun, of each run by itself; nothing while no end counts.
-    reached: BTreeMap<Option<u64>, Reach>,
+    /// The progress of the job, or of each cron run. There is no entry until a valid finish record exists.
+    reached: BTreeMap<Option<u64>, Progress>,
     succeeded: usize,
     failed: usize,
 }
 
-/// How far the slots of a job, or of one run, have begun. Kept, since each slot that is looked at asks for it.
+/// How far the slots of a job or of one run may start. It is cached because every check of a slot needs it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Reach {
-    /// Up to this slot so many are not finished as may be at a time, if there is such a limit.
+struct Progress {
+    /// The highest slot that `parallelism` allows, if that is limited.
     last: u32,
-    /// No further one begins.
+    /// True if a slot has failed, so no further slot starts.
     has_failed: bool,
 }
 
-/// To which run a slot belongs, if its job has runs, and its number there.
+/// Splits a slot into the due time of its cron run, if any, and its number.
 const fn place(slot: Slot) -> Option<(Option<u64>, u32)> {
     match slot {
         Slot::Number(n) => Some((None, n)),
@@ -58,11 +58,11 @@ impl Ledger {
         Self { counts, ..Self::default() }
     }
 
-    fn is_valid(&self, finish: &Finish) -> bool {
+    fn is_valid(&self, finish: &SlotResult) -> bool {
         self.counts.is_some_and(|(revision, mode)| match mode.job() {
-            // A run is one, whatever was deployed since.
+            // A cron run stays finished across deploys.
             Some(_) if mode.cron().is_some() => matches!(finish.replica.slot, Slot::Run(..)),
-            // Of a job that has fewer slots now the others stand for nothing that is still to be done.
+            // If the job was scaled down, the finish records of removed slots do not count.
             Some(job) => {
                 mode.has(finish.replica.slot)
                     && finish.revision == revision
@@ -72,7 +72,7 @@ impl Ledger {
         })
     }
 
-    fn valid(&self, slot: Slot) -> Option<&Finish> {
+    fn valid(&self, slot: Slot) -> Option<&SlotResult> {
         self.ends.get(&slot).map(|(_, finish)| finish).filter(|finish| self.is_valid(finish))
     }
 
@@ -82,7 +82,7 @@ impl Ledger {
         for (slot, (_, finish)) in self.ends.iter().filter(|(_, (_, finish))| self.is_valid(finish)) {
             *(if finish.succeeded { &mut succeeded } else { &mut failed }) += 1;
             if let Some((run, _)) = place(*slot) {
-                let begin = || Reach { last: self.beyond(run, 0, self.parallelism()), has_failed: false };
+                let begin = || Progress { last: self.skip_unfinished(run, 0, self.parallelism()), has_failed: false };
                 reached.entry(run).or_insert_with(begin).has_failed |= !finish.succeeded;
             }
         }
@@ -93,8 +93,8 @@ impl Ledger {
         self.counts.and_then(|(_, mode)| mode.job().map(|job| job.parallelism)).unwrap_or(0)
     }
 
-    /// The slot after this one up to which so many more are not finished; the last one where they are fewer.
-    fn beyond(&self, run: Option<u64>, mut last: u32, mut places: u32) -> u32 {
+    /// Advances from slot `last` past `places` unfinished slots, and stops at the job's last slot.
+    fn skip_unfinished(&self, run: Option<u64>, mut last: u32, mut places: u32) -> u32 {
         let count = self.counts.and_then(|(_, mode)| mode.count()).unwrap_or(0);
         while last < count && places > 0 {
             last += 1;
@@ -104,20 +104,20 @@ impl Ledger {
         last
     }
 
-    /// The first end of a slot that counts has come: it makes room for the next one.
-    fn go_on(&mut self, slot: Slot, succeeded: bool) {
+    /// Opens the next slot after a slot got its first valid finish record.
+    fn open_next(&mut self, slot: Slot, succeeded: bool) {
         let Some((run, n)) = place(slot) else { return };
         let before = self.reached.get(&run).copied();
         let last = match before {
-            None => self.beyond(run, 0, self.parallelism()),
-            Some(Reach { last, .. }) if (1..=last).contains(&n) => self.beyond(run, last, 1),
-            Some(Reach { last, .. }) => last,
+            None => self.skip_unfinished(run, 0, self.parallelism()),
+            Some(Progress { last, .. }) if (1..=last).contains(&n) => self.skip_unfinished(run, last, 1),
+            Some(Progress { last, .. }) => last,
         };
         let has_failed = !succeeded || before.is_some_and(|before| before.has_failed);
-        self.reached.insert(run, Reach { last, has_failed });
+        self.reached.insert(run, Progress { last, has_failed });
     }
 
-    fn set(&mut self, slot: Slot, end: Option<(Hlc, Finish)>) {
+    fn set(&mut self, slot: Slot, end: Option<(Hlc, SlotResult)>) {
         let succeeded = |ledger: &Self| ledger.valid(slot).map(|finish| finish.succeeded);
         let before = succeeded(self);
         match end {
@@ -125,18 +125,18 @@ impl Ledger {
             None => drop(self.ends.remove(&slot)),
         }
         match (before, succeeded(self)) {
-            // Most of what goes counts for nothing.
+            // Most removed records were already invalid.
             (before, after) if before == after => {}
             (None, Some(succeeded)) => {
                 *(if succeeded { &mut self.succeeded } else { &mut self.failed }) += 1;
-                self.go_on(slot, succeeded);
+                self.open_next(slot, succeeded);
             }
             (Some(_), _) | (None, None) => self.count(self.counts),
         }
     }
 
-    /// The last slot of a job, or of a run, that may be under way: so many as may be at a time are not finished, and
-    /// all below; none once one failed.
+    /// The highest slot of a job or run that may be active: at most `parallelism` slots up to it are unfinished. Zero
+    /// once a slot has failed.
     fn last_open(&self, run: Option<u64>, job: &Job) -> u32 {
         match self.reached.get(&run) {
             Some(reach) if reach.has_failed => 0,
@@ -152,41 +152,41 @@ fn counts(force: &InForce) -> Option<(RevisionId, Mode)> {
 }
 
 impl Ledgers {
-    /// The runs of a service that are over, the newest first: each slot is finished, or one has failed for good.
-    pub(super) fn ended(&self, service: &ServiceKey, completions: u32) -> Vec<Ended> {
+    /// The ended runs of a service, newest first. A run has ended if all slots finished or one failed permanently.
+    pub(super) fn ended(&self, service: &ServiceKey, completions: u32) -> Vec<EndedRun> {
         let Some(ledger) = self.0.get(service) else { return Vec::new() };
         let mut runs: BTreeMap<u64, (u32, bool, Wall, Hlc)> = BTreeMap::new();
         for (slot, (hlc, finish)) in &ledger.ends {
             let Slot::Run(due, _) = slot else { continue };
-            let (done, failed, at, told) = runs.entry(*due).or_default();
+            let (done, failed, at, stamp) = runs.entry(*due).or_default();
             *done += 1;
             *failed |= !finish.succeeded;
             *at = (*at).max(finish.at);
-            *told = (*told).max(*hlc);
+            *stamp = (*stamp).max(*hlc);
         }
         let over = runs.into_iter().filter(|(_, (done, failed, ..))| *failed || *done >= completions);
-        over.rev().map(|(due, (.., at, told))| Ended { due, at, told }).collect()
+        over.rev().map(|(due, (.., at, stamp))| EndedRun { due, at, stamp }).collect()
     }
 }
 
-/// How far a job has come.
+/// The numbers of finished slots of a job.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Tally {
-    /// Slots that did what they should.
+    /// Slots that succeeded.
     pub succeeded: usize,
-    /// Slots that failed for good.
+    /// Slots that failed permanently.
     pub failed: usize,
 }
 
 impl View {
-    /// How a slot of a job ended, if it is finished as it is wanted now.
+    /// The finish record of a job's slot, if it is valid for the version in force.
     #[must_use]
-    pub fn finish(&self, replica: &ReplicaKey) -> Option<&Finish> {
+    pub fn finish(&self, replica: &ReplicaKey) -> Option<&SlotResult> {
         self.ledgers.0.get(&replica.service)?.valid(replica.slot)
     }
 
-    /// The slots of a job that are finished, in their order.
-    pub fn finished(&self, service: &ServiceKey) -> impl Iterator<Item = &Finish> {
+    /// The valid finish records of a job, in slot order.
+    pub fn finished(&self, service: &ServiceKey) -> impl Iterator<Item = &SlotResult> {
         let ledger = self.ledgers.0.get(service);
         ledger
             .into_iter()
@@ -200,7 +200,7 @@ impl View {
         ended.map(|(_, finish)| finish.epoch).chain(claims).max().unwrap_or(Epoch(0))
     }
 
-    /// How far a job has come.
+    /// Counts the succeeded and failed slots of a job.
     #[must_use]
     pub fn tally(&self, service: &ServiceKey) -> Tally {
         let ledger = self.ledgers.0.get(service);
@@ -213,16 +213,16 @@ impl View {
         self.finish(replica).is_some_and(|finish| is_run || finish.revision == revision)
     }
 
-    /// True unless a claim on a slot of a job is an earlier deploy's.
-    pub(crate) fn is_of_this_run(&self, alloc: &Allocation) -> bool {
+    /// False if the allocation is a job's slot from an earlier deploy.
+    pub(crate) fn is_current_run(&self, alloc: &Allocation) -> bool {
         let force = self.services.get(&alloc.replica.service);
         let job = force.and_then(|force| force.service.mode.job());
         job.is_none_or(|job| job.counts(alloc.epoch, alloc.phase != Phase::Failed))
     }
 
-    /// True if a slot of a job is to be run, now or still.
+    /// True if a replica may run now. For a job, its slot must be unfinished and within `parallelism`.
     #[must_use]
-    pub fn opens(&self, replica: &ReplicaKey, force: &InForce) -> bool {
+    pub fn is_open_slot(&self, replica: &ReplicaKey, force: &InForce) -> bool {
         match (force.service.mode, replica.slot) {
             (Mode::Job(_), Slot::Number(n)) => {
                 self.finish(replica).is_none() && n <= self.last_open(&replica.service, force)
@@ -238,7 +238,7 @@ impl View {
         }
     }
 
-    /// The last of a job's numbered slots that may be under way.
+    /// The highest numbered slot of a job that may be active.
     pub(crate) fn last_open(&self, service: &ServiceKey, force: &InForce) -> u32 {
         let Some(job) = force.service.mode.job() else { return 0 };
         match self.ledgers.0.get(service) {
@@ -247,16 +247,17 @@ impl View {
         }
     }
 
-    /// The registers of ends that count no more, or of what is no job any more; with the stamps of their records. A run's do so
-    /// only by later ones of which all know: who heard of the removal first would take it for one that is still to be done.
-    pub(crate) fn void_ends(
+    /// The finish registers that can be garbage collected, with their stamps: invalid ones, and those of services that
+    /// are not jobs any more. A cron run's records expire only through later runs that all nodes know. A node that saw
+    /// the removal first would otherwise repeat the run.
+    pub(crate) fn stale_finishes(
         &self,
         is_gone: impl Fn(Slot) -> bool,
         known_before: Hlc,
     ) -> impl Iterator<Item = (RecordId, Hlc)> {
-        // A node of a first wave acts on what may never be in force, and others go by the ends meanwhile.
+        // A first-wave node runs a deploy that may never take effect, while other nodes still need the records.
         let is_settled = |(service, _): &(&ServiceKey, &Ledger)| {
-            self.understands(&service.stack) && self.wave(&service.stack).is_none()
+            self.is_stack_intact(&service.stack) && self.wave(&service.stack).is_none()
         };
         let all = self.ledgers.0.iter().filter(is_settled);
         let ends = all.flat_map(move |(service, ledger)| {
@@ -264,7 +265,7 @@ impl View {
             let floor = self.floor_before(service, known_before);
             let is_past = move |slot: Slot| matches!(slot, Slot::Run(due, _) if due < floor);
             ledger.ends.iter().map(move |(slot, (hlc, finish))| {
-                // Of a run that had more slots all ends are kept.
+                // Keep all records of a cron run, even if the service has fewer slots now.
                 let is_one = mode.is_some_and(|mode| mode.has(*slot) || (mode.cron().is_some() && !is_past(*slot)));
                 let is_void = !ledger.is_valid(finish) || !is_one || is_past(*slot);
                 (is_void, *slot, *hlc, finish)
@@ -274,7 +275,7 @@ impl View {
         void.map(|(_, _, hlc, finish)| (RecordId::finish(&finish.replica), hlc))
     }
 
-    /// Other work is wanted of a service: what counts of the ends that are held?
+    /// Recounts the valid finish records after a service changed.
     pub(super) fn recount(&mut self, service: &ServiceKey) {
         let counts = self.services.get(service).and_then(counts);
         self.set_cron(service, counts.and_then(|(_, mode)| mode.cron().copied()));
@@ -285,17 +286,17 @@ impl View {
             }
             None => {}
         }
-        self.drop_if_blank(service);
+        self.drop_empty_ledger(service);
     }
 
-    fn drop_if_blank(&mut self, service: &ServiceKey) {
+    fn drop_empty_ledger(&mut self, service: &ServiceKey) {
         if self.ledgers.0.get(service).is_some_and(|l| l.ends.is_empty() && l.counts.is_none()) {
             self.ledgers.0.remove(service);
         }
     }
 
-    /// The slot whose end was held of a register. Thousands go at a time, so that only those that are nodes are looked
-    /// through: their names there are short.
+    /// Finds the replica whose finish record is in this register. Thousands are removed at once, so slots are parsed
+    /// from the key. Only node slots need a scan, because the key has a shortened node id.
     fn finished_at(&self, id: &RecordId) -> Option<&ReplicaKey> {
         let (service, slot) = core::str::from_utf8(&id.key).ok()?.rsplit_once('.')?;
         let ends = &self.ledgers.0.get(&service_key(service.as_bytes())?)?.ends;
@@ -308,9 +309,9 @@ impl View {
 
     pub(super) fn apply_finish(&mut self, state: &State, id: &RecordId) -> Change {
         let live = state.siblings(id).iter().filter(|record| record.payload().is_some());
-        let read: Option<Vec<(Hlc, Finish)>> = live.map(|record| Some((record.hlc(), read(record, id)?))).collect();
+        let read: Option<Vec<(Hlc, SlotResult)>> = live.map(|record| Some((record.hlc(), read(record, id)?))).collect();
         let Some(read) = read else { return Change::Unreadable };
-        // Of two who finished it, one who did what he should is enough.
+        // If two nodes finished the slot, one success is enough.
         let end = read.into_iter().max_by_key(|(hlc, finish)| (finish.succeeded, *hlc));
         let replica = match &end {
             Some((_, finish)) => finish.replica.clone(),
@@ -322,14 +323,14 @@ impl View {
         let counts = self.services.get(&replica.service).and_then(counts);
         let ledger = self.ledgers.0.entry(replica.service.clone()).or_insert_with(|| Ledger::new(counts));
         ledger.set(replica.slot, end);
-        self.drop_if_blank(&replica.service);
+        self.drop_empty_ledger(&replica.service);
         Change::Finish(replica)
     }
 }
 
-/// An end that says of which slot it is as its register does.
-fn read(record: &Record, id: &RecordId) -> Option<Finish> {
-    record.read_as::<Finish>().filter(|finish| RecordId::finish(&finish.replica) == *id)
+/// Decodes a finish record. None if its replica does not match the register's key.
+fn read(record: &Record, id: &RecordId) -> Option<SlotResult> {
+    record.read_as::<SlotResult>().filter(|finish| RecordId::finish(&finish.replica) == *id)
 }
 
 #[cfg(test)]
@@ -342,9 +343,9 @@ mod tests {
     use super::*;
     use crate::jobs::cron::parse;
 
-    fn end(slot: Slot, succeeded: bool) -> Finish {
+    fn end(slot: Slot, succeeded: bool) -> SlotResult {
         let (stack, service) = (StackName::new("shop").expect("a name"), ServiceName::new("sum").expect("a name"));
-        Finish {
+        SlotResult {
             replica: ReplicaKey { service: ServiceKey { stack, service }, slot },
             revision: RevisionId(1),
             epoch: Epoch(1),
@@ -358,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn each_end_opens_what_all_of_them_together_open() {
+    fn incremental_open_slot_matches_full_recount() {
         let hourly = parse("@hourly").expect("a calendar");
         for seed in 0..200 {
             let mut rng = Seed(seed).split("ends").rng();
@@ -367,9 +368,9 @@ mod tests {
             let has_runs = below(2) == 1;
             let mode = if has_runs { Mode::Cron(Cron::of(hourly, job)) } else { Mode::Job(job) };
             let mut ledger = Ledger::new(Some((RevisionId(1), mode)));
-            // Of an earlier deploy: they count for nothing.
+            // Finish records of an earlier deploy do not count.
             for n in 1..=below(10) {
-                let void = Finish { revision: RevisionId(0), ..end(Slot::Number(n), below(2) > 0) };
+                let void = SlotResult { revision: RevisionId(0), ..end(Slot::Number(n), below(2) > 0) };
                 ledger.set(Slot::Number(n), Some((Hlc(0), void)));
             }
             for _ in 0..60 {
@@ -395,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn an_end_is_found_by_its_register() {
+    fn finish_record_is_found_by_register_id() {
         let node = NodeId([0x12; 16]);
         let mut view = View::empty(node);
         let slots = [Slot::Number(12), Slot::Node(node), Slot::Run(3_600, 2)];

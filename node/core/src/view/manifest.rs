@@ -6,7 +6,8 @@ use alloc::vec::Vec;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::model::{ServiceName, StackManifest};
 
-/// What manifests that were written at the same time come to: what all of them name, and what some of them name besides.
+/// Merges the concurrent manifests of the newest deploy. Returns a manifest with the services that all of them name,
+/// and the services that only some name.
 pub(crate) fn merged(
     siblings: Vec<(Hlc, StackManifest)>,
 ) -> Option<((Hlc, StackManifest), BTreeMap<ServiceName, Hlc>)> {
@@ -48,7 +49,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_added_at_the_same_time_is_all_there() {
+    fn concurrently_added_services_are_all_kept() {
         let both = [manifest(1, &[("a", 1), ("b", 5)]), manifest(1, &[("a", 3), ("c", 6)])];
         let siblings = |order: [usize; 2]| order.map(|n| (Hlc(n as u64 + 5), both[n].clone())).to_vec();
         let (base, added) = merged(siblings([0, 1])).expect("two");
@@ -58,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_deploy_says_what_there_is() {
+    fn later_deploy_wins_over_concurrent_manifest() {
         let siblings = Vec::from([(Hlc(9), manifest(1, &[("a", 1)])), (Hlc(8), manifest(2, &[("b", 8)]))]);
         assert_eq!(merged(siblings), Some(((Hlc(8), manifest(2, &[("b", 8)])), BTreeMap::new())));
         assert_eq!(merged(Vec::new()), None);

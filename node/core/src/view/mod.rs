@@ -1,7 +1,7 @@
-//! The typed world: what records say, decoded once, kept up to date change by change, read-only to everybody outside.
+//! The typed view of all records: decoded once, updated change by change, and read-only outside this module.
 //!
-//! Only meaning lives here, no decision. A record that cannot be decoded leaves the world as it was; the engine tells.
-//! What a stack's manifest names takes force only once every named service is held with its stamp or a later one.
+//! The view interprets records and makes no decisions. A record that cannot be decoded changes nothing, and the engine
+//! reports it. A stack's manifest takes effect only once every service that it names has arrived.
 
 mod apply;
 mod claims;
@@ -34,24 +34,24 @@ use dunlin_gossip::model::{
     AllocId, Allocation, Epoch, Home, Mode, NodeOrders, ReplicaKey, RevisionId, Service, ServiceKey, ServiceName, Slot,
     StackManifest, StackName, Token, TokenId, VolumeName,
 };
-use dunlin_gossip::paged::Paged;
+use dunlin_gossip::paged::PagedMap;
 use dunlin_gossip::wire::{RecordId, codec};
 
 pub use in_force::InForce;
 pub use job::Tally;
-pub use node::{Known, NodeView, held, offered};
+pub use node::{KnownNode, NodeView, held, offered};
 pub use refusal::RefusalView;
 
 pub(crate) use apply::{Change, ServiceChange, manifests, service_key};
 pub(crate) use manifest::merged;
-pub(crate) use orders::{Custody, merged_orders};
-pub(crate) use refusal::Refusing;
+pub(crate) use orders::{Ownership, merged_orders};
+pub(crate) use refusal::ActiveRefusals;
 pub(crate) use rollout::{is_lone, merged_rollout};
 
 use self::claims::{Claim, Claims};
 use self::rollout::Rollouts;
-use crate::contract::{AtHand, NodeConfig};
-use crate::placement::{Candidate, Mix, rank};
+use crate::contract::{CurrentRecord, NodeConfig};
+use crate::placement::{Candidate, WorkloadMix, rank};
 use crate::poison::Skip;
 
 #[derive(Clone, Debug)]
@@ -62,48 +62,48 @@ struct Register {
     record: u64,
 }
 
-/// Everything that a node knows, typed.
+/// Everything that a node knows about the cluster, decoded from records.
 #[derive(Clone, Debug)]
 pub struct View {
     me: NodeId,
-    /// True during the first seconds of a boot, in which a node that was not heard yet is not taken for down.
+    /// True during the first seconds of a boot, when a node of unknown state is presumed to be up.
     pub(crate) grace: bool,
     stacks: BTreeMap<StackName, (Hlc, StackManifest)>,
-    /// What only some of the manifests name that were written at the same time: in force once it is held.
+    /// Services that only some of a stack's concurrent manifests name. Each is in force once its record arrives.
     added: BTreeMap<StackName, BTreeMap<ServiceName, Hlc>>,
     registers: BTreeMap<ServiceKey, Register>,
-    /// The registers of services and rollouts that were deleted, each with the stamp of its last record.
+    /// The deleted registers of services and rollouts, each with the stamp of its last record.
     deleted: BTreeMap<RecordId, Hlc>,
-    settled: BTreeMap<StackName, settle::Settled>,
+    settled: BTreeMap<StackName, settle::StackState>,
     waves: wave::Waves,
     services: BTreeMap<ServiceKey, InForce>,
-    /// Those with rules about who else is there, and those that mount volumes.
-    particular: BTreeSet<ServiceKey>,
+    /// The services that have hard affinity or spread rules, or that mount volumes.
+    constrained: BTreeSet<ServiceKey>,
     /// The services that use the namespaces or volumes of another service.
     with_peers: BTreeSet<ServiceKey>,
-    /// Those that go after others, and that nobody is known to have begun as they are in force; true once anybody may.
-    followers: BTreeMap<ServiceKey, bool>,
-    nodes: Paged<NodeId, Known>,
-    /// Those of them that membership holds neither alive nor suspect: few, so that whose claims stand is told at once.
+    /// Services with `depends_on` whose revision in force has no known claim yet. True once they may start.
+    dependents: BTreeMap<ServiceKey, bool>,
+    nodes: PagedMap<NodeId, KnownNode>,
+    /// The nodes that are neither alive nor suspect. The set is small, so checking a claim's node is fast.
     absent: BTreeSet<NodeId>,
-    /// By service, so that a replica is found by its slot rather than by comparing names at every step.
-    replicas: BTreeMap<ServiceKey, Paged<Slot, Claims>>,
+    /// Keyed by service first, so that finding a slot does not compare service names at every step.
+    replicas: BTreeMap<ServiceKey, PagedMap<Slot, Claims>>,
     refusals: BTreeMap<ReplicaKey, BTreeMap<NodeId, RefusalView>>,
     rollouts: Rollouts,
     ledgers: job::Ledgers,
     crons: cron::Crons,
     tokens: BTreeMap<TokenId, Token>,
-    /// Of nodes of which anything is ordered.
+    /// Only nodes that have orders have an entry.
     orders: BTreeMap<NodeId, Arc<NodeOrders>>,
-    /// Those of them that are drained.
+    /// The nodes whose orders include a drain.
     drained: BTreeSet<NodeId>,
     volumes: BTreeMap<VolumeName, Home>,
     addressing: network::Addressing,
     stamps: BTreeSet<Hlc>,
     pub(crate) skip: Skip,
-    /// Registers of which the disk held a damaged record that nothing has replaced yet, with its stamp.
+    /// Registers whose record on disk is damaged and not yet replaced, each with that record's stamp.
     damaged: BTreeMap<RecordId, Hlc>,
-    at_hand: AtHand,
+    at_hand: CurrentRecord,
 }
 
 impl View {
@@ -113,7 +113,7 @@ impl View {
         view
     }
 
-    /// A world without anybody.
+    /// A view without any nodes.
     pub(crate) fn empty(me: NodeId) -> Self {
         Self {
             me,
@@ -125,10 +125,10 @@ impl View {
             settled: BTreeMap::new(),
             waves: wave::Waves::default(),
             services: BTreeMap::new(),
-            particular: BTreeSet::new(),
+            constrained: BTreeSet::new(),
             with_peers: BTreeSet::new(),
-            followers: BTreeMap::new(),
-            nodes: Paged::new(),
+            dependents: BTreeMap::new(),
+            nodes: PagedMap::new(),
             absent: BTreeSet::new(),
             replicas: BTreeMap::new(),
             refusals: BTreeMap::new(),
@@ -143,12 +143,12 @@ impl View {
             stamps: BTreeSet::new(),
             skip: Skip::default(),
             damaged: BTreeMap::new(),
-            at_hand: AtHand::default(),
+            at_hand: CurrentRecord::default(),
         }
     }
 
-    /// The same, leaving records out, and telling its shell which one is at hand.
-    pub(crate) fn guarded(self, config: &NodeConfig) -> Self {
+    /// Adds the poisoned and damaged records to skip, and the marker that shows the shell the current record.
+    pub(crate) fn with_config(self, config: &NodeConfig) -> Self {
         Self {
             skip: Skip::new(config.skip.clone()),
             at_hand: config.at_hand.clone(),
@@ -157,8 +157,8 @@ impl View {
         }
     }
 
-    /// The same world as another node sees it at its boot: what it claims itself it does not take from records.
-    pub(crate) fn seen_by(&self, me: NodeId) -> Self {
+    /// The view that node `me` would load at its boot, which lacks its own allocations.
+    pub(crate) fn clone_for(&self, me: NodeId) -> Self {
         let mut view = Self { me, ..self.clone() };
         view.set_member(me, MemberState::Alive);
         let own: Vec<AllocId> = view.nodes.get(&me).into_iter().flat_map(|n| n.allocations.keys().copied()).collect();
@@ -168,7 +168,7 @@ impl View {
         view
     }
 
-    /// This node.
+    /// This node's id.
     #[must_use]
     pub const fn me(&self) -> NodeId {
         self.me
@@ -186,9 +186,9 @@ impl View {
         &self.stacks
     }
 
-    /// Every node of which anything is known.
+    /// All known nodes.
     #[must_use]
-    pub const fn nodes(&self) -> &Paged<NodeId, Known> {
+    pub const fn nodes(&self) -> &PagedMap<NodeId, KnownNode> {
         &self.nodes
     }
 
@@ -198,7 +198,7 @@ impl View {
         &self.tokens
     }
 
-    /// All allocations of a replica, wherever, in whatever phase.
+    /// All allocations of a replica, on any node and in any phase.
     pub fn of_replica<'a>(&'a self, replica: &ReplicaKey) -> impl Iterator<Item = (NodeId, AllocId, &'a Allocation)> {
         self.claims(replica).iter().map(|(node, id, alloc)| (*node, *id, &**alloc))
     }
@@ -213,11 +213,11 @@ impl View {
         &'a self,
         service: &ServiceKey,
     ) -> impl Iterator<Item = (NodeId, AllocId, &'a Allocation)> + use<'a> {
-        let claims = self.replicas.get(service).into_iter().flat_map(Paged::values).flat_map(Claims::as_slice);
+        let claims = self.replicas.get(service).into_iter().flat_map(PagedMap::values).flat_map(Claims::as_slice);
         claims.map(|(node, id, alloc)| (*node, *id, &**alloc))
     }
 
-    /// One allocation.
+    /// Looks up an allocation by node and id.
     #[must_use]
     pub fn allocation(&self, node: NodeId, id: AllocId) -> Option<&Allocation> {
         self.nodes.get(&node)?.allocations.get(&id).map(|alloc| &**alloc)
@@ -234,14 +234,14 @@ impl View {
         mode.has(replica.slot).then_some(force)
     }
 
-    /// True if the claims of a node stand: it is not down, or it is too early after our boot to say.
+    /// True if a node is alive or suspect, or its state is unknown just after our boot. Its claims are valid then.
     #[must_use]
-    pub fn stands(&self, node: NodeId) -> bool {
-        self.stands_as(self.nodes.get(&node).and_then(|known| known.state))
+    pub fn is_up(&self, node: NodeId) -> bool {
+        self.is_up_state(self.nodes.get(&node).and_then(|known| known.state))
     }
 
-    /// The same of a node whose state is at hand.
-    pub(crate) fn stands_as(&self, state: Option<MemberState>) -> bool {
+    /// [`View::is_up`] for a member state that the caller has already looked up.
+    pub(crate) fn is_up_state(&self, state: Option<MemberState>) -> bool {
         match state {
             Some(MemberState::Alive | MemberState::Suspect) => true,
             Some(MemberState::Down) if planted(Bug::DownOwnerKept) => true,
@@ -250,32 +250,32 @@ impl View {
         }
     }
 
-    /// True if somebody takes care of a replica: a live claim, or an end that is final at the wanted revision.
+    /// True if a replica needs no new claim: it has a live one, or it has ended permanently at this revision.
     #[must_use]
     pub fn is_taken(&self, replica: &ReplicaKey, revision: RevisionId) -> bool {
         let claims = self.claims(replica);
-        let takes_care = |(node, _, alloc): &Claim| self.takes_care(*node, alloc, revision);
-        // The newest tells nearly always: the nodes of those before it need not be looked up, who may be long gone.
+        let takes_care = |(node, _, alloc): &Claim| self.covers(*node, alloc, revision);
+        // The newest claim nearly always decides, which saves looking up the nodes of older claims.
         claims.iter().max_by_key(|(_, _, alloc)| alloc.epoch).is_some_and(takes_care)
             || (claims.len() > 1 && claims.iter().any(takes_care))
             || self.is_finished(replica, revision)
     }
 
-    fn takes_care(&self, node: NodeId, alloc: &Allocation, revision: RevisionId) -> bool {
-        let has_ended = || !alloc.holds_room() && alloc.revision == revision && self.is_of_this_run(alloc);
-        (alloc.phase.is_live() && self.keeps_claims(node)) || has_ended()
+    fn covers(&self, node: NodeId, alloc: &Allocation, revision: RevisionId) -> bool {
+        let has_ended = || !alloc.holds_resources() && alloc.revision == revision && self.is_current_run(alloc);
+        (alloc.phase.is_live() && self.is_owner_up(node)) || has_ended()
     }
 
-    /// True if nobody takes care of a replica at this revision.
+    /// True if no allocation at this revision covers the replica.
     pub(crate) fn is_superseded(&self, replica: &ReplicaKey, revision: RevisionId) -> bool {
         let mut new = self.of_replica(replica).filter(|(_, _, alloc)| alloc.revision == revision);
-        !new.any(|(node, _, alloc)| self.takes_care(node, alloc, revision))
+        !new.any(|(node, _, alloc)| self.covers(node, alloc, revision))
     }
 
-    /// The wanted replicas (of a global service: ours) of which nobody takes care, or only who shall be emptied.
+    /// The wanted replicas that have no owner or only a drained one. Of a global service, only this node's slot counts.
     pub(crate) fn untaken(&self) -> Vec<ReplicaKey> {
         let mut untaken = self.leaving();
-        let all_stand = self.nodes.values().all(|known| self.stands_as(known.state));
+        let all_stand = self.nodes.values().all(|known| self.is_up_state(known.state));
         for (service, force) in &self.services {
             let slots = self.untaken_of(service, force, all_stand).into_iter();
             untaken.extend(slots.map(|slot| ReplicaKey { service: service.clone(), slot }));
@@ -287,7 +287,7 @@ impl View {
         let slots = self.replicas.get(service).into_iter().flatten();
         let is_taken = |claims: &[Claim]| {
             claims.iter().any(|(node, _, alloc)| {
-                (all_stand && alloc.phase.is_live()) || self.takes_care(*node, alloc, force.revision)
+                (all_stand && alloc.phase.is_live()) || self.covers(*node, alloc, force.revision)
             })
         };
         let mut taken = slots.filter(|(_, claims)| is_taken(claims.as_slice())).map(|(slot, _)| *slot).peekable();
@@ -298,23 +298,25 @@ impl View {
         match force.service.mode {
             Mode::Replicated(n) => (1..=n).map(Slot::Number).filter(|slot| is_untaken(slot)).collect(),
             Mode::Job(_) => {
-                let is_open = |slot: &Slot| self.opens(&ReplicaKey { service: service.clone(), slot: *slot }, force);
+                let is_open =
+                    |slot: &Slot| self.is_open_slot(&ReplicaKey { service: service.clone(), slot: *slot }, force);
                 let slots = (1..=self.last_open(service, force)).map(Slot::Number);
                 slots.filter(|slot| is_untaken(slot) && is_open(slot)).collect()
             }
             Mode::Cron(_) => {
-                let is_open = |slot: &Slot| self.opens(&ReplicaKey { service: service.clone(), slot: *slot }, force);
+                let is_open =
+                    |slot: &Slot| self.is_open_slot(&ReplicaKey { service: service.clone(), slot: *slot }, force);
                 self.open_runs(service).filter(|slot| is_untaken(slot) && is_open(slot)).collect()
             }
             Mode::Global | Mode::GlobalJob(_) => {
                 let own = ReplicaKey { service: service.clone(), slot: Slot::Node(self.me) };
-                let is_open = is_untaken(&own.slot) && self.opens(&own, force);
+                let is_open = is_untaken(&own.slot) && self.is_open_slot(&own, force);
                 is_open.then_some(own.slot).into_iter().collect()
             }
         }
     }
 
-    /// The highest epoch known of a replica.
+    /// The highest known epoch of a replica.
     #[must_use]
     pub fn highest_epoch(&self, replica: &ReplicaKey) -> Option<Epoch> {
         self.of_replica(replica).map(|(_, _, alloc)| alloc.epoch).max()
@@ -328,31 +330,31 @@ impl View {
         all
     }
 
-    /// How many these are.
+    /// The number of placement candidates.
     pub(crate) fn count_candidates(&self) -> usize {
         self.nodes.values().filter(|known| known.is_eligible()).count()
     }
 
-    /// The same, one after the other.
+    /// Iterates over the placement candidates without allocating.
     pub(crate) fn each_candidate(&self) -> impl Iterator<Item = Candidate<'_>> {
         self.nodes.iter().filter_map(|(node, known)| self.candidate(*node, known))
     }
 
-    /// This node as one of them.
+    /// This node as a placement candidate.
     pub(crate) fn own_candidate(&self) -> Option<Candidate<'_>> {
         self.candidate(self.me, self.nodes.get(&self.me)?)
     }
 
-    fn candidate<'a>(&'a self, node: NodeId, known: &'a Known) -> Option<Candidate<'a>> {
+    fn candidate<'a>(&'a self, node: NodeId, known: &'a KnownNode) -> Option<Candidate<'a>> {
         Some(Candidate {
             node,
             header: known.eligible()?,
             room: known.room(),
             units: &known.units,
-            soon: known.soon(),
-            yields: known.yields(),
+            after_stops: known.soon(),
+            learnt: known.yields(),
             taken: &known.taken,
-            // What leaves a node is no company any more.
+            // Replicas that are leaving a drained node do not count for affinities.
             services: if self.is_drained(node) { &[] } else { &known.services },
             orders: self.orders_of(node),
             hash: known.hash,
@@ -360,20 +362,20 @@ impl View {
         })
     }
 
-    /// What is usually asked of nodes that have devices, nothing where there are none; who must keep away from whom; and where data
-    /// is.
+    /// The cluster-wide inputs of placement: typical device requests (if any node has devices), anti-affinities and
+    /// volume homes.
     #[must_use]
-    pub fn mix(&self) -> Mix {
+    pub fn mix(&self) -> WorkloadMix {
         let alive = self.nodes.len();
         let times = |mode: Mode| mode.count().map_or(alive as u64, u64::from);
-        let mut mix = Mix::default();
+        let mut mix = WorkloadMix::default();
         if self.nodes.values().any(|node| !node.units.is_empty()) {
-            mix = Mix::of(self.services.values().map(|force| (&force.service.spec, times(force.service.mode))));
+            mix = WorkloadMix::of(self.services.values().map(|force| (&force.service.spec, times(force.service.mode))));
         }
-        mix.with(self.avoided()).housed(self.homes())
+        mix.with_anti_affinities(self.anti_affinities()).with_homes(self.homes())
     }
 
-    /// True if a write with this stamp was seen here, and no batch of that stamp is still incomplete.
+    /// True if this node has seen a write with this stamp, and no batch with that stamp is still incomplete.
     #[must_use]
     pub fn holds(&self, hlc: Hlc) -> bool {
         self.stamps.contains(&hlc)
@@ -387,7 +389,7 @@ impl View {
         self.stacks.get(stack).is_none_or(|(_, manifest)| self.is_complete(stack, manifest))
     }
 
-    /// Supposes that a service should be so, or should not be at all: for questions, never for what is done.
+    /// Sets or removes a service without a record. Only forecasts and tests use this.
     pub(crate) fn suppose(&mut self, key: &ServiceKey, service: Option<Service>) {
         match service {
             None => drop(self.services.remove(key)),
@@ -398,21 +400,21 @@ impl View {
             }
         }
         self.recount(key);
-        self.note_rules(key);
+        self.update_indexes(key);
     }
 
-    /// True if all that was deployed of a stack is understood here. What is not must not stop what runs.
+    /// True if a stack's deploy is complete, readable and undamaged here. Otherwise its replicas must not be stopped.
     #[must_use]
-    pub fn understands(&self, stack: &StackName) -> bool {
+    pub fn is_stack_intact(&self, stack: &StackName) -> bool {
         self.is_whole(stack) && !self.skip.registers.contains(&RecordId::stack(stack)) && !self.is_damaged(stack)
     }
 
-    /// Registers whose meaning is left out here, since a handler panicked over it.
+    /// The registers that this node skips because a handler panicked on them.
     pub fn left_out(&self) -> impl Iterator<Item = &RecordId> {
         self.skip.registers.iter()
     }
 
-    /// Sets or removes an allocation; what it was.
+    /// Sets or removes an allocation, and returns the previous one.
     pub(crate) fn set_allocation(
         &mut self,
         node: NodeId,
@@ -421,7 +423,7 @@ impl View {
     ) -> Option<Arc<Allocation>> {
         let known = self.known_mut(node);
         if alloc.is_none() && !known.allocations.contains_key(&id) {
-            // Nothing changes, and what is shared of the node stays so.
+            // Return early, so that `make_mut` does not copy the shared node view.
             return None;
         }
         let view = Arc::make_mut(&mut known.view);
@@ -429,7 +431,7 @@ impl View {
             Some(alloc) => view.allocations.insert(id, Arc::clone(alloc)),
             None => view.allocations.remove(&id),
         };
-        let counts = |a: &Arc<Allocation>| (a.holds_room(), a.phase.is_live(), a.reservation, a.learnt);
+        let counts = |a: &Arc<Allocation>| (a.holds_resources(), a.phase.is_live(), a.reservation, a.learnt);
         let same = match (&before, &alloc) {
             (Some(old), Some(new)) => {
                 counts(old) == counts(new)
@@ -441,7 +443,7 @@ impl View {
             (None, _) | (Some(_), None) => false,
         };
         if !same {
-            view.sum_up();
+            view.recompute_totals();
         }
         if let Some(old) = &before
             && alloc.as_ref().is_none_or(|new| new.replica != old.replica)
@@ -450,7 +452,7 @@ impl View {
         }
         self.note_network_allocation(before.as_deref(), alloc.as_deref());
         if let Some(new) = alloc {
-            self.note_begun(&new);
+            self.note_started(&new);
             self.put_claim(node, id, new);
         }
         before
@@ -470,7 +472,7 @@ impl View {
         let slot = alloc.replica.slot;
         let Some(slots) = self.replicas.get_mut(&alloc.replica.service) else {
             let service = self.shared(&alloc.replica).service;
-            self.replicas.insert(service, Paged::from_iter([(slot, Claims::One((node, id, alloc)))]));
+            self.replicas.insert(service, PagedMap::from_iter([(slot, Claims::One((node, id, alloc)))]));
             return;
         };
         match slots.get_mut(&slot) {
@@ -479,8 +481,8 @@ impl View {
         }
     }
 
-    /// The same replica under the name by which the rest of the view knows its service: copies of one name share their
-    /// text, and are told apart without reading it.
+    /// A copy of the key that shares its service name with the rest of the view, so that comparisons can use pointer
+    /// equality.
     pub(crate) fn shared(&self, replica: &ReplicaKey) -> ReplicaKey {
         let known = self.services.get_key_value(&replica.service).map_or(&replica.service, |(known, _)| known);
         ReplicaKey { service: known.clone(), slot: replica.slot }

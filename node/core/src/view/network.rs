@@ -1,7 +1,7 @@
-//! The service network as records say it: the pools, and who has which subnet and virtual address.
+//! The service network's records: the pools, and the owner of each subnet and virtual address.
 //!
-//! Two counters tell readers that something changed. They count only what matters to the network, and every change of a
-//! header, an allocation, a member or a service in the view passes through here.
+//! Two version counters show readers that something changed. Every change of a header, an allocation, a member or a
+//! service passes through here, but only changes that affect the network are counted.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
@@ -30,13 +30,13 @@ pub(crate) struct Addressing {
     pub(crate) addresses: AddressTable,
     /// The subnets of removed nodes, with the time of the removal.
     pub(crate) resting: BTreeMap<Ipv4Net, Wall>,
-    /// Subnets whose node was removed, and for which no record says yet that they rest.
+    /// Subnets of removed nodes that have no resting-subnet record yet.
     pub(crate) released: BTreeSet<Ipv4Net>,
     /// The last specification of removed services that still have allocations.
     removed: BTreeMap<ServiceKey, Arc<Service>>,
     /// Grows when the network's map changes.
     pub(crate) map_version: u64,
-    /// Grows when a claim changes, or anything by which claims are made.
+    /// Grows when an address claim or one of its inputs changes.
     pub(crate) claims_version: u64,
 }
 
@@ -63,7 +63,7 @@ impl Addressing {
         self.map_version += u64::from(changes_map);
     }
 
-    /// Notes that a node's header came, changed or went.
+    /// Handles a node's header being added, changed or removed.
     pub(super) fn note_header(&mut self, node: NodeId, before: Option<&NodeHeader>, after: Option<&NodeHeader>) {
         if after.is_none() {
             let owned = subnet_claims(before).iter().map(|claim| claim.subnet);
@@ -81,7 +81,7 @@ impl Addressing {
         }
     }
 
-    /// Notes that membership says something else about a node. A suspicion shows in the map only through replicas.
+    /// Handles a change of a member's state. A suspicion changes the map only if the node has allocations.
     pub(super) fn note_member(&mut self, before: Option<MemberState>, after: MemberState, has_allocations: bool) {
         let is_down = |state| matches!(state, MemberState::Down | MemberState::Left);
         if before != Some(after) {
@@ -102,7 +102,7 @@ impl View {
         self.addressing.claims_version = 1;
     }
 
-    /// The specification that says which networks a service is in: the one in force, a staged one, or its last.
+    /// The specification that defines a service's networks: the one in force, a staged one, or its last.
     pub(crate) fn network_spec(&self, service: &ServiceKey) -> Option<&Service> {
         let in_force = self.services.get(service).map(|force| &force.service);
         let staged = || self.waves.staged.get(service).map(|register| &register.value);
@@ -121,7 +121,7 @@ impl View {
         self.replicas.keys()
     }
 
-    /// Notes that a service came into force, changed or went.
+    /// Handles a service being added, changed or removed.
     pub(super) fn note_network_service(&mut self, ServiceChange { service, before }: &ServiceChange) {
         let after = self.services.get(service);
         match before.as_ref().filter(|_| after.is_none() && self.replicas.contains_key(service)) {
@@ -134,7 +134,7 @@ impl View {
         }
     }
 
-    /// Notes that an allocation came, changed or went.
+    /// Handles an allocation being added, changed or removed.
     pub(super) fn note_network_allocation(&mut self, before: Option<&Allocation>, after: Option<&Allocation>) {
         let shown = |alloc: &Allocation| Some((readiness(alloc)?, alloc.address));
         self.addressing.map_version += u64::from(before.and_then(shown) != after.and_then(shown));
@@ -145,7 +145,7 @@ impl View {
         }
     }
 
-    /// Takes in a changed register of the service network.
+    /// Applies a changed register of the service network.
     pub(super) fn apply_network(&mut self, state: &State, id: &RecordId) -> Change {
         let siblings = state.siblings(id);
         let change = match id.kind {
@@ -205,7 +205,7 @@ pub(crate) fn subnet_claims(header: Option<&NodeHeader>) -> &[SubnetClaim] {
     header.and_then(|header| header.network.as_ref()).map_or(&[], |network| &network.subnets)
 }
 
-/// How far an allocation is for its clients; none once it has ended.
+/// The readiness of an allocation as its clients see it; none once it has ended.
 pub(crate) const fn readiness(alloc: &Allocation) -> Option<Readiness> {
     match alloc.phase {
         Phase::Pending | Phase::Starting => Some(Readiness::Starting),

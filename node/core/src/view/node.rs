@@ -1,4 +1,4 @@
-//! A node as it is known here, and what is left on it: computed from its claims, never published.
+//! The view of one node. Its free resources are computed from its claims and never published.
 
 use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
@@ -7,29 +7,29 @@ use core::ops::Deref;
 
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::contract::MemberState;
-use dunlin_gossip::few::Few;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, Allocation, NodeHeader, Protocol, ReplicaKey, Resources, ServiceKey, Slot};
+use dunlin_gossip::small_map::SmallMap;
 
 use super::View;
 use crate::placement::{Room, device, rank};
 
-/// Up to so many claims of a node are looked through for those on one slot (a guess). With more that would take long
-/// where all of its slots are asked for, one after the other.
-const FEW: usize = 64;
+/// Up to this many claims of a node are scanned linearly for a slot (a guess). With more, looking up every slot of the
+/// node would take quadratic time.
+const MAX_LINEAR_SCAN: usize = 64;
 
-/// A node as it is known here, and whether it is there. The latter changes alone when a host dies, for everybody at once:
-/// the rest stays shared.
+/// A node's member state and its [`NodeView`]. They are separate so that a state change, which every node sees at once
+/// when a host dies, does not copy the shared view.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Known {
-    /// As membership sees it; none if it was not heard of since our boot.
+pub struct KnownNode {
+    /// The member state; none if this node has not heard of it since booting.
     pub state: Option<MemberState>,
-    /// True if what it says of itself is known: who may be chosen is counted often, without a look at what each says.
+    /// True if its header is known. Candidates are counted often, and this saves following the pointer.
     pub(super) has_header: bool,
     pub(super) view: Arc<NodeView>,
 }
 
-impl Known {
+impl KnownNode {
     pub(super) fn new(node: NodeId) -> Self {
         Self { state: None, has_header: false, view: Arc::new(NodeView::new(node)) }
     }
@@ -39,13 +39,13 @@ impl Known {
         self.state == Some(MemberState::Alive) && self.has_header
     }
 
-    /// What it says of itself, if placement may choose it.
+    /// The node's header, if placement may choose the node.
     pub(super) fn eligible(&self) -> Option<&NodeHeader> {
         if self.state == Some(MemberState::Alive) { self.header.as_deref() } else { None }
     }
 }
 
-impl Deref for Known {
+impl Deref for KnownNode {
     type Target = NodeView;
 
     fn deref(&self) -> &NodeView {
@@ -53,29 +53,29 @@ impl Deref for Known {
     }
 }
 
-/// What is known of a node.
+/// A node's header, allocations and resource totals.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NodeView {
-    /// What it says of itself, with the labels that operators gave it.
+    /// Its header, with the labels that operators set.
     pub header: Option<Arc<NodeHeader>>,
-    /// What it says of itself.
+    /// Its header as published, without operators' labels.
     pub(super) stated: Option<Arc<NodeHeader>>,
-    /// What it gives in sum, besides devices.
+    /// Its allocatable resources, without devices.
     pub(super) offers: Room,
     /// Its allocations.
-    pub allocations: Few<AllocId, Arc<Allocation>>,
-    /// The sum of what they reserve.
+    pub allocations: SmallMap<AllocId, Arc<Allocation>>,
+    /// The sum of the allocations' reservations.
     pub reserved: Room,
-    /// What of that is only learnt.
+    /// The part of `reserved` that was learnt from usage.
     learnt: Resources,
-    /// The sum of what those of them reserve that are not about to end.
+    /// The sum of the reservations of allocations that are not stopping.
     pub(super) staying: Room,
-    /// What is left of each of its devices.
+    /// The free capacity of each device.
     pub(super) units: Vec<u32>,
-    /// What will be left of each once what stops has ended.
+    /// The free capacity of each device once the stopping allocations have exited.
     pub(super) units_soon: Vec<u32>,
     pub(super) taken: BTreeSet<(Protocol, u16)>,
-    /// How many live allocations of each service, in the order of the services.
+    /// The number of live allocations of each service, ordered by service.
     pub(super) services: Vec<(ServiceKey, u32)>,
     pub(super) hash: u64,
     pub(super) weight: u64,
@@ -87,7 +87,7 @@ impl NodeView {
             header: None,
             stated: None,
             offers: Room::default(),
-            allocations: Few::default(),
+            allocations: SmallMap::default(),
             reserved: Room::default(),
             learnt: Resources::default(),
             staying: Room::default(),
@@ -100,15 +100,15 @@ impl NodeView {
         }
     }
 
-    /// Sums over few allocations: cheaper to do again than to keep right by differences.
-    pub(super) fn sum_up(&mut self) {
+    /// Recomputes the totals. A node has few allocations, so this is simpler than updating them incrementally.
+    pub(super) fn recompute_totals(&mut self) {
         (self.reserved, self.learnt, self.staying) = Default::default();
         self.units = self.header.as_ref().map(|h| device::whole(&h.supply)).unwrap_or_default();
         self.units_soon.clone_from(&self.units);
         self.taken.clear();
         self.services.clear();
         let skipped = usize::from(planted(Bug::RoomOffByOne));
-        for alloc in self.allocations.values().filter(|a| a.holds_room()).skip(skipped) {
+        for alloc in self.allocations.values().filter(|a| a.holds_resources()).skip(skipped) {
             let (room, devices) = (held(alloc), alloc.held.as_ref().map(|held| &*held.devices).unwrap_or_default());
             self.reserved = self.reserved.plus(&room);
             self.learnt = self.learnt.plus(&alloc.learnt);
@@ -129,36 +129,36 @@ impl NodeView {
         }
     }
 
-    /// Its claims on a slot of a service, after a look at each that it has.
+    /// The node's claims on a slot of a service, found by a linear scan.
     pub fn claims_on(&self, service: &ServiceKey, slot: Slot) -> impl Iterator<Item = &Allocation> {
         let all = self.allocations.values().map(|alloc| &**alloc);
         all.filter(move |alloc| alloc.replica.slot == slot && alloc.replica.service == *service)
     }
 
-    /// What it says of itself, without what operators order.
+    /// The node's header as published, without operators' labels.
     #[must_use]
     pub fn stated(&self) -> Option<&NodeHeader> {
         self.stated.as_deref()
     }
 
-    /// What is left on it.
+    /// The node's free resources.
     #[must_use]
     pub fn room(&self) -> Room {
         self.offers.minus(&self.reserved)
     }
 
-    /// How much more would be left if nothing were reserved that is only learnt.
+    /// The resources that dropping all learnt reservations would free.
     pub(super) fn yields(&self) -> Resources {
         let stated = self.reserved.base.minus(&self.learnt);
         self.offers.base.minus(&stated).minus(&self.room().base)
     }
 
-    /// What will be left on it, and of each of its devices, once what stops there has ended.
+    /// The free resources and device capacities once the stopping allocations have exited.
     pub(super) fn soon(&self) -> (Room, &[u32]) {
         (self.offers.minus(&self.staying), &self.units_soon)
     }
 
-    /// What is left of each of its devices.
+    /// The free capacity of each device.
     #[must_use]
     pub fn units(&self) -> &[u32] {
         &self.units
@@ -166,16 +166,16 @@ impl NodeView {
 }
 
 impl View {
-    /// What is known of a node, to be changed.
-    pub(super) fn known_mut(&mut self, node: NodeId) -> &mut Known {
+    /// The mutable entry of a node, created if it is missing.
+    pub(super) fn known_mut(&mut self, node: NodeId) -> &mut KnownNode {
         let Self { nodes, absent, .. } = self;
         nodes.get_or_insert_with(node, || {
             absent.insert(node);
-            Known::new(node)
+            KnownNode::new(node)
         })
     }
 
-    /// Remembers what membership says of a node; what it said before.
+    /// Sets a node's member state, and returns the previous one.
     pub(crate) fn set_member(&mut self, node: NodeId, state: MemberState) -> Option<MemberState> {
         let known = self.known_mut(node);
         let (before, has_allocations) = (known.state.replace(state), !known.allocations.is_empty());
@@ -187,31 +187,31 @@ impl View {
         before
     }
 
-    /// True if the claims of a node that has any stand. That is asked for each replica that is looked at.
-    pub(super) fn keeps_claims(&self, node: NodeId) -> bool {
-        let keeps = !self.absent.contains(&node) || self.stands(node);
-        debug_assert_eq!(keeps, self.stands(node), "who is absent is known");
+    /// A faster [`View::is_up`] for a node that has claims. It is called for every replica that is checked.
+    pub(super) fn is_owner_up(&self, node: NodeId) -> bool {
+        let keeps = !self.absent.contains(&node) || self.is_up(node);
+        debug_assert_eq!(keeps, self.is_up(node), "`absent` is out of date");
         keeps
     }
 
-    /// A node's claims on a slot of a service, in order. Where it has few they are found sooner than the slot is among
-    /// all others.
+    /// A node's claims on a slot of a service, in order. Scanning a node with few claims is faster than looking up the
+    /// slot.
     pub(crate) fn claims_at<'a>(
         &'a self,
-        (node, known): (NodeId, &'a Known),
+        (node, known): (NodeId, &'a KnownNode),
         service: &'a ServiceKey,
         slot: Slot,
     ) -> impl Iterator<Item = &'a Allocation> {
-        let has_few = known.allocations.len() <= FEW;
+        let has_few = known.allocations.len() <= MAX_LINEAR_SCAN;
         let by_node = has_few.then(move || known.claims_on(service, slot)).into_iter().flatten();
         let by_slot = (!has_few).then(|| self.claims(&ReplicaKey { service: service.clone(), slot }));
         let by_slot = by_slot.unwrap_or_default().iter().filter(move |(at, ..)| *at == node);
         by_node.chain(by_slot.map(|(.., alloc)| &**alloc))
     }
 
-    /// Forgets a node that left, of which nothing is held any more.
+    /// Forgets a node that has left, once its header and allocations are gone.
     pub(super) fn drop_if_gone(&mut self, node: NodeId) {
-        let is_gone = |known: &Known| {
+        let is_gone = |known: &KnownNode| {
             known.state == Some(MemberState::Left) && known.header.is_none() && known.allocations.is_empty()
         };
         if self.absent.contains(&node) && self.nodes.get(&node).is_some_and(is_gone) {
@@ -221,13 +221,13 @@ impl View {
     }
 }
 
-/// What a node gives in sum, besides devices.
+/// A node's allocatable resources, without devices.
 #[must_use]
 pub fn offered(header: &NodeHeader) -> Room {
     Room { base: header.allocatable, further: header.supply.further }
 }
 
-/// What a claim holds, besides devices.
+/// The resources that an allocation reserves, without devices.
 #[must_use]
 pub fn held(alloc: &Allocation) -> Room {
     Room { base: alloc.reservation, further: alloc.held.as_ref().map(|held| held.further).unwrap_or_default() }
@@ -242,17 +242,17 @@ mod tests {
     use crate::claims::rules;
 
     #[test]
-    fn a_claim_stands_while_its_node_is_there() {
+    fn claim_is_valid_while_node_is_alive_or_suspect() {
         let (stack, service) = (StackName::new("shop").expect("a name"), ServiceName::new("web").expect("a name"));
         let replica = ReplicaKey { service: ServiceKey { stack, service }, slot: Slot::Number(1) };
         let (mut view, spec) = (View::empty(NodeId([1; 16])), ServiceSpec::bare(Workload::program("web")));
         view.suppose(&replica.service, Some(Service { mode: Mode::Replicated(1), spec }));
         let (force, node) = (view.services()[&replica.service].clone(), NodeId([2; 16]));
-        let (id, claim) = rules::first(node, &replica, &force, Vec::new(), Vec::new(), Epoch(1), Wall(0));
+        let (id, claim) = rules::new_claim(node, &replica, &force, Vec::new(), Vec::new(), Epoch(1), Wall(0));
         view.set_allocation(node, id, Some(Arc::new(claim)));
-        assert!(view.is_taken(&replica, force.revision), "it is too early to say");
+        assert!(view.is_taken(&replica, force.revision), "an unknown node is presumed up after boot");
         view.grace = false;
-        assert!(!view.is_taken(&replica, force.revision), "nobody has heard of it");
+        assert!(!view.is_taken(&replica, force.revision), "the grace period is over");
         let states = [MemberState::Alive, MemberState::Down, MemberState::Suspect, MemberState::Left];
         for (state, stands) in states.into_iter().zip([true, false, true, false]) {
             view.set_member(node, state);

@@ -1,4 +1,4 @@
-//! What operators order of nodes, as it is known here: labels that stand over an agent's own, and who is being emptied.
+//! Tracks operators' orders for nodes: cordons, drains, taints, and labels that override the agent's own.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Allocation, NodeHeader, NodeOrders, ReplicaKey, RevisionId, ServiceKey, Slot};
-use dunlin_gossip::paged::Paged;
+use dunlin_gossip::paged::PagedMap;
 use dunlin_gossip::state::State;
 use dunlin_gossip::wire::{Record, RecordId};
 
@@ -14,23 +14,23 @@ use super::apply::Change;
 use super::{View, offered, rank};
 use crate::placement::Room;
 
-/// What all records of a register, in canonical order, say together of a node; none if one of them cannot be read.
+/// Merges the concurrent records of a node's orders, given in canonical order. None if one is unreadable.
 ///
-/// Who wrote one of them knew none of the others, so none takes back what another orders.
+/// Their authors did not see each other's writes, so no record cancels an order in another.
 pub(crate) fn merged_orders(siblings: &[Record]) -> Option<NodeOrders> {
     let live = siblings.iter().filter(|record| record.payload().is_some());
     let all: Option<Vec<NodeOrders>> = live.map(Record::read_as).collect();
     Some(all?.into_iter().fold(NodeOrders::default(), merge))
 }
 
-/// Both orders. Of two values for one label or taint the later stands.
+/// Combines two sets of orders. If both set the same label or taint, the later value wins.
 fn merge(earlier: NodeOrders, later: NodeOrders) -> NodeOrders {
     let NodeOrders { cordoned, drain, mut labels, mut taints } = earlier;
     labels.extend(later.labels);
     taints.retain(|taint| !later.taints.iter().any(|other| (&other.key, other.effect) == (&taint.key, taint.effect)));
     taints.extend(later.taints);
     taints.sort();
-    // The drain that was given last, whoever wrote last: he may only have taken an older one over.
+    // The newest drain wins, not the newest record, which may only have copied an older drain.
     let drain = drain.into_iter().chain(later.drain).max_by_key(|drain| (drain.since, drain.deadline));
     NodeOrders { cordoned: cordoned || later.cordoned, drain, labels, taints }
 }
@@ -48,13 +48,13 @@ fn with_labels(stated: &Arc<NodeHeader>, orders: &NodeOrders) -> Arc<NodeHeader>
 }
 
 impl View {
-    /// What is ordered of a node.
+    /// The orders for a node.
     #[must_use]
     pub fn orders_of(&self, node: NodeId) -> &NodeOrders {
         if let Some(orders) = self.orders.get(&node) { orders } else { NodeOrders::none() }
     }
 
-    /// True if what a node runs shall go elsewhere.
+    /// True if a node is drained, so its replicas must move elsewhere.
     #[must_use]
     pub fn is_drained(&self, node: NodeId) -> bool {
         self.drained.contains(&node)
@@ -66,7 +66,7 @@ impl View {
         &self.drained
     }
 
-    /// Sets or removes a node's orders; true if they were others.
+    /// Sets or removes a node's orders. Returns true if they changed.
     pub(crate) fn set_orders(&mut self, node: NodeId, orders: Option<NodeOrders>) -> bool {
         let orders = orders.filter(|orders| orders != NodeOrders::none());
         if self.orders.get(&node).map(|known| &**known) == orders.as_ref() {
@@ -83,23 +83,23 @@ impl View {
         }
         let stated = self.nodes.get(&node).and_then(|known| known.stated.clone());
         if stated.is_some() {
-            self.show_header(node, stated);
+            self.store_header(node, stated);
         }
         true
     }
 
-    /// Sets or removes what a node says of itself; true if that is new.
+    /// Sets or removes a node's published header. Returns true if it changed.
     pub(crate) fn set_header(&mut self, node: NodeId, stated: Option<Arc<NodeHeader>>) -> bool {
         if self.nodes.get(&node).is_some_and(|known| known.stated == stated) {
             return false;
         }
         let before = self.nodes.get(&node).and_then(|known| known.stated());
         self.addressing.note_header(node, before, stated.as_deref());
-        self.show_header(node, stated);
+        self.store_header(node, stated);
         true
     }
 
-    fn show_header(&mut self, node: NodeId, stated: Option<Arc<NodeHeader>>) {
+    fn store_header(&mut self, node: NodeId, stated: Option<Arc<NodeHeader>>) {
         let header = stated.as_ref().map(|stated| with_labels(stated, self.orders_of(node)));
         let known = self.known_mut(node);
         known.has_header = header.is_some();
@@ -111,21 +111,21 @@ impl View {
         let same = devices(&view.header) == devices(&header);
         view.header = header;
         if !same {
-            view.sum_up();
+            view.recompute_totals();
         }
     }
 
     pub(super) fn apply_orders(&mut self, state: &State, id: &RecordId) -> Change {
-        let Some(node) = id.ordered_node() else { return Change::Unreadable };
+        let Some(node) = id.orders_node() else { return Change::Unreadable };
         let Some(orders) = merged_orders(state.siblings(id)) else { return Change::Unreadable };
         if self.set_orders(node, Some(orders)) { Change::Orders(node) } else { Change::Nothing }
     }
 
-    /// What drained nodes still claim.
+    /// The live allocations on drained nodes that are up.
     pub(crate) fn on_drained(&self) -> impl Iterator<Item = (NodeId, &Allocation)> {
         let of_node = |node: &NodeId| {
             let node = *node;
-            let known = self.nodes.get(&node).filter(|known| self.stands_as(known.state));
+            let known = self.nodes.get(&node).filter(|known| self.is_up_state(known.state));
             known.into_iter().flat_map(move |known| known.allocations.values().map(move |alloc| (node, &**alloc)))
         };
         self.drained.iter().flat_map(of_node).filter(|(_, alloc)| alloc.phase.is_live())
@@ -135,49 +135,49 @@ impl View {
     pub(crate) fn drained_slots(&self, service: &ServiceKey) -> BTreeSet<Slot> {
         let of_nodes = self.drained.iter().filter_map(|node| self.nodes.get(node));
         let drained: usize = of_nodes.map(|known| known.allocations.len()).sum();
-        // A large service on a small node, or a small one on many.
-        if drained < self.replicas.get(service).map_or(0, Paged::len) {
+        // Scan the smaller set: the allocations of the drained nodes, or those of the service.
+        if drained < self.replicas.get(service).map_or(0, PagedMap::len) {
             let of_service = self.on_drained().filter(|(_, alloc)| alloc.replica.service == *service);
             return of_service.map(|(_, alloc)| alloc.replica.slot).collect();
         }
         let is_claim =
-            |node: NodeId, alloc: &Allocation| alloc.phase.is_live() && self.is_drained(node) && self.stands(node);
+            |node: NodeId, alloc: &Allocation| alloc.phase.is_live() && self.is_drained(node) && self.is_up(node);
         let claims = self.of_service(service).filter(|(node, _, alloc)| is_claim(*node, alloc));
         claims.map(|(_, _, alloc)| alloc.replica.slot).collect()
     }
 
-    /// Who takes care of a replica: nobody, or only nodes that are drained, or one that may keep it.
-    pub(crate) fn custody(&self, replica: &ReplicaKey, revision: RevisionId) -> Custody {
+    /// Classifies a replica by its owners.
+    pub(crate) fn ownership(&self, replica: &ReplicaKey, revision: RevisionId) -> Ownership {
         if !self.is_taken(replica, revision) {
-            return Custody::Nobody;
+            return Ownership::Unowned;
         }
         if self.drained.is_empty() {
-            return Custody::Taken;
+            return Ownership::Owned;
         }
         let mut all = self.of_replica(replica);
         let keeps = |node: NodeId, alloc: &Allocation| !(alloc.phase.is_live() && self.is_drained(node));
-        if all.any(|(node, _, alloc)| self.takes_care(node, alloc, revision) && keeps(node, alloc)) {
-            Custody::Taken
+        if all.any(|(node, _, alloc)| self.covers(node, alloc, revision) && keeps(node, alloc)) {
+            Ownership::Owned
         } else {
-            Custody::Leaving
+            Ownership::Draining
         }
     }
 
-    /// The replicas of these services that drained nodes still claim.
+    /// The replicas that drained nodes still claim.
     pub(crate) fn leaving(&self) -> Vec<ReplicaKey> {
         self.on_drained().map(|(_, alloc)| alloc.replica.clone()).collect()
     }
 }
 
-/// Who takes care of a replica.
+/// The kind of owner that a replica has.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Custody {
-    /// Nobody.
-    Nobody,
-    /// Only nodes that shall be emptied.
-    Leaving,
-    /// A node that may keep it.
-    Taken,
+pub(crate) enum Ownership {
+    /// No node owns it.
+    Unowned,
+    /// Only drained nodes own it.
+    Draining,
+    /// A node that may keep it owns it.
+    Owned,
 }
 
 #[cfg(test)]
@@ -190,9 +190,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn orders_that_knew_nothing_of_each_other_hold_together() {
+    fn concurrent_orders_are_merged() {
         let label = |label: &str, value: &str| (String::from(label), String::from(value));
-        let taints = |all: &[&str]| all.iter().filter_map(|text| Taint::read(text)).collect::<Vec<Taint>>();
+        let taints = |all: &[&str]| all.iter().filter_map(|text| Taint::parse(text)).collect::<Vec<Taint>>();
         let earlier = NodeOrders {
             cordoned: true,
             drain: Some(Drain { since: Wall(20), deadline: None }),
@@ -211,6 +211,6 @@ mod tests {
             ..earlier.clone()
         };
         assert_eq!(merge(earlier.clone(), later), expected);
-        assert_eq!(merge(NodeOrders::default(), earlier.clone()), earlier, "one alone is as it was written");
+        assert_eq!(merge(NodeOrders::default(), earlier.clone()), earlier, "a single record is unchanged");
     }
 }

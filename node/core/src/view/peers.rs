@@ -14,7 +14,7 @@ use crate::placement::Misfit;
 
 impl View {
     /// For each peer with one replica, the volumes of the services that use it, directly or through other peers.
-    pub(crate) fn data_of_users(&self) -> BTreeMap<ServiceKey, Vec<VolumeName>> {
+    pub(crate) fn volumes_of_users(&self) -> BTreeMap<ServiceKey, Vec<VolumeName>> {
         let mut found: BTreeMap<ServiceKey, Vec<VolumeName>> = BTreeMap::new();
         for (user, force) in self.with_peers.iter().filter_map(|key| self.services.get_key_value(key)) {
             if force.service.mode.is_global() {
@@ -50,7 +50,7 @@ impl View {
         if self.with_peers.is_empty() || spec.data(&peer.stack).next().is_some() {
             return None;
         }
-        let volumes = self.data_of_users().remove(peer)?;
+        let volumes = self.volumes_of_users().remove(peer)?;
         crate::placement::first_home_elsewhere(&volumes, node, |volume| self.volumes.get(volume).map(|home| home.node))
     }
 }

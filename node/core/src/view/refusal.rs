@@ -16,16 +16,16 @@ use super::View;
 use super::apply::{Change, service_key};
 use crate::claims::rules;
 
-/// A refusal, with its end on our own clock.
+/// A refusal, with its expiry on this node's clock.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RefusalView {
-    /// Which revision is refused.
+    /// The refused revision.
     pub revision: RevisionId,
-    /// Why.
+    /// Why the node refuses it.
     pub reason: RefusalReason,
     /// The holder of the port, if a taken port is the reason and its holder is known.
     pub holder: Option<PortHolder>,
-    /// Until when.
+    /// When the refusal expires.
     pub until: Instant,
 }
 
@@ -42,14 +42,14 @@ impl fmt::Display for RefusalView {
     }
 }
 
-/// Who refuses something now, in order, and when the first of them will have done.
+/// The sorted nodes that currently refuse a replica, and when the first of their refusals expires.
 #[derive(Clone, Debug)]
-pub(crate) struct Refusing {
+pub(crate) struct ActiveRefusals {
     pub(crate) by: Arc<[NodeId]>,
     pub(crate) ends: Option<Instant>,
 }
 
-impl Refusing {
+impl ActiveRefusals {
     fn of<'a>(refusals: impl Iterator<Item = (NodeId, &'a RefusalView)>, now: Instant) -> Self {
         let (mut by, mut ends) = (Vec::new(), None);
         for (node, refusal) in refusals.filter(|(_, r)| r.until > now || planted(Bug::RefusalNeverEnds)) {
@@ -61,7 +61,7 @@ impl Refusing {
         Self { by: by.into(), ends }
     }
 
-    /// These too.
+    /// The union of both sets.
     fn and(&self, others: &Self) -> Self {
         let ends = [self.ends, others.ends].into_iter().flatten().min();
         if others.by.iter().all(|node| self.by.binary_search(node).is_ok()) {
@@ -80,28 +80,29 @@ impl View {
         self.refusals.get(replica).into_iter().flatten().map(|(node, refusal)| (*node, refusal))
     }
 
-    /// On which nodes a revision of a service does not start now. What did not start for one replica does not for the others: a
-    /// thousand nodes need not try each of a thousand. Costs as much as there are refusals of the service.
-    pub(crate) fn not_starting(&self, service: &ServiceKey, revision: RevisionId, now: Instant) -> Refusing {
+    /// The nodes that refuse a revision because it failed to start there. One replica's failure counts for the whole
+    /// service, so that a thousand nodes need not each try a thousand replicas. The cost is linear in the service's
+    /// refusals.
+    pub(crate) fn start_refusals(&self, service: &ServiceKey, revision: RevisionId, now: Instant) -> ActiveRefusals {
         let all = self.refusals_of(service).flat_map(|(_, by)| by).map(|(node, refusal)| (*node, refusal));
         let is_start = |refusal: &RefusalView| matches!(refusal.reason, RefusalReason::StartFailed(_));
-        Refusing::of(all.filter(|(_, refusal)| refusal.revision == revision && is_start(refusal)), now)
+        ActiveRefusals::of(all.filter(|(_, refusal)| refusal.revision == revision && is_start(refusal)), now)
     }
 
-    /// Who refuses a revision of a replica now, besides those on which its service does not start.
-    pub(crate) fn refusing(
+    /// The nodes that refuse a revision of this replica now, together with those in `not_starting`.
+    pub(crate) fn active_refusals(
         &self,
         replica: &ReplicaKey,
         revision: RevisionId,
-        not_starting: &Refusing,
+        not_starting: &ActiveRefusals,
         now: Instant,
-    ) -> Refusing {
+    ) -> ActiveRefusals {
         let own = self.refusals(replica).filter(|(_, refusal)| refusal.revision == revision);
-        not_starting.and(&Refusing::of(own, now))
+        not_starting.and(&ActiveRefusals::of(own, now))
     }
 
-    /// Refusals of a revision of a replica that are held, over or not, those of its service's starts included.
-    fn held_against<'a>(
+    /// All refusals of a revision of a replica, including expired ones and start failures of the whole service.
+    fn all_refusals<'a>(
         &'a self,
         replica: &'a ReplicaKey,
         revision: RevisionId,
@@ -117,19 +118,19 @@ impl View {
     /// The nodes that refuse a revision of a replica now, in order.
     #[must_use]
     pub fn refused_by(&self, replica: &ReplicaKey, revision: RevisionId, now: Instant) -> Arc<[NodeId]> {
-        let not_starting = self.not_starting(&replica.service, revision, now);
-        self.refusing(replica, revision, &not_starting, now).by
+        let not_starting = self.start_refusals(&replica.service, revision, now);
+        self.active_refusals(replica, revision, &not_starting, now).by
     }
 
-    /// Who refused a revision of a replica lately, and in which words. That is the same on every node; when a refusal is over each
-    /// tells by its own clock.
-    pub(crate) fn refused_lately(&self, replica: &ReplicaKey, revision: RevisionId) -> BTreeMap<NodeId, String> {
-        let all = self.held_against(replica, revision);
+    /// The nodes that recently refused a revision of a replica, with their reasons. Expired refusals are included, so
+    /// the result is the same on every node regardless of its clock.
+    pub(crate) fn recent_refusals(&self, replica: &ReplicaKey, revision: RevisionId) -> BTreeMap<NodeId, String> {
+        let all = self.all_refusals(replica, revision);
         all.map(|(node, refusal)| (node, refusal.to_string())).collect()
     }
 
-    /// On how many nodes a revision of a replica has failed lately, whether they refuse it still or not. What has no room
-    /// anywhere has not failed.
+    /// The number of nodes on which a revision of a replica recently failed, including expired refusals. A lack of
+    /// resources is not a failure.
     pub(crate) fn failed_on(&self, replica: &ReplicaKey, revision: RevisionId) -> usize {
         let is_fault = |reason: &RefusalReason| match reason {
             RefusalReason::StartFailed(_) | RefusalReason::RestartsExhausted | RefusalReason::NeverReady => true,
@@ -138,7 +139,7 @@ impl View {
             | RefusalReason::NoDriver
             | RefusalReason::Preempted(_) => false,
         };
-        let failed = self.held_against(replica, revision).filter(|(_, refusal)| is_fault(&refusal.reason));
+        let failed = self.all_refusals(replica, revision).filter(|(_, refusal)| is_fault(&refusal.reason));
         failed.map(|(node, _)| node).collect::<BTreeSet<NodeId>>().len()
     }
 

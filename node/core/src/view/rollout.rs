@@ -1,7 +1,7 @@
-//! What is known of ways from one revision to the next, and what of it decides which revision is in force.
+//! Tracks rollouts, and derives from them which revision of a service is in force.
 //!
-//! Only meaning, as everywhere in the view: a service whose rollout failed, and whose author asked for the way back, is in
-//! force at the revision that it came from, for every node that holds the same records. Nobody orders that.
+//! If a rollout fails and its policy is to roll back, the previous revision is in force on every node that has the same
+//! records. No node has to write a rollback.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
@@ -21,28 +21,28 @@ use dunlin_gossip::wire::{self, Record, RecordId};
 use super::apply::{Change, ServiceChange, revision, service_key};
 use super::{InForce, Register, View};
 
-/// A revision that may be gone back to.
+/// An earlier revision that a rollback can return to.
 #[derive(Clone, Debug)]
-pub(crate) struct Kept {
+pub(crate) struct KeptRevision {
     pub(crate) service: Arc<Service>,
-    /// When it was put aside.
+    /// When it was replaced.
     pub(crate) hlc: Hlc,
 }
 
-/// Everything about rollouts.
+/// The rollouts, kept revisions and failures of all services.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Rollouts {
     orders: BTreeMap<ServiceKey, (Hlc, Rollout)>,
-    kept: BTreeMap<ServiceKey, BTreeMap<RevisionId, Kept>>,
+    kept: BTreeMap<ServiceKey, BTreeMap<RevisionId, KeptRevision>>,
     /// By service and register.
     failed: BTreeMap<ServiceKey, BTreeMap<RecordId, Failure>>,
 }
 
-/// What all records of a register, in canonical order, say together of a rollout, and the last of their stamps; none if
-/// nothing is said, or nothing that can be read. `service` is what its author asked for last.
+/// Merges the concurrent records of a rollout register, and returns the newest stamp too. None if no record is
+/// readable. `service` is the service's last written record.
 ///
-/// The way is the one to that revision, as its last deploy told it, whoever wrote last: who paused it at the same
-/// moment may not have heard of that deploy. A pause holds, whoever asked for it.
+/// The newest attempt at that service's revision wins, regardless of stamps, because a concurrent pause may not have
+/// seen the last deploy. The result is paused if any record is.
 pub(crate) fn merged_rollout(siblings: &[Record], service: Option<&Record>) -> Option<(Hlc, Rollout)> {
     let live = siblings.iter().filter(|record| record.payload().is_some());
     let said: Vec<(Hlc, Rollout)> = live.filter_map(|record| Some((record.hlc(), record.read_as()?))).collect();
@@ -61,15 +61,15 @@ impl View {
         self.rollouts.orders.get(service)
     }
 
-    /// Services of a stack about whose rollouts anything is held.
+    /// The services of a stack that have a rollout, a kept revision or a failure.
     pub(crate) fn rollouts_of<'a>(&'a self, stack: &'a StackName) -> impl Iterator<Item = &'a ServiceKey> {
         let Rollouts { orders, kept, failed } = &self.rollouts;
         let all: BTreeSet<&ServiceKey> = orders.keys().chain(kept.keys()).chain(failed.keys()).collect();
         all.into_iter().filter(move |key| key.stack == *stack)
     }
 
-    /// Revisions of a service that are kept, by id.
-    pub(crate) fn kept(&self, service: &ServiceKey) -> impl Iterator<Item = (RevisionId, &Kept)> {
+    /// The kept revisions of a service, ordered by id.
+    pub(crate) fn kept(&self, service: &ServiceKey) -> impl Iterator<Item = (RevisionId, &KeptRevision)> {
         self.rollouts.kept.get(service).into_iter().flatten().map(|(revision, kept)| (*revision, kept))
     }
 
@@ -92,7 +92,7 @@ impl View {
         self.rollouts.failed.get(service).into_iter().flatten()
     }
 
-    /// Verdicts on a revision in a rollout's present attempt.
+    /// The failures of a revision in the rollout's current attempt.
     pub fn failures<'a>(
         &'a self,
         service: &'a ServiceKey,
@@ -103,53 +103,55 @@ impl View {
         all.filter(move |failure| failure.revision == revision && Some(failure.attempt) == attempt)
     }
 
-    /// The revision that a service's author asked for last, whether it is in force or failed.
-    pub(crate) fn asked(&self, service: &ServiceKey) -> Option<(RevisionId, &Arc<Service>)> {
+    /// The last written revision of a service, whether it is in force or was rolled back.
+    pub(crate) fn last_written(&self, service: &ServiceKey) -> Option<(RevisionId, &Arc<Service>)> {
         let register = self.registers.get(service)?;
         Some((register.revision, &register.value))
     }
 
-    /// When all replicas of what runs of a service were last asked to begin anew (milliseconds since 1970).
-    pub(crate) fn anew(&self, service: &ServiceKey) -> u64 {
+    /// When a restart of the service was last requested (milliseconds since 1970).
+    pub(crate) fn restarted_ms(&self, service: &ServiceKey) -> u64 {
         let force = self.services.get(service).map(|force| &force.service);
-        let wanted = force.or_else(|| self.asked(service).map(|(_, service)| service));
+        let wanted = force.or_else(|| self.last_written(service).map(|(_, service)| service));
         wanted.map_or(0, |service| service.spec.restarted_ms)
     }
 
-    /// True if a service's rollout went back of itself.
+    /// True if a service's rollout was rolled back automatically.
     #[must_use]
     pub fn is_rolled_back(&self, service: &ServiceKey) -> bool {
         let force = self.services.get(service).map(|force| force.revision);
-        force.is_some_and(|force| self.asked(service).is_some_and(|(asked, _)| asked != force))
+        force.is_some_and(|force| self.last_written(service).is_some_and(|(asked, _)| asked != force))
     }
 
-    /// How a service's slots go over to the revision in force.
+    /// The policy by which a service's slots move to the revision in force.
     #[must_use]
     pub fn update_policy(&self, service: &ServiceKey) -> UpdatePolicy {
         let Some((_, rollout)) = self.rollout(service) else { return UpdatePolicy::default() };
         let RolloutPolicy { update, rollback, .. } = rollout.policy;
-        let asked = self.asked(service).map(|(asked, _)| asked);
+        let asked = self.last_written(service).map(|(asked, _)| asked);
         let is_back = self.is_rolled_back(service) || (rollout.undo && asked == Some(rollout.of));
         let policy = if is_back { rollback } else { update };
         let is_lone = self.services.get(service).is_some_and(|force| is_lone(&service.stack, &force.service.spec));
         if is_lone { UpdatePolicy { order: UpdateOrder::StopFirst, ..policy } } else { policy }
     }
 
-    /// True if more slots failed at a revision than are borne, or a canary that nobody has promoted: while that is not ready nobody
-    /// follows it, so that no more could fail. What a canary fails later is not written, or weighs as that of any other: all
-    /// this is a matter of a rollout's own records, so that what is in force never depends on what runs.
+    /// True if more slots failed at a revision than the policy tolerates, or if an unpromoted canary failed. A failed
+    /// canary blocks all other slots, so the limit could never be reached. A canary's later failure is not recorded or
+    /// counts like any other.
+    ///
+    /// Only the rollout's own records are used, so the revision in force never depends on what is running.
     #[must_use]
     pub fn has_failed(&self, service: &ServiceKey, revision: RevisionId, policy: &UpdatePolicy) -> bool {
         let slots: BTreeSet<Slot> = self.failures(service, revision).map(|failure| failure.replica.slot).collect();
         if slots.is_empty() {
             return false;
         }
-        let all = match self.asked(service).map(|(_, service)| service.mode) {
+        let all = match self.last_written(service).map(|(_, service)| service.mode) {
             Some(mode) if mode.count().is_some() => mode.count().map_or(0, u64::from),
             Some(_) => {
-                // Who failed tells how many there were: whoever joins or leaves later changes nothing of it.
+                // Each failure records the node count of its time, so later joins and removals change nothing.
                 let told = self.failures(service, revision).map(|failure| failure.among).max();
-                // In earlier builds nobody did. Who failed and was removed since was one of them.
+                // Records of older builds have no count. Use the known nodes plus the failed nodes that were removed.
                 let is_unknown = |node: &NodeId| self.nodes.get(node).is_none_or(|known| known.header.is_none());
                 let gone = slots.iter().filter(|slot| matches!(slot, Slot::Node(node) if is_unknown(node))).count();
                 told.filter(|nodes| *nodes > 0).unwrap_or_else(|| self.count_nodes() + gone as u64)
@@ -164,15 +166,15 @@ impl View {
         slots.len() as u64 > borne || slots.iter().any(is_canary)
     }
 
-    /// How many nodes there are.
+    /// The number of nodes that have a header.
     pub(crate) fn count_nodes(&self) -> u64 {
         self.nodes.values().filter(|node| node.header.is_some()).count() as u64
     }
 
-    /// What is in force of a register: what it says, or, after a failure, what was before.
+    /// The version in force for a register: its value, or the previous revision after an automatic rollback.
     pub(super) fn in_force(&self, key: &ServiceKey, register: &Register) -> InForce {
         let value = &register.value;
-        let (service, revision) = match self.way_back(key, register) {
+        let (service, revision) = match self.rollback_target(key, register) {
             Some((revision, kept)) => {
                 (Arc::new(Service { mode: value.mode, spec: kept.service.spec.clone() }), revision)
             }
@@ -181,24 +183,28 @@ impl View {
         InForce { service, revision, hlc: register.hlc, record: register.record }
     }
 
-    /// What a replica had before what is in force, if it is kept; none if the replica has gone over.
-    pub(crate) fn before_of(&self, replica: &ReplicaKey) -> Option<InForce> {
+    /// The kept revision that a replica ran before the one in force. None if the replica is already updated.
+    pub(crate) fn previous_version(&self, replica: &ReplicaKey) -> Option<InForce> {
         let force = self.services.get(&replica.service)?;
         let last = self.of_replica(replica).map(|(_, _, alloc)| alloc).max_by_key(|alloc| alloc.epoch);
         if last.is_some_and(|alloc| alloc.revision == force.revision) {
             return None;
         }
-        self.before_by(&replica.service, last.into_iter())
+        self.previous_by_claims(&replica.service, last.into_iter())
     }
 
-    /// What a rollout leads from. Where nobody ordered anything about rollouts there may be no register that says so,
-    /// but the last of these claims that has not gone over does. One from before the attempt does not: since then
-    /// nothing was wanted.
-    fn before_by<'a>(&self, key: &ServiceKey, claims: impl Iterator<Item = &'a Allocation>) -> Option<InForce> {
+    /// The revision that a rollout starts from. A service with the default policy may have no register that names it.
+    /// Then the newest claim at another revision does, unless it predates the attempt: the service was removed in
+    /// between.
+    fn previous_by_claims<'a>(
+        &self,
+        key: &ServiceKey,
+        claims: impl Iterator<Item = &'a Allocation>,
+    ) -> Option<InForce> {
         let force = self.services.get(key)?;
         let order = self.rollout(key).map(|(_, order)| order);
         let is_silent = order.is_none_or(|order| order.policy == RolloutPolicy::default());
-        // Who paused a service that nobody ordered anything about may not have heard of its last deploy.
+        // A pause of a service with the default policy may not have seen its last deploy.
         let is_about = |order: &Rollout| order.of == force.revision || (is_silent && order.from.is_none());
         if order.is_some_and(|order| !is_about(order)) {
             return None;
@@ -212,7 +218,7 @@ impl View {
         Some(InForce { service, revision, ..force.clone() })
     }
 
-    fn way_back(&self, key: &ServiceKey, register: &Register) -> Option<(RevisionId, &Kept)> {
+    fn rollback_target(&self, key: &ServiceKey, register: &Register) -> Option<(RevisionId, &KeptRevision)> {
         let (_, rollout) = self.rollout(key)?;
         let update = &rollout.policy.update;
         let may = rollout.of == register.revision && !rollout.undo && update.on_failure == FailureAction::Rollback;
@@ -235,8 +241,8 @@ impl View {
         self.rollout_changed(service)
     }
 
-    /// Something else is asked for of a service: where several ways are told, another one may be meant.
-    pub(super) fn choose_way(&mut self, state: &State, asked: &RecordId) {
+    /// Merges a service's concurrent rollout records again, because a new service record can change the winner.
+    pub(super) fn remerge_rollout(&mut self, state: &State, asked: &RecordId) {
         let Some(service) = service_key(&asked.key) else { return };
         let Some(known) = self.rollouts.orders.get_mut(&service) else { return };
         let told = state.siblings(&RecordId::rollout(&service));
@@ -255,7 +261,7 @@ impl View {
                 if revision(record, &value) != named {
                     return Change::Unreadable;
                 }
-                let kept = Kept { service: Arc::new(value), hlc: record.hlc() };
+                let kept = KeptRevision { service: Arc::new(value), hlc: record.hlc() };
                 self.rollouts.kept.entry(service.clone()).or_default().insert(named, kept);
             }
             None => drop_from(&mut self.rollouts.kept, &service, &named),
@@ -281,9 +287,9 @@ impl View {
         self.rollout_changed(service)
     }
 
-    /// Tells anew what is in force where anything failed. The more nodes there are the more failures of a global
-    /// service are borne, and who copies what there is may hear of them last.
-    pub(crate) fn weigh_failures(&mut self) -> Vec<ServiceChange> {
+    /// Recomputes the revisions in force of all stacks with failures. A global service tolerates more failures with
+    /// more nodes, and a syncing node may receive the headers last.
+    pub(crate) fn recheck_failures(&mut self) -> Vec<ServiceChange> {
         let stacks: BTreeSet<StackName> = self.rollouts.failed.keys().map(|service| service.stack.clone()).collect();
         let mut changes = Vec::new();
         for stack in &stacks {
@@ -303,8 +309,8 @@ impl View {
     }
 }
 
-/// True if a replica's next process can only start once the one before has stopped: one at most may run, or both would
-/// write the same data.
+/// True if a replica's old process must stop before the new one starts: it needs a lease, or both would write the same
+/// volume.
 pub(crate) fn is_lone(stack: &StackName, spec: &ServiceSpec) -> bool {
     spec.prefer == Prefer::Majority || spec.data(stack).next().is_some()
 }
@@ -318,7 +324,7 @@ fn drop_from<K: Ord, V>(all: &mut BTreeMap<ServiceKey, BTreeMap<K, V>>, service:
     }
 }
 
-/// `stack/service/` and 16 hexadecimal digits.
+/// Parses a key of the form `stack/service/` followed by 16 hexadecimal digits.
 fn revision_key(key: &[u8]) -> Option<(ServiceKey, RevisionId)> {
     let (service, revision) = core::str::from_utf8(key).ok()?.rsplit_once('/')?;
     Some((service_key(service.as_bytes())?, RevisionId::parse(revision)?))
@@ -336,7 +342,7 @@ mod tests {
     use crate::view::dependency::tests::waiting;
 
     #[test]
-    fn what_a_global_service_bears_is_weighed_by_all_nodes_once_they_are_known() {
+    fn global_service_failure_limit_uses_node_count() {
         let (stack, name) = (StackName::new("shop").expect("a name"), ServiceName::new("web").expect("a name"));
         let key = ServiceKey { stack: stack.clone(), service: name.clone() };
         let (node, at, old, new) = (|n| NodeId([n; 16]), Hlc(9), RevisionId(1), RevisionId(2));
@@ -353,7 +359,7 @@ mod tests {
         let way =
             Rollout { policy, of: new, from: Some(old), attempt: at, paused: false, promoted: false, undo: false };
         view.rollouts.orders.insert(key.clone(), (at, way));
-        view.rollouts.kept.insert(key.clone(), [(old, Kept { service: of("old"), hlc: Hlc(1) })].into());
+        view.rollouts.kept.insert(key.clone(), [(old, KeptRevision { service: of("old"), hlc: Hlc(1) })].into());
         let replica = ReplicaKey { service: key.clone(), slot: Slot::Node(node(1)) };
         let register = RecordId::failure(&replica, new);
         let reason = String::new();
@@ -361,31 +367,31 @@ mod tests {
         let mut failure = Failure { attempt: at, replica, revision: new, node: node(1), reason, at: Wall(0), among };
         view.rollouts.failed.insert(key.clone(), [(register.clone(), failure.clone())].into());
         view.set_header(node(1), Some(Arc::new(test_node::header())));
-        view.weigh_failures();
-        assert_eq!(view.services()[&key].revision, old, "the only node that is known has failed it");
+        view.recheck_failures();
+        assert_eq!(view.services()[&key].revision, old, "the only known node failed");
         for n in 2..=4 {
             view.set_header(node(n), Some(Arc::new(test_node::header())));
         }
-        assert_eq!(view.weigh_failures().len(), 1);
-        assert_eq!(view.services()[&key].revision, new, "one of four is borne");
+        assert_eq!(view.recheck_failures().len(), 1);
+        assert_eq!(view.services()[&key].revision, new, "one of four is tolerated");
         view.set_header(node(1), None);
-        assert!(view.weigh_failures().is_empty(), "who is removed was one of four all the same");
+        assert!(view.recheck_failures().is_empty(), "a removed node still counts as one of four");
         failure.among = 3;
         view.rollouts.failed.insert(key.clone(), [(register, failure)].into());
-        assert_eq!(view.weigh_failures().len(), 1);
-        assert_eq!(view.services()[&key].revision, old, "one of three is not borne");
+        assert_eq!(view.recheck_failures().len(), 1);
+        assert_eq!(view.services()[&key].revision, old, "one of three is not tolerated");
         for n in 5..=9 {
             view.set_header(node(n), Some(Arc::new(test_node::header())));
         }
-        assert!(view.weigh_failures().is_empty(), "what failed does not come back because others join");
+        assert!(view.recheck_failures().is_empty(), "joins do not revive a failed revision");
     }
 
     #[test]
-    fn who_is_ordered_back_waits_for_nobody_though_the_order_comes_last() {
+    fn manual_rollback_skips_dependencies_when_its_record_arrives_last() {
         let (mut view, web) = waiting();
         let (policy, of, attempt) = (RolloutPolicy::default(), view.services()[&web].revision, Hlc(9));
         let way = Rollout { policy, of, from: None, attempt, paused: false, promoted: false, undo: true };
         view.rollouts.orders.insert(web.clone(), (attempt, way));
-        assert_eq!(view.awaited(&web), None);
+        assert_eq!(view.unmet_dependency(&web), None);
     }
 }

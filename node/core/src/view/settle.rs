@@ -1,7 +1,7 @@
-//! Puts a stack in force once all that its manifest names is held.
+//! Puts a stack in force once all records that its manifest names have arrived.
 //!
-//! A deploy of `n` services arrives as `n` records or more. So the record of one service must cost a look at that service
-//! alone: only a manifest, a wave, or the record that completes a deploy costs a look at the whole stack.
+//! A deploy of `n` services arrives as `n` records or more, so each service record must visit only that service. Only a
+//! manifest, a wave, or the record that completes a deploy scans the whole stack.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -12,9 +12,10 @@ use dunlin_gossip::wire::RecordId;
 
 use super::{Change, InForce, ServiceChange, View};
 
-/// The result of the last look at a whole stack that has a manifest, on a node that takes no part in a first wave of it.
+/// The result of the last full scan of a stack. It exists only if the stack has a manifest and this node is not in its
+/// first wave.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Settled {
+pub(super) enum StackState {
     /// The manifest is in force.
     InForce,
     /// The manifest waits for a record of this service, and perhaps for others.
@@ -22,13 +23,13 @@ pub(super) enum Settled {
 }
 
 impl View {
-    /// True once every register that a manifest names is held with its stamp or a later one, or was deleted since.
+    /// True once every register that a manifest names has arrived with that stamp or a later one, or was deleted since.
     pub(super) fn is_complete(&self, stack: &StackName, manifest: &StackManifest) -> bool {
         let mut named = manifest.services.keys().chain(manifest.rollouts.keys());
         named.all(|service| self.has_records(stack, manifest, service))
     }
 
-    /// True if the registers that a manifest names of one service are held, or were deleted since.
+    /// True if the registers that a manifest names for one service have arrived, or were deleted since.
     fn has_records(&self, stack: &StackName, manifest: &StackManifest, service: &ServiceName) -> bool {
         let key = ServiceKey { stack: stack.clone(), service: service.clone() };
         let is_deleted = |id: &RecordId, stamp: &Hlc| self.deleted.get(id).is_some_and(|hlc| hlc >= stamp);
@@ -41,7 +42,7 @@ impl View {
         manifest.services.get(service).is_none_or(has_service) && manifest.rollouts.get(service).is_none_or(has_rollout)
     }
 
-    /// Puts a stack's manifest in force, if all of it is here.
+    /// Puts a stack's manifest in force, if all of its records have arrived.
     pub(super) fn settle(&mut self, stack: &StackName) -> Change {
         let due = self.due(stack);
         self.note_settled(stack, due.is_some());
@@ -52,30 +53,30 @@ impl View {
         self.put_in_force(gone.into_iter().chain(wanted.into_iter().map(|(key, force)| (key, Some(force)))))
     }
 
-    /// Settles a stack after a change that concerns only one of its services. The result is that of [`View::settle`].
+    /// Has the same result as [`View::settle`], but is faster after a change to only one service.
     pub(super) fn settle_service(&mut self, key: &ServiceKey) -> Change {
         let stack = &key.stack;
-        if self.acted_wave(stack).is_some() {
+        if self.active_wave(stack).is_some() {
             return Change::Nothing;
         }
-        // A stack does not wait for its damaged records, which only the whole look knows.
+        // A stack does not wait for its damaged records, and only the full scan handles that.
         let settled = self.settled.get(stack).filter(|_| !self.is_damaged(stack));
         let (Some(settled), Some((_, manifest))) = (settled, self.stacks.get(stack)) else {
             return self.settle(stack);
         };
         match settled {
-            Settled::InForce if self.has_records(stack, manifest, &key.service) => {
+            StackState::InForce if self.has_records(stack, manifest, &key.service) => {
                 let is_named = manifest.services.contains_key(&key.service)
                     || self.added.get(stack).is_some_and(|added| added.contains_key(&key.service));
                 let force = self.registers.get(key).filter(|_| is_named).map(|register| self.in_force(key, register));
                 self.put_in_force([(key.clone(), force)])
             }
-            Settled::InForce => self.settle(stack),
-            Settled::Lacks(first) => {
+            StackState::InForce => self.settle(stack),
+            StackState::Lacks(first) => {
                 let mut rest = manifest.services.range(first..).map(|(service, _)| service);
                 match rest.find(|service| !self.has_records(stack, manifest, service)).cloned() {
                     Some(next) => {
-                        self.settled.insert(stack.clone(), Settled::Lacks(next));
+                        self.settled.insert(stack.clone(), StackState::Lacks(next));
                         Change::Nothing
                     }
                     None => self.settle(stack),
@@ -88,10 +89,10 @@ impl View {
         let manifest = self.stacks.get(stack).filter(|_| !self.takes_part_in_wave(stack));
         let settled = manifest.and_then(|(_, manifest)| {
             if is_in_force {
-                return Some(Settled::InForce);
+                return Some(StackState::InForce);
             }
             let lacking = manifest.services.keys().find(|service| !self.has_records(stack, manifest, service));
-            lacking.cloned().map(Settled::Lacks)
+            lacking.cloned().map(StackState::Lacks)
         });
         match settled {
             Some(settled) => self.settled.insert(stack.clone(), settled),
@@ -112,10 +113,10 @@ impl View {
             }
         }
         changes.iter().for_each(|change| self.recount(&change.service));
-        changes.iter().for_each(|change| self.note_rules(&change.service));
+        changes.iter().for_each(|change| self.update_indexes(&change.service));
         changes.iter().for_each(|change| self.note_network_service(change));
         for ServiceChange { service, before } in &changes {
-            self.note_follower(service, before.as_ref().map(|before| before.revision));
+            self.update_dependent(service, before.as_ref().map(|before| before.revision));
         }
         if changes.is_empty() { Change::Nothing } else { Change::Services(changes) }
     }
@@ -136,7 +137,8 @@ mod tests {
         let services = ["a", "b", "c"].map(|name| (key(name).service, hlc)).into();
         view.stacks.insert(stack.clone(), (hlc, StackManifest { deployed: hlc, services, ..StackManifest::default() }));
         view.settle(&stack);
-        for (name, settled) in [("a", Settled::Lacks(key("b").service)), ("c", Settled::Lacks(key("b").service))] {
+        for (name, settled) in [("a", StackState::Lacks(key("b").service)), ("c", StackState::Lacks(key("b").service))]
+        {
             view.registers.insert(key(name), register.clone());
             assert!(matches!(view.settle_service(&key(name)), Change::Nothing));
             assert_eq!(view.settled[&stack], settled);
@@ -146,6 +148,6 @@ mod tests {
         assert_eq!(view.services_of(&stack).count(), 3, "the last record puts all in force");
         view.services.remove(&key("c"));
         view.settle_service(&key("a"));
-        assert!(!view.services.contains_key(&key("c")), "only a look at the whole stack would restore it");
+        assert!(!view.services.contains_key(&key("c")), "only a full scan would restore it");
     }
 }

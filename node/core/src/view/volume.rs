@@ -1,4 +1,4 @@
-//! Where the data of named volumes is, as records say.
+//! Tracks the home of each named volume.
 
 use alloc::collections::BTreeMap;
 use alloc::string::ToString;
@@ -22,24 +22,24 @@ impl View {
         &self.volumes
     }
 
-    /// The services that mount a volume, one that has its own on each node included.
-    pub fn mounting<'a>(&'a self, volume: &'a VolumeName) -> impl Iterator<Item = &'a ServiceKey> {
+    /// The services that mount a volume, including global services, which have a copy on each node.
+    pub fn services_mounting<'a>(&'a self, volume: &'a VolumeName) -> impl Iterator<Item = &'a ServiceKey> {
         self.mounts().filter(move |(.., volumes)| volumes.contains(volume)).map(|(key, ..)| key)
     }
 
-    /// Services that mount volumes, and which.
+    /// The services with placement rules or volumes, each with the volumes that it mounts.
     pub(crate) fn mounts(&self) -> impl Iterator<Item = (&ServiceKey, &InForce, Vec<VolumeName>)> {
-        let all = self.particular.iter().filter_map(|key| self.services.get_key_value(key));
+        let all = self.constrained.iter().filter_map(|key| self.services.get_key_value(key));
         all.map(|(key, force)| (key, force, force.service.spec.data(&key.stack).collect()))
     }
 
-    /// The same for placement.
+    /// The volume homes in the form that placement needs.
     pub(crate) fn homes(&self) -> Homes {
         let at = self.volumes.iter().map(|(volume, home)| (volume.clone(), home.node)).collect();
         let tied = self.mounts().filter(|(_, force, volumes)| volumes.len() > 1 && !force.service.mode.is_global());
         let mut tied: Vec<Vec<VolumeName>> = tied.map(|(.., volumes)| volumes).collect();
-        let mut of_users = self.data_of_users();
-        // A peer with data of its own stays with that. Volumes without a home follow the others of the group.
+        let mut of_users = self.volumes_of_users();
+        // A peer with its own volumes stays at their home. Volumes without a home follow the rest of the group.
         of_users.retain(|peer, volumes| {
             let own = self.services.get(peer).into_iter().flat_map(|force| force.service.spec.data(&peer.stack));
             let group: Vec<VolumeName> = own.chain(volumes.iter().cloned()).collect();
@@ -55,12 +55,12 @@ impl View {
         placement::elsewhere((replica, spec), node, |volume| self.volumes.get(volume).map(|home| home.node))
     }
 
-    /// True if a node's claim on a replica counts: it stands, and no other node has the data.
+    /// True if a node's claim on a replica is valid: the node is up, and no other node has the data.
     pub(crate) fn counts(&self, node: NodeId, replica: &ReplicaKey, force: &InForce) -> bool {
-        self.stands(node) && self.data_elsewhere(replica, &force.service.spec, node).is_none()
+        self.is_up(node) && self.data_elsewhere(replica, &force.service.spec, node).is_none()
     }
 
-    /// Sets or removes a volume's home; true if it was on another node, or on none.
+    /// Sets or removes a volume's home. Returns true if its node changed.
     pub(crate) fn set_home(&mut self, volume: &VolumeName, home: Option<Home>) -> bool {
         let node = home.as_ref().map(|home| home.node);
         let before = match home {
@@ -88,7 +88,7 @@ impl View {
         let Some(homes) = homes else { return Change::Unreadable };
         let (volume, home) = (VolumeName(name.to_string()), homes.into_iter().min());
         let before = self.volumes.get(&volume).filter(|before| !before.vacant);
-        // Of data that there was only people say anything else, be it that it is back where it was.
+        // Only operators change a home that has data. Report that even if the node stays the same.
         let had_data = before.is_some() && before != home.as_ref();
         let has_moved = self.set_home(&volume, home);
         if has_moved || had_data { Change::Volume { volume, had_data } } else { Change::Nothing }

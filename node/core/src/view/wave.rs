@@ -1,7 +1,7 @@
-//! Deploys whose first wave is on: who acts on which, and what the first nodes say of it.
+//! Tracks deploys that are in their first wave: which version this node runs, and the verdicts of the wave's nodes.
 //!
-//! A stack has two sides while a wave is on: what is in force, and what is staged. A node of the first wave acts on what is
-//! staged as soon as it holds all of it, everybody else on what is in force.
+//! During a wave a stack has two versions, one in force and one staged. A node of the first wave runs the staged
+//! version as soon as it has all of its records. All other nodes run the version in force.
 
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
@@ -16,18 +16,18 @@ use dunlin_gossip::model::{
 use dunlin_gossip::state::State;
 use dunlin_gossip::wire::{Record, RecordId};
 
-use super::apply::{Change, reading, service_key};
+use super::apply::{Change, decode_register, service_key};
 use super::{InForce, Register, View};
 use crate::poison;
 
-/// All that is known of waves.
+/// The wave state of all stacks.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Waves {
-    /// Each with the stamp of its record.
+    /// Each stack's newest wave, with the stamp of its record.
     open: BTreeMap<StackName, (Hlc, Wave)>,
     pub(super) staged: BTreeMap<ServiceKey, Register>,
     verdicts: BTreeMap<StackName, BTreeMap<NodeId, Verdict>>,
-    /// Of which deploy the staged services are acted on here.
+    /// For each stack, the deploy whose staged services this node runs.
     acting: BTreeMap<StackName, Hlc>,
 }
 
@@ -54,14 +54,14 @@ impl View {
             Some(record) => {
                 let Some(service) = record.read_as::<Service>() else { return Change::Unreadable };
                 poison::panic_if_poisoned_for_tests(&service, "read");
-                self.waves.staged.insert(key, reading(record, service));
+                self.waves.staged.insert(key, decode_register(record, service));
             }
             None => drop(self.waves.staged.remove(&key)),
         }
         if self.takes_part_in_wave(&stack) { self.settle(&stack) } else { Change::Nothing }
     }
 
-    /// True if this node is among the first of a stack's wave, or still acts on one that has ended.
+    /// True if this node is in a stack's first wave, or still runs the services of a wave that has ended.
     pub(super) fn takes_part_in_wave(&self, stack: &StackName) -> bool {
         self.waves.acting.contains_key(stack) || self.wave(stack).is_some_and(|wave| self.is_first_in(wave))
     }
@@ -91,42 +91,42 @@ impl View {
         Change::Wave(name, Some(node))
     }
 
-    /// Waves that are on.
+    /// The waves in progress.
     pub fn waves(&self) -> impl Iterator<Item = (&StackName, &Wave)> {
         self.waves.open.keys().filter_map(|stack| Some((stack, self.wave(stack)?)))
     }
 
-    /// A stack's wave, if one is on: its deploy is newer than what is in force.
+    /// A stack's wave, if it is in progress: its deploy is newer than the one in force.
     #[must_use]
     pub fn wave(&self, stack: &StackName) -> Option<&Wave> {
         let in_force = self.stacks.get(stack).map(|(_, manifest)| manifest.deployed);
         self.waves.open.get(stack).map(|(_, wave)| wave).filter(|wave| in_force.is_none_or(|at| wave.deployed > at))
     }
 
-    /// The newest deploy of a stack that was ever staged, on or over.
+    /// The newest wave of a stack, in progress or not.
     pub(crate) fn last_wave(&self, stack: &StackName) -> Option<&Wave> {
         self.waves.open.get(stack).map(|(_, wave)| wave)
     }
 
-    /// The wave of a stack, if this node acts on it.
+    /// The wave of a stack, if this node runs its staged services.
     #[must_use]
-    pub fn acted_wave(&self, stack: &StackName) -> Option<&Wave> {
+    pub fn active_wave(&self, stack: &StackName) -> Option<&Wave> {
         self.wave(stack).filter(|wave| self.waves.acting.get(stack) == Some(&wave.deployed))
     }
 
-    /// What a node says of a stack's wave.
+    /// The outcome that a node reported for a stack's wave.
     #[must_use]
     pub fn verdict(&self, stack: &StackName, wave: &Wave, node: NodeId) -> Option<Outcome> {
         let verdict = self.waves.verdicts.get(stack)?.get(&node)?;
         (verdict.deployed == wave.deployed).then_some(verdict.outcome)
     }
 
-    /// The staged services of a stack, whatever becomes of them.
+    /// The staged services of a stack, whether or not their wave is in progress.
     pub(crate) fn staged<'a>(&'a self, stack: &'a StackName) -> impl Iterator<Item = &'a ServiceKey> {
         self.waves.staged.keys().filter(move |key| key.stack == *stack)
     }
 
-    /// True if a batch of this stamp staged a deploy of which something is missing here.
+    /// True if the batch with this stamp staged a deploy whose records have not all arrived.
     pub(super) fn misses_staged(&self, hlc: Hlc) -> bool {
         self.waves.open.iter().any(|(stack, (at, wave))| *at == hlc && !self.is_staged(stack, &wave.services))
     }
@@ -149,7 +149,7 @@ impl View {
         register.is_some_and(|register| register.value.mode.has(replica.slot))
     }
 
-    /// What of a stack is to be in force here; none while that cannot be told.
+    /// The services of a stack that should be in force on this node. None while records are missing.
     pub(super) fn due(&mut self, stack: &StackName) -> Option<Vec<(ServiceKey, InForce)>> {
         let acted = self.waves.acting.get(stack).copied();
         let wave = self.wave(stack);
@@ -165,7 +165,7 @@ impl View {
         }
         let empty = StackManifest::default();
         let in_force = self.stacks.get(stack).map(|(_, manifest)| manifest);
-        // The wave is gone, and what it came to is on its way.
+        // The wave has ended, but the resulting manifest has not arrived yet.
         if wave.is_none() && in_force.is_some_and(|manifest| acted.is_some_and(|acted| manifest.deployed < acted)) {
             return None;
         }
@@ -185,7 +185,7 @@ impl View {
     }
 }
 
-/// These services of a stack as registers have them.
+/// Reads the named services of a stack from the given registers.
 fn of<'a>(
     stack: &StackName,
     names: impl Iterator<Item = &'a ServiceName>,
@@ -210,12 +210,12 @@ mod tests {
     use crate::view::dependency::tests::waiting;
 
     #[test]
-    fn the_first_nodes_wait_for_nobody_also_where_a_service_is_what_it_was() {
+    fn first_wave_node_skips_dependencies_of_unchanged_service() {
         let (mut view, web) = waiting();
         let deployed = Hlc(9);
         view.waves.open.insert(web.stack.clone(), (deployed, Wave { deployed, ..Wave::default() }));
-        assert!(view.awaited(&web).is_some(), "this node is not among them");
+        assert!(view.unmet_dependency(&web).is_some(), "this node is not in the wave");
         view.waves.acting.insert(web.stack.clone(), deployed);
-        assert_eq!(view.awaited(&web), None);
+        assert_eq!(view.unmet_dependency(&web), None);
     }
 }

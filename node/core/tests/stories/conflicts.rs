@@ -1,6 +1,6 @@
-//! Concurrent writes: which is in force everywhere, what is shown of them, and how they are settled.
+//! Concurrent writes: which version wins, how conflicts are listed, and how they are resolved.
 
-use crate::flock::{Flock, id, key, service, stack};
+use crate::cluster::{Cluster, id, key, service, stack};
 use crate::refused;
 use dunlin_core::contract::{Ack, OrderEdit, Reply, Request};
 use dunlin_core::query::{self, ConflictRow};
@@ -12,172 +12,172 @@ use dunlin_gossip::wire::{Kind, Record};
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-fn of_version(replicas: u32, version: &str) -> Service {
+fn versioned(replicas: u32, version: &str) -> Service {
     let mut service = service(replicas);
     service.spec.environment.insert("VERSION".to_string(), version.to_string());
     service
 }
 
-/// Two nodes that run `web` and `db`, and do not hear each other any more.
-fn parted() -> Flock {
-    let mut flock = Flock::new(2);
-    flock.deploy(0, &[("web", of_version(1, "1")), ("db", service(1))]);
-    flock.until("both are up", 5, |f| f.is_up("web", 1) && f.is_up("db", 1));
-    flock.cut.insert((0, 1));
-    flock.run(Duration::from_secs(1));
-    flock
+/// Returns two partitioned nodes that run `web` and `db`.
+fn partitioned() -> Cluster {
+    let mut cluster = Cluster::new(2);
+    cluster.deploy(0, &[("web", versioned(1, "1")), ("db", service(1))]);
+    cluster.until("both are up", 5, |f| f.is_up("web", 1) && f.is_up("db", 1));
+    cluster.cut.insert((0, 1));
+    cluster.run(Duration::from_secs(1));
+    cluster
 }
 
-fn ask(flock: &mut Flock, n: usize, request: Request) {
-    let id = flock.request(n, request);
-    assert!(matches!(flock.reply(id), Reply::Written(_)));
+fn write(cluster: &mut Cluster, n: usize, request: Request) {
+    let id = cluster.request(n, request);
+    assert!(matches!(cluster.reply(id), Reply::Written(_)));
 }
 
-fn remove(flock: &mut Flock, n: usize) {
-    ask(flock, n, Request::Remove { stack: stack(), ack: Ack::Default, timeout: TIMEOUT });
+fn remove(cluster: &mut Cluster, n: usize) {
+    write(cluster, n, Request::Remove { stack: stack(), ack: Ack::Default, timeout: TIMEOUT });
 }
 
-fn scale(flock: &mut Flock, n: usize, name: &str, replicas: u32) {
-    ask(flock, n, Request::Scale { service: key(name), replicas, ack: Ack::Default, timeout: TIMEOUT });
+fn scale(cluster: &mut Cluster, n: usize, name: &str, replicas: u32) {
+    write(cluster, n, Request::Scale { service: key(name), replicas, ack: Ack::Default, timeout: TIMEOUT });
 }
 
-/// What is in force of a service at a node: how many, and of which version.
-fn in_force(flock: &Flock, n: usize, name: &str) -> Option<(Mode, Option<String>)> {
-    let force = flock.hosts[n].node.as_ref()?.view().services().get(&key(name))?;
+/// Returns the mode and `VERSION` of a service in the view of node `n`.
+fn in_force(cluster: &Cluster, n: usize, name: &str) -> Option<(Mode, Option<String>)> {
+    let force = cluster.hosts[n].node.as_ref()?.view().services().get(&key(name))?;
     Some((force.service.mode, force.service.spec.environment.get("VERSION").cloned()))
 }
 
-fn heal(flock: &mut Flock) {
-    flock.cut.clear();
-    flock.until("both hold the same", 60, |f| {
+fn heal(cluster: &mut Cluster) {
+    cluster.cut.clear();
+    cluster.until("both hold the same", 60, |f| {
         let root = |n: usize| f.hosts[n].node.as_ref().map(|node| node.gossip().state().sync_root());
         root(0) == root(1)
     });
 }
 
 #[test]
-fn a_deploy_keeps_what_it_names_unchanged_against_a_concurrent_removal() {
-    let mut flock = parted();
-    flock.deploy(0, &[("web", of_version(1, "2")), ("db", service(1))]);
-    flock.run(Duration::from_millis(10));
-    remove(&mut flock, 1);
-    heal(&mut flock);
+fn deploy_keeps_unchanged_service_against_concurrent_removal() {
+    let mut cluster = partitioned();
+    cluster.deploy(0, &[("web", versioned(1, "2")), ("db", service(1))]);
+    cluster.run(Duration::from_millis(10));
+    remove(&mut cluster, 1);
+    heal(&mut cluster);
     for n in [0, 1] {
-        assert_eq!(in_force(&flock, n, "web"), Some((Mode::Replicated(1), Some("2".to_string()))));
-        assert_eq!(in_force(&flock, n, "db"), Some((Mode::Replicated(1), None)), "the deploy named it");
+        assert_eq!(in_force(&cluster, n, "web"), Some((Mode::Replicated(1), Some("2".to_string()))));
+        assert_eq!(in_force(&cluster, n, "db"), Some((Mode::Replicated(1), None)), "the deploy named it");
     }
 }
 
 #[test]
-fn an_update_wins_over_a_concurrent_removal_of_the_stack() {
+fn update_wins_over_concurrent_stack_removal() {
     for scaled_first in [true, false] {
-        let mut flock = parted();
+        let mut cluster = partitioned();
         if scaled_first {
-            scale(&mut flock, 0, "web", 2);
-            remove(&mut flock, 1);
+            scale(&mut cluster, 0, "web", 2);
+            remove(&mut cluster, 1);
         } else {
-            remove(&mut flock, 1);
-            scale(&mut flock, 0, "web", 2);
+            remove(&mut cluster, 1);
+            scale(&mut cluster, 0, "web", 2);
         }
-        heal(&mut flock);
+        heal(&mut cluster);
         for n in [0, 1] {
-            assert_eq!(in_force(&flock, n, "web"), Some((Mode::Replicated(2), Some("1".to_string()))));
-            assert_eq!(in_force(&flock, n, "db"), None, "nobody updated it");
+            assert_eq!(in_force(&cluster, n, "web"), Some((Mode::Replicated(2), Some("1".to_string()))));
+            assert_eq!(in_force(&cluster, n, "db"), None, "nobody updated it");
         }
     }
 }
 
-/// The manifest of the scaling names registers that the removal deleted.
+/// The manifest that the scale request writes names registers that the removal deleted.
 #[test]
-fn what_was_updated_beside_a_removal_stays_in_force_for_good() {
-    let mut flock = Flock::new(2);
+fn update_concurrent_with_removal_survives_restarts_and_tombstone_collection() {
+    let mut cluster = Cluster::new(2);
     let update = UpdatePolicy { parallelism: 2, ..UpdatePolicy::default() };
     let policy = RolloutPolicy { update, ..RolloutPolicy::default() };
-    flock.deploy_so(0, &[("web", service(1)), ("db", service(1))], policy);
-    flock.until("both are up", 5, |f| f.is_up("web", 1) && f.is_up("db", 1));
-    flock.cut.insert((0, 1));
-    flock.run(Duration::from_secs(1));
-    scale(&mut flock, 0, "web", 2);
-    remove(&mut flock, 1);
-    heal(&mut flock);
-    let check = |flock: &Flock, when: &str| {
+    cluster.deploy_with(0, &[("web", service(1)), ("db", service(1))], policy);
+    cluster.until("both are up", 5, |f| f.is_up("web", 1) && f.is_up("db", 1));
+    cluster.cut.insert((0, 1));
+    cluster.run(Duration::from_secs(1));
+    scale(&mut cluster, 0, "web", 2);
+    remove(&mut cluster, 1);
+    heal(&mut cluster);
+    let check = |cluster: &Cluster, when: &str| {
         for n in [0, 1] {
-            assert_eq!(in_force(flock, n, "web"), Some((Mode::Replicated(2), None)), "at n{n} {when}");
-            assert_eq!(in_force(flock, n, "db"), None, "at n{n} {when}");
-            let node = flock.hosts[n].node.as_ref().expect("it runs");
+            assert_eq!(in_force(cluster, n, "web"), Some((Mode::Replicated(2), None)), "at n{n} {when}");
+            assert_eq!(in_force(cluster, n, "db"), None, "at n{n} {when}");
+            let node = cluster.hosts[n].node.as_ref().expect("it runs");
             assert!(node.view().is_whole(&stack()), "at n{n} {when}");
         }
     };
-    check(&flock, "once both know");
+    check(&cluster, "once both know");
     for (later, when) in [(0, "after a boot"), (3, "after a boot when the deletions are forgotten")] {
-        flock.run(Duration::from_secs(later * 3_600));
-        check(&flock, "hours later");
+        cluster.run(Duration::from_secs(later * 3_600));
+        check(&cluster, "hours later");
         for n in [0, 1] {
-            flock.kill_agent(n);
-            flock.boot(n);
-            flock.run(Duration::from_secs(12));
-            check(&flock, when);
+            cluster.kill_agent(n);
+            cluster.boot(n);
+            cluster.run(Duration::from_secs(12));
+            check(&cluster, when);
         }
     }
-    flock.kill(1);
-    flock.hosts[1].disk.retain(|_, bytes| Record::read(bytes).expect("own bytes").id().kind == Kind::ROSTER);
-    flock.boot(1);
-    flock.run(Duration::from_secs(20));
-    check(&flock, "on a new disk");
+    cluster.kill(1);
+    cluster.hosts[1].disk.retain(|_, bytes| Record::read(bytes).expect("own bytes").id().kind == Kind::ROSTER);
+    cluster.boot(1);
+    cluster.run(Duration::from_secs(20));
+    check(&cluster, "on a new disk");
 }
 
 #[test]
-fn a_scaling_says_nothing_of_what_else_belongs_to_the_stack() {
-    let mut flock = parted();
-    flock.deploy(1, &[("web", of_version(1, "1")), ("db", service(1)), ("cache", service(1))]);
-    flock.run(Duration::from_millis(10));
-    scale(&mut flock, 0, "db", 2);
-    heal(&mut flock);
+fn scale_does_not_drop_service_added_concurrently() {
+    let mut cluster = partitioned();
+    cluster.deploy(1, &[("web", versioned(1, "1")), ("db", service(1)), ("cache", service(1))]);
+    cluster.run(Duration::from_millis(10));
+    scale(&mut cluster, 0, "db", 2);
+    heal(&mut cluster);
     for n in [0, 1] {
-        assert_eq!(in_force(&flock, n, "cache"), Some((Mode::Replicated(1), None)), "added by a concurrent deploy");
-        assert_eq!(in_force(&flock, n, "db"), Some((Mode::Replicated(2), None)), "written last");
+        assert_eq!(in_force(&cluster, n, "cache"), Some((Mode::Replicated(1), None)), "added by a concurrent deploy");
+        assert_eq!(in_force(&cluster, n, "db"), Some((Mode::Replicated(2), None)), "written last");
     }
 }
 
-fn listed(flock: &Flock, n: usize) -> Vec<ConflictRow> {
-    query::conflicts(flock.hosts[n].node.as_ref().expect("it runs"))
+fn conflicts_at(cluster: &Cluster, n: usize) -> Vec<ConflictRow> {
+    query::conflicts(cluster.hosts[n].node.as_ref().expect("it runs"))
 }
 
-/// The rows of both nodes, which must be the same.
-fn alike(flock: &Flock) -> Vec<ConflictRow> {
-    let rows = listed(flock, 0);
-    assert_eq!(rows, listed(flock, 1), "every node shows the same");
+/// Returns the conflicts. Asserts that both nodes list the same.
+fn agreed_conflicts(cluster: &Cluster) -> Vec<ConflictRow> {
+    let rows = conflicts_at(cluster, 0);
+    assert_eq!(rows, conflicts_at(cluster, 1), "every node shows the same");
     rows
 }
 
-/// The choice of a version, as a node names what is in conflict.
-fn choice(flock: &Flock, n: usize, what: &str, version: &str) -> Request {
-    let named = query::conflict_named(flock.hosts[n].node.as_ref().expect("it runs"), what);
+/// Builds the request that resolves the conflict named `what` in favour of `version`.
+fn choice(cluster: &Cluster, n: usize, what: &str, version: &str) -> Request {
+    let named = query::conflict_named(cluster.hosts[n].node.as_ref().expect("it runs"), what);
     let [(_, register)] = named.as_slice() else { panic!("{what} is one conflict: {named:?}") };
     let keep = u64::from_str_radix(version, 16).expect("a version");
     Request::Resolve { register: register.clone(), keep, ack: Ack::Default, timeout: TIMEOUT }
 }
 
-fn resolve(flock: &mut Flock, n: usize, what: &str, version: &str) {
-    let choice = choice(flock, n, what, version);
-    ask(flock, n, choice);
-    flock.run(Duration::from_secs(1));
+fn resolve(cluster: &mut Cluster, n: usize, what: &str, version: &str) {
+    let choice = choice(cluster, n, what, version);
+    write(cluster, n, choice);
+    cluster.run(Duration::from_secs(1));
 }
 
-/// Both sides deploy: the second node's `web` is in force, the first one's had a `cache` besides.
-fn deployed_apart() -> Flock {
-    let mut flock = parted();
-    flock.deploy(0, &[("web", of_version(1, "2")), ("db", service(1)), ("cache", service(1))]);
-    flock.run(Duration::from_millis(10));
-    flock.deploy(1, &[("web", of_version(2, "3")), ("db", service(1))]);
-    heal(&mut flock);
-    flock
+/// Both sides deploy. Node 1's `web` wins; node 0's deploy also has a `cache`.
+fn after_concurrent_deploys() -> Cluster {
+    let mut cluster = partitioned();
+    cluster.deploy(0, &[("web", versioned(1, "2")), ("db", service(1)), ("cache", service(1))]);
+    cluster.run(Duration::from_millis(10));
+    cluster.deploy(1, &[("web", versioned(2, "3")), ("db", service(1))]);
+    heal(&mut cluster);
+    cluster
 }
 
 #[test]
-fn both_versions_are_shown_alike_and_one_is_kept() {
-    let mut flock = deployed_apart();
-    let rows = alike(&flock);
+fn conflict_lists_both_versions_and_resolve_keeps_one() {
+    let mut cluster = after_concurrent_deploys();
+    let rows = agreed_conflicts(&cluster);
     let whats: Vec<&str> = rows.iter().map(|row| row.what.as_str()).collect();
     assert_eq!(whats, ["shop", "shop/web"], "db is written alike on both sides");
     let web = &rows[1].versions;
@@ -190,13 +190,13 @@ fn both_versions_are_shown_alike_and_one_is_kept() {
     assert_eq!(services.here.as_deref(), Some("cache, db, web"));
 
     let older = web[1].version.clone();
-    resolve(&mut flock, 1, "web", &older);
-    assert_eq!(in_force(&flock, 0, "web"), Some((Mode::Replicated(1), Some("2".to_string()))));
-    assert_eq!(alike(&flock).len(), 0, "the stack's manifest was written again by who had seen both");
+    resolve(&mut cluster, 1, "web", &older);
+    assert_eq!(in_force(&cluster, 0, "web"), Some((Mode::Replicated(1), Some("2".to_string()))));
+    assert_eq!(agreed_conflicts(&cluster).len(), 0, "resolving also rewrites the stack's manifest");
 }
 
 #[test]
-fn that_secrets_differ_is_shown_and_not_what_they_say() {
+fn conflict_shows_that_secrets_differ_without_their_content() {
     let of_secret = |text: &str| {
         let (target, content) = ("/run/secrets/db".to_string(), Content(text.to_string()));
         let file = ContainerFile { target, content, uid: 0, gid: 0, mode: 0o400 };
@@ -206,220 +206,222 @@ fn that_secrets_differ_is_shown_and_not_what_they_say() {
             Workload::Docker(Image { image: "db".into(), entrypoint: None, command: None, working_dir: None, options });
         service
     };
-    let mut flock = parted();
-    flock.deploy(0, &[("web", of_secret("hunter2")), ("db", service(1))]);
-    flock.run(Duration::from_millis(10));
-    flock.deploy(1, &[("web", of_secret("swordfish")), ("db", service(1))]);
-    heal(&mut flock);
-    let rows = alike(&flock);
+    let mut cluster = partitioned();
+    cluster.deploy(0, &[("web", of_secret("hunter2")), ("db", service(1))]);
+    cluster.run(Duration::from_millis(10));
+    cluster.deploy(1, &[("web", of_secret("swordfish")), ("db", service(1))]);
+    heal(&mut cluster);
+    let rows = agreed_conflicts(&cluster);
     let field = &rows.last().expect("they are in conflict").versions[1].difference[0];
     assert_eq!(field.field, "spec.workload.DockerWith.options.0.Secrets.0.content");
     assert_eq!((field.in_force.as_deref(), field.here.as_deref()), (Some("9 bytes"), Some("7 bytes")));
-    let told = format!("{rows:?}");
-    assert!(!told.contains("hunter2") && !told.contains("swordfish"), "{told}");
+    let printed = format!("{rows:?}");
+    assert!(!printed.contains("hunter2") && !printed.contains("swordfish"), "{printed}");
 }
 
 #[test]
-fn a_stack_is_settled_as_one_of_its_deploys_would_have_it() {
-    let mut flock = deployed_apart();
-    let older = alike(&flock)[0].versions[1].version.clone();
-    resolve(&mut flock, 1, "shop", &older);
+fn resolving_stack_restores_the_chosen_deploy() {
+    let mut cluster = after_concurrent_deploys();
+    let older = agreed_conflicts(&cluster)[0].versions[1].version.clone();
+    resolve(&mut cluster, 1, "shop", &older);
     for n in [0, 1] {
-        assert_eq!(in_force(&flock, n, "web"), Some((Mode::Replicated(1), Some("2".to_string()))));
-        assert_eq!(in_force(&flock, n, "cache"), Some((Mode::Replicated(1), None)));
+        assert_eq!(in_force(&cluster, n, "web"), Some((Mode::Replicated(1), Some("2".to_string()))));
+        assert_eq!(in_force(&cluster, n, "cache"), Some((Mode::Replicated(1), None)));
     }
-    assert_eq!(alike(&flock), []);
+    assert_eq!(agreed_conflicts(&cluster), []);
 }
 
 #[test]
-fn an_update_against_a_removal_is_shown_and_settled_either_way() {
+fn update_against_removal_resolves_either_way() {
     for keep_removal in [true, false] {
-        let mut flock = parted();
-        scale(&mut flock, 0, "web", 2);
-        remove(&mut flock, 1);
-        heal(&mut flock);
-        let rows = alike(&flock);
+        let mut cluster = partitioned();
+        scale(&mut cluster, 0, "web", 2);
+        remove(&mut cluster, 1);
+        heal(&mut cluster);
+        let rows = agreed_conflicts(&cluster);
         let web = rows.iter().find(|row| row.what == "shop/web").expect("it is in conflict");
         assert!(web.versions[0].in_force && !web.versions[0].removed && web.versions[1].removed);
         let kept = web.versions[usize::from(keep_removal)].version.clone();
-        resolve(&mut flock, 0, "shop/web", &kept);
-        assert_eq!(in_force(&flock, 1, "web").is_none(), keep_removal);
-        assert_eq!(alike(&flock), []);
+        resolve(&mut cluster, 0, "shop/web", &kept);
+        assert_eq!(in_force(&cluster, 1, "web").is_none(), keep_removal);
+        assert_eq!(agreed_conflicts(&cluster), []);
     }
 }
 
 #[test]
-fn a_later_deploy_settles_what_it_writes_and_a_stale_choice_is_refused() {
-    let mut flock = deployed_apart();
-    let rows = alike(&flock);
-    let named = query::conflict_named(flock.hosts[0].node.as_ref().expect("it runs"), "shop/web");
-    flock.deploy(0, &[("web", of_version(1, "4")), ("db", service(1))]);
-    flock.run(Duration::from_secs(1));
-    assert_eq!(alike(&flock), []);
+fn later_deploy_ends_conflict_and_stale_resolve_is_refused() {
+    let mut cluster = after_concurrent_deploys();
+    let rows = agreed_conflicts(&cluster);
+    let named = query::conflict_named(cluster.hosts[0].node.as_ref().expect("it runs"), "shop/web");
+    cluster.deploy(0, &[("web", versioned(1, "4")), ("db", service(1))]);
+    cluster.run(Duration::from_secs(1));
+    assert_eq!(agreed_conflicts(&cluster), []);
     let keep = u64::from_str_radix(&rows[1].versions[1].version, 16).expect("a version");
     let register = named[0].1.clone();
-    let id = flock.request(0, Request::Resolve { register, keep, ack: Ack::Default, timeout: TIMEOUT });
-    let Reply::Problem(problem) = flock.reply(id) else { panic!("nobody chose among what is there now") };
+    let id = cluster.request(0, Request::Resolve { register, keep, ack: Ack::Default, timeout: TIMEOUT });
+    let Reply::Problem(problem) = cluster.reply(id) else { panic!("a stale resolve must be refused") };
     assert!(problem.to_string().contains("dunlin conflicts"), "{problem}");
 }
 
-/// That is not on disk yet when one of the versions before it is chosen.
+/// The new write is not on disk yet when the resolve request chooses an earlier version.
 #[test]
-fn a_choice_takes_nothing_back_that_was_asked_for_at_the_same_moment() {
+fn resolve_does_not_undo_pending_write() {
     let (ack, timeout) = (Ack::Default, TIMEOUT);
     let added = Request::Add { service: key("job"), specification: Box::new(service(1)), ack, timeout };
     let scaled = Request::Scale { service: key("web"), replicas: 3, ack, timeout };
     for (what, write) in [("shop", added), ("shop/web", scaled)] {
-        let mut flock = deployed_apart();
-        let rows = alike(&flock);
+        let mut cluster = after_concurrent_deploys();
+        let rows = agreed_conflicts(&cluster);
         let row = rows.iter().find(|row| row.what == what).expect("it is in conflict");
-        let choice = choice(&flock, 0, what, &row.versions[1].version);
-        let [write, choice] = [write, choice].map(|request| flock.request(0, request));
-        let text = refused(&flock.reply(choice)).1;
+        let choice = choice(&cluster, 0, what, &row.versions[1].version);
+        let [write, choice] = [write, choice].map(|request| cluster.request(0, request));
+        let text = refused(&cluster.reply(choice)).1;
         assert!(text.contains("dunlin conflicts"), "{text}");
-        assert!(matches!(flock.reply(write), Reply::Written(_)));
+        assert!(matches!(cluster.reply(write), Reply::Written(_)));
     }
 }
 
-/// One service more in a stack, or one less, at a node.
-fn add(flock: &mut Flock, n: usize, name: &str) {
-    let specification = Box::new(of_version(1, name));
-    ask(flock, n, Request::Add { service: key(name), specification, ack: Ack::Default, timeout: TIMEOUT });
+/// Adds one service to the stack, through node `n`.
+fn add(cluster: &mut Cluster, n: usize, name: &str) {
+    let specification = Box::new(versioned(1, name));
+    write(cluster, n, Request::Add { service: key(name), specification, ack: Ack::Default, timeout: TIMEOUT });
 }
 
-fn names(flock: &Flock, n: usize) -> Vec<String> {
-    let services = query::services(flock.hosts[n].node.as_ref().expect("it is up"));
+fn names(cluster: &Cluster, n: usize) -> Vec<String> {
+    let services = query::services(cluster.hosts[n].node.as_ref().expect("it is up"));
     services.into_iter().map(|row| row.service).collect()
 }
 
 #[test]
-fn what_is_added_to_a_stack_at_the_same_moment_is_all_in_force() {
-    // To one that is there, and to one that nobody has heard of.
+fn concurrent_additions_to_stack_all_take_effect() {
+    // The stack either exists already or is created by the additions.
     for deployed in [true, false] {
-        let mut flock = Flock::new(2);
+        let mut cluster = Cluster::new(2);
         if deployed {
-            flock.deploy(0, &[("web", service(1))]);
-            flock.until("it is up", 5, |f| f.is_up("web", 1));
+            cluster.deploy(0, &[("web", service(1))]);
+            cluster.until("it is up", 5, |f| f.is_up("web", 1));
         }
-        flock.cut.insert((0, 1));
-        flock.run(Duration::from_secs(1));
-        add(&mut flock, 0, "left");
-        add(&mut flock, 1, "right");
-        heal(&mut flock);
-        flock.until("both run", 20, |f| f.is_up("left", 1) && f.is_up("right", 1));
-        let all = |f: &Flock| (0..2).map(|n| names(f, n)).collect::<Vec<_>>();
+        cluster.cut.insert((0, 1));
+        cluster.run(Duration::from_secs(1));
+        add(&mut cluster, 0, "left");
+        add(&mut cluster, 1, "right");
+        heal(&mut cluster);
+        cluster.until("both run", 20, |f| f.is_up("left", 1) && f.is_up("right", 1));
+        let all = |f: &Cluster| (0..2).map(|n| names(f, n)).collect::<Vec<_>>();
         let mut expected = vec!["shop/left", "shop/right"];
         expected.extend(deployed.then_some("shop/web"));
-        assert_eq!(all(&flock), [expected.clone(), expected.clone()]);
-        assert!(query::conflicts(flock.hosts[0].node.as_ref().expect("it is up")).is_empty());
-        // What is written next has both in it; who boots later comes to the same.
-        flock.kill_agent(1);
-        flock.boot(1);
-        flock.run(Duration::from_secs(12));
-        assert_eq!(names(&flock, 1), expected);
-        add(&mut flock, 1, "third");
-        flock.run(Duration::from_secs(2));
+        assert_eq!(all(&cluster), [expected.clone(), expected.clone()]);
+        assert!(query::conflicts(cluster.hosts[0].node.as_ref().expect("it is up")).is_empty());
+        // A restarted node reaches the same result, and the next write includes both additions.
+        cluster.kill_agent(1);
+        cluster.boot(1);
+        cluster.run(Duration::from_secs(12));
+        assert_eq!(names(&cluster, 1), expected);
+        add(&mut cluster, 1, "third");
+        cluster.run(Duration::from_secs(2));
         expected.insert(2, "shop/third");
-        assert_eq!(all(&flock), [expected.clone(), expected.clone()]);
+        assert_eq!(all(&cluster), [expected.clone(), expected.clone()]);
         let drop = |name| Request::Drop { service: key(name), ack: Ack::Default, timeout: TIMEOUT };
-        ask(&mut flock, 0, drop("left"));
-        flock.until("it is gone", 10, |f| !names(f, 1).contains(&"shop/left".to_string()));
+        write(&mut cluster, 0, drop("left"));
+        cluster.until("it is gone", 10, |f| !names(f, 1).contains(&"shop/left".to_string()));
         expected.remove(0);
-        assert_eq!(all(&flock)[1], expected, "the others stay");
+        assert_eq!(all(&cluster)[1], expected, "the others stay");
         for name in ["right", "third", "web"].into_iter().take(2 + usize::from(deployed)) {
-            ask(&mut flock, 1, drop(name));
-            flock.run(Duration::from_secs(1));
+            write(&mut cluster, 1, drop(name));
+            cluster.run(Duration::from_secs(1));
         }
-        assert!(query::stacks(flock.hosts[0].node.as_ref().expect("it is up")).is_empty(), "so does the stack");
+        assert!(query::stacks(cluster.hosts[0].node.as_ref().expect("it is up")).is_empty(), "the stack is gone too");
     }
 }
 
 #[test]
-fn a_removal_beside_an_addition_takes_away_only_what_it_names() {
-    let mut flock = parted();
-    add(&mut flock, 0, "job");
+fn drop_concurrent_with_addition_removes_only_named_service() {
+    let mut cluster = partitioned();
+    add(&mut cluster, 0, "job");
     let drop = Request::Drop { service: key("db"), ack: Ack::Default, timeout: TIMEOUT };
-    ask(&mut flock, 1, drop);
-    heal(&mut flock);
-    flock.until("it is so", 20, |f| f.is_up("job", 1) && (0..2).all(|n| names(f, n) == ["shop/job", "shop/web"]));
-    // Long after the tombstone is gone as well, for who boots then.
-    flock.run(Duration::from_secs(3 * 3_600));
-    flock.kill_agent(0);
-    flock.boot(0);
-    flock.run(Duration::from_secs(12));
-    assert_eq!(names(&flock, 0), ["shop/job", "shop/web"]);
+    write(&mut cluster, 1, drop);
+    heal(&mut cluster);
+    cluster.until("both changes apply", 20, |f| {
+        f.is_up("job", 1) && (0..2).all(|n| names(f, n) == ["shop/job", "shop/web"])
+    });
+    // The result is the same for a node that boots after the tombstone is collected.
+    cluster.run(Duration::from_secs(3 * 3_600));
+    cluster.kill_agent(0);
+    cluster.boot(0);
+    cluster.run(Duration::from_secs(12));
+    assert_eq!(names(&cluster, 0), ["shop/job", "shop/web"]);
 }
 
-/// Something is ordered of the second node, at one of both.
-fn order(flock: &mut Flock, n: usize, edit: OrderEdit) {
-    ask(flock, n, Request::Order { node: id(1), edit, ack: Ack::Default, timeout: TIMEOUT });
+/// Edits the orders of node 1, through node `n`.
+fn order(cluster: &mut Cluster, n: usize, edit: OrderEdit) {
+    write(cluster, n, Request::Order { node: id(1), edit, ack: Ack::Default, timeout: TIMEOUT });
 }
 
 fn label(label: &str, value: &str) -> OrderEdit {
     OrderEdit::Label { set: [(label.to_string(), value.to_string())].into(), remove: Vec::new() }
 }
 
-/// What is ordered of the second node, as both must know it.
-fn ordered(flock: &Flock) -> NodeOrders {
-    let known = |n: usize| flock.hosts[n].node.as_ref().expect("it runs").view().orders_of(id(1)).clone();
+/// Returns the orders of node 1. Asserts that both nodes agree.
+fn agreed_orders(cluster: &Cluster) -> NodeOrders {
+    let known = |n: usize| cluster.hosts[n].node.as_ref().expect("it runs").view().orders_of(id(1)).clone();
     assert_eq!(known(0), known(1), "every node knows the same orders");
     known(0)
 }
 
 #[test]
-fn orders_given_on_both_sides_of_a_cut_hold() {
+fn orders_from_both_sides_of_partition_are_merged() {
     for drained_first in [true, false] {
-        let mut flock = parted();
+        let mut cluster = partitioned();
         let mut orders = [OrderEdit::Drain { deadline: None }, label("rack", "7")];
         if !drained_first {
             orders.reverse();
         }
         for (n, edit) in orders.into_iter().enumerate() {
-            order(&mut flock, n, edit);
-            flock.run(Duration::from_millis(10));
+            order(&mut cluster, n, edit);
+            cluster.run(Duration::from_millis(10));
         }
-        heal(&mut flock);
-        let both = ordered(&flock);
+        heal(&mut cluster);
+        let both = agreed_orders(&cluster);
         assert!(both.drain.is_some() && both.labels["rack"] == "7", "{both:?}");
-        let rows = alike(&flock);
+        let rows = agreed_conflicts(&cluster);
         let node = rows.iter().find(|row| row.kind == "node").expect("it is shown");
         assert_eq!((node.what.as_str(), node.versions.len()), ("node:n1", 2));
         assert!(node.versions.iter().all(|version| !version.in_force && !version.difference.is_empty()), "{node:?}");
-        // Neither the next deploy nor a boot knows better.
-        scale(&mut flock, 0, "web", 3);
-        let is_heeded = |f: &Flock| f.is_up("web", 3) && f.placed("web").iter().all(|(_, host)| *host == 0);
-        flock.until("all of it is where it may be", 180, is_heeded);
-        flock.kill_agent(0);
-        flock.boot(0);
-        flock.run(Duration::from_secs(12));
-        assert_eq!(ordered(&flock), both);
-        // Who orders more has seen both.
-        order(&mut flock, 1, OrderEdit::Cordon);
-        heal(&mut flock);
-        assert_eq!(ordered(&flock), NodeOrders { cordoned: true, ..both });
-        assert!(!alike(&flock).iter().any(|row| row.kind == "node"), "one order says it all now");
+        // The merged orders apply to later placements and survive a restart.
+        scale(&mut cluster, 0, "web", 3);
+        let is_heeded = |f: &Cluster| f.is_up("web", 3) && f.placed("web").iter().all(|(_, host)| *host == 0);
+        cluster.until("no replica runs on the drained node", 180, is_heeded);
+        cluster.kill_agent(0);
+        cluster.boot(0);
+        cluster.run(Duration::from_secs(12));
+        assert_eq!(agreed_orders(&cluster), both);
+        // The next order supersedes both versions.
+        order(&mut cluster, 1, OrderEdit::Cordon);
+        heal(&mut cluster);
+        assert_eq!(agreed_orders(&cluster), NodeOrders { cordoned: true, ..both });
+        assert!(!agreed_conflicts(&cluster).iter().any(|row| row.kind == "node"), "one version remains");
     }
 }
 
-/// Nothing tells an order that was there before the cut from one that was given again during it.
+/// An order from before the partition is indistinguishable from one that was given again during it.
 #[test]
-fn what_one_side_takes_back_stands_if_the_other_has_written_it_anew() {
-    let mut flock = Flock::new(2);
-    order(&mut flock, 0, OrderEdit::Drain { deadline: None });
-    flock.run(Duration::from_secs(1));
-    flock.cut.insert((0, 1));
-    flock.run(Duration::from_secs(1));
-    order(&mut flock, 0, label("rack", "7"));
-    flock.run(Duration::from_millis(10));
-    order(&mut flock, 1, OrderEdit::Undrain);
-    heal(&mut flock);
-    assert!(ordered(&flock).drain.is_some());
-    let rows = alike(&flock);
+fn undrain_loses_to_concurrent_order_that_still_has_the_drain() {
+    let mut cluster = Cluster::new(2);
+    order(&mut cluster, 0, OrderEdit::Drain { deadline: None });
+    cluster.run(Duration::from_secs(1));
+    cluster.cut.insert((0, 1));
+    cluster.run(Duration::from_secs(1));
+    order(&mut cluster, 0, label("rack", "7"));
+    cluster.run(Duration::from_millis(10));
+    order(&mut cluster, 1, OrderEdit::Undrain);
+    heal(&mut cluster);
+    assert!(agreed_orders(&cluster).drain.is_some());
+    let rows = agreed_conflicts(&cluster);
     let versions = &rows[0].versions;
     assert_eq!((versions[0].in_force, versions[1].in_force, versions[1].removed), (true, false, true));
-    order(&mut flock, 0, OrderEdit::Undrain);
-    heal(&mut flock);
-    let left = ordered(&flock);
+    order(&mut cluster, 0, OrderEdit::Undrain);
+    heal(&mut cluster);
+    let left = agreed_orders(&cluster);
     assert!(left.drain.is_none() && left.labels["rack"] == "7", "{left:?}");
-    assert_eq!(alike(&flock), []);
+    assert_eq!(agreed_conflicts(&cluster), []);
 }

@@ -1,32 +1,32 @@
-//! What a flock of a few nodes does, told as incident reports.
+//! Tests of clusters of a few nodes, in virtual time. The harness is in `cluster/mod.rs`.
 
 mod acks;
 mod agents;
-mod asking;
+mod cluster;
 mod conflicts;
 mod crons;
-mod depending;
+mod dependencies;
 mod deploys;
+mod dns;
 mod failures;
 mod fetches;
-mod flock;
+mod forecasts;
 mod holddown;
 mod jobs;
-mod learning;
-mod naming;
+mod learnt_reservations;
 mod network;
 mod orders;
 mod peers;
-mod placing;
+mod placement;
 mod ports;
 mod races;
 mod readiness;
 mod reason_codes;
+mod rebalancing;
 mod removal;
 mod replacing;
 mod restarts;
 mod rollouts;
-mod shares;
 mod stand_ins;
 mod tokens;
 mod ttl;
@@ -38,13 +38,13 @@ mod workloads;
 
 use std::collections::BTreeMap;
 
+use cluster::{Cluster, id, key, service, stack};
 use dunlin_core::contract::{Ack, Exit, Input, OrderEdit, ProblemKind, Reply, Request};
 use dunlin_gossip::contract::GossipInput;
 use dunlin_gossip::model::{
     Constraint, ConstraintOp, HealthCheck, Mode, Probe, Resources, RestartCondition, RosterEntry,
 };
 use dunlin_gossip::time::Duration;
-use flock::{Flock, id, key, service, stack};
 
 fn written(reply: &Reply) -> &dunlin_core::contract::Written {
     match reply {
@@ -60,8 +60,8 @@ fn refused(reply: &Reply) -> (ProblemKind, String) {
     }
 }
 
-fn order(flock: &mut Flock, n: usize, edit: OrderEdit) {
+fn order(cluster: &mut Cluster, n: usize, edit: OrderEdit) {
     let (ack, timeout) = (Ack::Default, Duration::from_secs(5));
-    let request = flock.request(0, Request::Order { node: id(n), edit, ack, timeout });
-    written(&flock.reply(request));
+    let request = cluster.request(0, Request::Order { node: id(n), edit, ack, timeout });
+    written(&cluster.reply(request));
 }

@@ -7,17 +7,17 @@ use dunlin_gossip::model::{
 };
 use dunlin_gossip::time::Duration;
 
-use crate::flock::{Flock, key, service};
+use crate::cluster::{Cluster, key, service};
 
-fn cluster(nodes: usize) -> Flock {
-    let mut flock = Flock::new(nodes);
+fn with_engines(nodes: usize) -> Cluster {
+    let mut cluster = Cluster::new(nodes);
     for n in 0..nodes {
-        flock.kill_agent(n);
-        flock.hosts[n].header.drivers.push(DriverKind::Docker);
-        flock.boot(n);
+        cluster.kill_agent(n);
+        cluster.hosts[n].header.drivers.push(DriverKind::Docker);
+        cluster.boot(n);
     }
-    flock.run(Duration::from_secs(12));
-    flock
+    cluster.run(Duration::from_secs(12));
+    cluster
 }
 
 fn container(options: Vec<ContainerOption>) -> Service {
@@ -31,7 +31,7 @@ fn vpn() -> ServiceName {
     key("vpn").service
 }
 
-/// A service that uses `vpn` in this way, and that its restart policy would never start again.
+/// Returns a service that uses `vpn` through `option`. Its restart policy never restarts it.
 fn client(option: ContainerOption) -> Service {
     let mut client = container(vec![option]);
     client.spec.placing.affinities =
@@ -44,99 +44,99 @@ fn in_network() -> Service {
     client(ContainerOption::NetworkOf(Peer::Service(vpn())))
 }
 
-/// The host and the start of a service's only running replica.
-fn run_of(flock: &Flock, name: &str) -> Option<(usize, StartSpec)> {
-    let runs = flock.hosts.iter().enumerate().flat_map(|(n, host)| host.running.values().map(move |run| (n, run)));
+/// Returns the host and start specification of a service's only running replica.
+fn run_of(cluster: &Cluster, name: &str) -> Option<(usize, StartSpec)> {
+    let runs = cluster.hosts.iter().enumerate().flat_map(|(n, host)| host.running.values().map(move |run| (n, run)));
     let runs: Vec<_> = runs.filter(|(_, run)| run.replica.service == key(name)).collect();
     if let [(n, run)] = runs.as_slice() { Some((*n, (*run).clone())) } else { None }
 }
 
-fn is_joined(flock: &Flock) -> bool {
-    let Some(((n, vpn_run), (m, client))) = run_of(flock, "vpn").zip(run_of(flock, "client")) else { return false };
+fn is_joined(cluster: &Cluster) -> bool {
+    let Some(((n, vpn_run), (m, client))) = run_of(cluster, "vpn").zip(run_of(cluster, "client")) else { return false };
     n == m && client.peers.get(&vpn()) == Some(&vpn_run.alloc)
 }
 
 /// Deploys `vpn` and the client. Returns their host and both starts.
-fn deploy(flock: &mut Flock, client: Service) -> (usize, StartSpec, StartSpec) {
-    flock.deploy(0, &[("vpn", container(Vec::new())), ("client", client)]);
-    flock.until("the client has joined", 20, is_joined);
-    flock.run(Duration::from_secs(2));
-    let (n, vpn) = run_of(flock, "vpn").expect("it runs");
-    (n, vpn, run_of(flock, "client").expect("it runs").1)
+fn deploy(cluster: &mut Cluster, client: Service) -> (usize, StartSpec, StartSpec) {
+    cluster.deploy(0, &[("vpn", container(Vec::new())), ("client", client)]);
+    cluster.until("the client has joined", 20, is_joined);
+    cluster.run(Duration::from_secs(2));
+    let (n, vpn) = run_of(cluster, "vpn").expect("it runs");
+    (n, vpn, run_of(cluster, "client").expect("it runs").1)
 }
 
-fn has_rejoined(flock: &Flock, old: &StartSpec) -> bool {
-    is_joined(flock) && run_of(flock, "client").is_some_and(|(_, run)| run.alloc != old.alloc)
+fn has_rejoined(cluster: &Cluster, old: &StartSpec) -> bool {
+    is_joined(cluster) && run_of(cluster, "client").is_some_and(|(_, run)| run.alloc != old.alloc)
 }
 
 #[test]
 fn client_waits_until_its_peer_has_started() {
-    let mut flock = cluster(1);
-    flock.hosts[0].pulling = true;
-    flock.deploy(0, &[("vpn", container(Vec::new())), ("client", in_network())]);
-    flock.run(Duration::from_secs(10));
-    assert!(flock.hosts[0].starts.iter().all(|start| start.replica.service == key("vpn")), "{}", flock.describe());
-    flock.hosts[0].pulling = false;
-    flock.until("the client has joined", 60, is_joined);
+    let mut cluster = with_engines(1);
+    cluster.hosts[0].pulling = true;
+    cluster.deploy(0, &[("vpn", container(Vec::new())), ("client", in_network())]);
+    cluster.run(Duration::from_secs(10));
+    assert!(cluster.hosts[0].starts.iter().all(|start| start.replica.service == key("vpn")), "{}", cluster.describe());
+    cluster.hosts[0].pulling = false;
+    cluster.until("the client has joined", 60, is_joined);
 }
 
 #[test]
 fn client_is_replaced_when_its_peer_restarts() {
-    let mut flock = cluster(3);
-    let (n, vpn, client) = deploy(&mut flock, in_network());
-    flock.exit(n, vpn.alloc, Exit::Code(1));
-    flock.until("the client has joined the new container", 20, |f| has_rejoined(f, &client));
+    let mut cluster = with_engines(3);
+    let (n, vpn, client) = deploy(&mut cluster, in_network());
+    cluster.exit(n, vpn.alloc, Exit::Code(1));
+    cluster.until("the client has joined the new container", 20, |f| has_rejoined(f, &client));
 }
 
 #[test]
 fn agent_restart_keeps_the_client_unless_its_peer_ended_meanwhile() {
-    let mut flock = cluster(1);
-    let (n, vpn, client) = deploy(&mut flock, in_network());
-    flock.kill_agent(n);
-    flock.boot(n);
-    flock.run(Duration::from_secs(15));
-    assert_eq!(run_of(&flock, "client"), Some((n, client.clone())));
+    let mut cluster = with_engines(1);
+    let (n, vpn, client) = deploy(&mut cluster, in_network());
+    cluster.kill_agent(n);
+    cluster.boot(n);
+    cluster.run(Duration::from_secs(15));
+    assert_eq!(run_of(&cluster, "client"), Some((n, client.clone())));
 
-    flock.kill_agent(n);
-    flock.exit(n, vpn.alloc, Exit::Code(1));
-    flock.boot(n);
-    flock.until("the client has joined the new container", 30, |f| has_rejoined(f, &client));
+    cluster.kill_agent(n);
+    cluster.exit(n, vpn.alloc, Exit::Code(1));
+    cluster.boot(n);
+    cluster.until("the client has joined the new container", 30, |f| has_rejoined(f, &client));
 }
 
 #[test]
 fn client_follows_its_peer_to_another_node() {
-    let mut flock = cluster(3);
-    let (n, _, client) = deploy(&mut flock, in_network());
+    let mut cluster = with_engines(3);
+    let (n, _, client) = deploy(&mut cluster, in_network());
     let mut moved = container(Vec::new());
     let zone = format!("z{}", (n + 1) % 3);
     let op = dunlin_gossip::model::ConstraintOp::Equal;
     moved.spec.constraints.push(Constraint { attribute: "node.labels.zone".into(), op, value: zone });
-    flock.deploy(0, &[("vpn", moved), ("client", in_network())]);
-    flock.until("both have moved", 30, |f| has_rejoined(f, &client));
-    assert_eq!(run_of(&flock, "client").map(|(host, _)| host), Some((n + 1) % 3));
+    cluster.deploy(0, &[("vpn", moved), ("client", in_network())]);
+    cluster.until("both have moved", 30, |f| has_rejoined(f, &client));
+    assert_eq!(run_of(&cluster, "client").map(|(host, _)| host), Some((n + 1) % 3));
 }
 
 #[test]
-fn peer_waits_for_the_node_that_has_its_client_s_data() {
-    let mut flock = cluster(3);
+fn peer_waits_for_node_that_holds_client_data() {
+    let mut cluster = with_engines(3);
     let mut with_data = in_network();
-    with_data.spec.constraints.push(Constraint::on_data("_data"));
+    with_data.spec.constraints.push(Constraint::on_volume("_data"));
     with_data.spec.restart.condition = RestartCondition::Any;
-    let (n, ..) = deploy(&mut flock, with_data);
-    flock.kill(n);
-    flock.run(Duration::from_secs(60));
-    assert_eq!(flock.placed("vpn"), [], "elsewhere the client could never join it");
-    flock.boot(n);
-    flock.until("both are back", 60, is_joined);
+    let (n, ..) = deploy(&mut cluster, with_data);
+    cluster.kill(n);
+    cluster.run(Duration::from_secs(60));
+    assert_eq!(cluster.placed("vpn"), [], "elsewhere the client could never join it");
+    cluster.boot(n);
+    cluster.until("both are back", 60, is_joined);
 }
 
 #[test]
 fn volumes_from_outlasts_a_restart_of_the_peer() {
-    let mut flock = cluster(1);
+    let mut cluster = with_engines(1);
     let source = VolumesFrom { peer: Peer::Service(vpn()), read_only: false };
-    let (n, vpn, before) = deploy(&mut flock, client(ContainerOption::VolumesFrom(vec![source])));
-    flock.exit(n, vpn.alloc, Exit::Code(1));
-    flock.run(Duration::from_secs(15));
-    assert_eq!(run_of(&flock, "vpn").map(|(_, run)| run.attempt), Some(2));
-    assert_eq!(run_of(&flock, "client"), Some((n, before)));
+    let (n, vpn, before) = deploy(&mut cluster, client(ContainerOption::VolumesFrom(vec![source])));
+    cluster.exit(n, vpn.alloc, Exit::Code(1));
+    cluster.run(Duration::from_secs(15));
+    assert_eq!(run_of(&cluster, "vpn").map(|(_, run)| run.attempt), Some(2));
+    assert_eq!(run_of(&cluster, "client"), Some((n, before)));
 }

@@ -1,4 +1,4 @@
-//! The reference page of reason codes says what the enums say, and no code has two meanings.
+//! The reference page of reason codes matches the enums, and no code has two meanings.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! What runs and ends, or falls ill, and how it is brought back.
+//! Workloads that exit, become unhealthy or do not stop, and how they are restarted.
 
 use dunlin_core::contract::DriverEvent;
 use dunlin_gossip::model::{DriverKind, Image, Job, Prefer, Service, Workload};
@@ -17,84 +17,84 @@ fn checked(mut service: Service) -> Service {
 }
 
 #[test]
-fn a_killed_process_is_started_again_at_once_and_a_loop_is_slowed_down() {
-    let mut flock = Flock::new(1);
-    flock.deploy(0, &[("web", service(1))]);
-    flock.until("it is up", 2, |f| f.is_up("web", 1));
-    let alloc = *flock.hosts[0].running.keys().next().expect("it runs");
-    let before = flock.now;
-    flock.exit(0, alloc, Exit::Signal(9));
-    flock.until("it is up again", 1, |f| f.is_up("web", 1) && f.ps(0)[0].restarts == 1);
-    assert!(flock.now.since(before) < Duration::from_millis(50));
-    assert_eq!(flock.ps(0)[0].detail, "", "how the run before ended is history");
-    let before = flock.now;
-    flock.exit(0, alloc, Exit::Signal(9));
-    flock.until("it is up again", 3, |f| f.is_up("web", 1) && f.ps(0)[0].restarts == 2);
-    assert!(flock.now.since(before) >= Duration::from_secs(1));
+fn killed_process_restarts_at_once_and_crash_loop_backs_off() {
+    let mut cluster = Cluster::new(1);
+    cluster.deploy(0, &[("web", service(1))]);
+    cluster.until("it is up", 2, |f| f.is_up("web", 1));
+    let alloc = *cluster.hosts[0].running.keys().next().expect("it runs");
+    let before = cluster.now;
+    cluster.exit(0, alloc, Exit::Signal(9));
+    cluster.until("it is up again", 1, |f| f.is_up("web", 1) && f.ps(0)[0].restarts == 1);
+    assert!(cluster.now.since(before) < Duration::from_millis(50));
+    assert_eq!(cluster.ps(0)[0].detail, "", "the previous exit is no longer shown");
+    let before = cluster.now;
+    cluster.exit(0, alloc, Exit::Signal(9));
+    cluster.until("it is up again", 3, |f| f.is_up("web", 1) && f.ps(0)[0].restarts == 2);
+    assert!(cluster.now.since(before) >= Duration::from_secs(1));
 }
 
 #[test]
-fn what_ends_for_good_stays_ended() {
-    let mut flock = Flock::new(2);
+fn successful_exit_is_final_under_on_failure_policy() {
+    let mut cluster = Cluster::new(2);
     let mut once = service(1);
     once.spec.restart.condition = RestartCondition::OnFailure;
-    flock.deploy(0, &[("web", once)]);
-    flock.until("it is up", 2, |f| f.is_up("web", 1));
-    let (_, n) = flock.placed("web")[0];
-    let alloc = *flock.hosts[n].running.keys().next().expect("it runs");
-    flock.exit(n, alloc, Exit::Code(0));
-    flock.run(Duration::from_secs(20));
-    assert!(flock.placed("web").is_empty());
-    assert_eq!(flock.ps(0)[0].phase, "exited");
-    assert_eq!(flock.hosts.iter().map(|h| h.starts.len()).sum::<usize>(), 1);
+    cluster.deploy(0, &[("web", once)]);
+    cluster.until("it is up", 2, |f| f.is_up("web", 1));
+    let (_, n) = cluster.placed("web")[0];
+    let alloc = *cluster.hosts[n].running.keys().next().expect("it runs");
+    cluster.exit(n, alloc, Exit::Code(0));
+    cluster.run(Duration::from_secs(20));
+    assert!(cluster.placed("web").is_empty());
+    assert_eq!(cluster.ps(0)[0].phase, "exited");
+    assert_eq!(cluster.hosts.iter().map(|h| h.starts.len()).sum::<usize>(), 1);
 }
 
 #[test]
-fn a_driver_is_told_where_exit_code_0_is_the_end() {
-    let mut flock = Flock::new(1);
-    let so = |condition| {
+fn start_spec_tells_driver_whether_exit_code_0_is_final() {
+    let mut cluster = Cluster::new(1);
+    let with_restart = |condition| {
         let mut service = service(1);
         service.spec.restart.condition = condition;
         service
     };
-    let mut job = so(RestartCondition::OnFailure);
+    let mut job = with_restart(RestartCondition::OnFailure);
     job.mode = Mode::Job(Job::default());
-    let (any, once) = (so(RestartCondition::Any), so(RestartCondition::None));
-    let retried = so(RestartCondition::OnFailure);
-    written(&flock.deploy(0, &[("any", any), ("job", job), ("once", once), ("retried", retried)]));
-    flock.until("all are started", 5, |f| f.hosts[0].starts.len() == 4);
-    for spec in &flock.hosts[0].starts {
+    let (any, once) = (with_restart(RestartCondition::Any), with_restart(RestartCondition::None));
+    let retried = with_restart(RestartCondition::OnFailure);
+    written(&cluster.deploy(0, &[("any", any), ("job", job), ("once", once), ("retried", retried)]));
+    cluster.until("all are started", 5, |f| f.hosts[0].starts.len() == 4);
+    for spec in &cluster.hosts[0].starts {
         assert_eq!(spec.may_be_done, spec.replica.service != key("any"), "{}", spec.replica);
     }
 }
 
 #[test]
-fn what_has_ended_for_good_is_forgotten_with_its_service() {
-    let mut flock = Flock::new(1);
+fn exited_workload_is_forgotten_when_its_service_is_removed() {
+    let mut cluster = Cluster::new(1);
     let mut once = service(1);
     once.spec.restart.condition = RestartCondition::OnFailure;
-    flock.deploy(0, &[("web", once)]);
-    flock.until("it is up", 2, |f| f.is_up("web", 1));
-    let alloc = *flock.hosts[0].running.keys().next().expect("it runs");
-    flock.kill_agent(0);
-    flock.exit(0, alloc, Exit::Code(0));
-    // The first agent learns of its end, the second finds that written down.
-    flock.boot(0);
-    flock.run(Duration::from_secs(15));
-    flock.kill_agent(0);
-    flock.boot(0);
-    flock.run(Duration::from_secs(15));
-    assert_eq!(flock.ps(0)[0].phase, "exited");
-    assert!(flock.hosts[0].ended.contains_key(&alloc), "its output can still be read");
+    cluster.deploy(0, &[("web", once)]);
+    cluster.until("it is up", 2, |f| f.is_up("web", 1));
+    let alloc = *cluster.hosts[0].running.keys().next().expect("it runs");
+    cluster.kill_agent(0);
+    cluster.exit(0, alloc, Exit::Code(0));
+    // The first boot learns of the exit from the driver. The second finds it on disk.
+    cluster.boot(0);
+    cluster.run(Duration::from_secs(15));
+    cluster.kill_agent(0);
+    cluster.boot(0);
+    cluster.run(Duration::from_secs(15));
+    assert_eq!(cluster.ps(0)[0].phase, "exited");
+    assert!(cluster.hosts[0].exited.contains_key(&alloc), "its output can still be read");
     let timeout = Duration::from_secs(5);
-    let request = flock.request(0, Request::Remove { stack: stack(), ack: Ack::Default, timeout });
-    written(&flock.reply(request));
-    flock.until("nothing is left of it", 5, |f| f.hosts[0].ended.is_empty());
+    let request = cluster.request(0, Request::Remove { stack: stack(), ack: Ack::Default, timeout });
+    written(&cluster.reply(request));
+    cluster.until("nothing is left of it", 5, |f| f.hosts[0].exited.is_empty());
 }
 
 #[test]
-fn what_was_told_to_end_is_not_named_after_a_late_health_check() {
-    let mut flock = Flock::new(1);
+fn late_health_check_does_not_make_stopping_replica_ready() {
+    let mut cluster = Cluster::new(1);
     let mut short = service(1);
     short.mode = Mode::Job(Job { timeout: Some(Duration::from_secs(5)), ..Job::default() });
     short.spec.restart.condition = RestartCondition::OnFailure;
@@ -105,22 +105,22 @@ fn what_was_told_to_end_is_not_named_after_a_late_health_check() {
         retries: 2,
         start_period: Duration::ZERO,
     });
-    (flock.hosts[0].mute, flock.hosts[0].stubborn) = (true, true);
-    written(&flock.deploy(0, &[("web", short)]));
-    flock.run(Duration::from_secs(10));
-    // Its time is over by now, and it was told so. Only then the check comes back.
-    let passed = flock.hosts[0].untold.remove(0);
-    flock.later(0, Duration::ZERO, Input::Driver(passed));
-    flock.run(Duration::from_secs(1));
-    let row = flock.ps(0).remove(0);
+    (cluster.hosts[0].withholds_probes, cluster.hosts[0].ignores_stops) = (true, true);
+    written(&cluster.deploy(0, &[("web", short)]));
+    cluster.run(Duration::from_secs(10));
+    // The job has timed out and received its stop. The check result arrives only after that.
+    let passed = cluster.hosts[0].withheld_probes.remove(0);
+    cluster.enqueue(0, Duration::ZERO, Input::Driver(passed));
+    cluster.run(Duration::from_secs(1));
+    let row = cluster.ps(0).remove(0);
     assert_eq!((row.phase, row.ready), ("running", false));
-    flock.hosts[0].stubborn = false;
-    flock.until("it is told again, and ends", 40, |f| f.ps(0)[0].phase == "failed");
+    cluster.hosts[0].ignores_stops = false;
+    cluster.until("the repeated stop ends it", 40, |f| f.ps(0)[0].phase == "failed");
 }
 
 #[test]
-fn health_decides_who_is_named_and_long_illness_ends_in_a_restart() {
-    let mut flock = Flock::new(2);
+fn unhealthy_replica_leaves_dns_and_is_restarted_later() {
+    let mut cluster = Cluster::new(2);
     let mut checked = service(2);
     checked.spec.health = Some(HealthCheck {
         probe: Probe::Tcp { port: "http".to_string() },
@@ -129,26 +129,26 @@ fn health_decides_who_is_named_and_long_illness_ends_in_a_restart() {
         retries: 2,
         start_period: Duration::ZERO,
     });
-    flock.deploy(0, &[("web", checked)]);
-    flock.until("both are healthy", 3, |f| f.is_up("web", 2));
-    assert!(flock.ps(0).iter().all(|r| r.phase == "healthy"));
-    let starts: usize = flock.hosts.iter().map(|h| h.starts.len()).sum();
-    flock.hosts[0].unhealthy = true;
-    let sick = flock.hosts[0].id;
-    flock.until("no name points there", 5, |f| {
+    cluster.deploy(0, &[("web", checked)]);
+    cluster.until("both are healthy", 3, |f| f.is_up("web", 2));
+    assert!(cluster.ps(0).iter().all(|r| r.phase == "healthy"));
+    let starts: usize = cluster.hosts.iter().map(|h| h.starts.len()).sum();
+    cluster.hosts[0].unhealthy = true;
+    let sick = cluster.hosts[0].id;
+    cluster.until("no name points there", 5, |f| {
         f.hosts.iter().all(|h| h.names[&key("web")].iter().all(|(n, _)| *n != sick))
     });
-    assert_eq!(flock.placed("web").len(), 2, "it still runs");
-    let exist = ["1.web.shop", "2.web.shop", "3.web.shop"].map(|name| flock.has_name(name));
-    assert_eq!(exist, [true, true, false], "a replica has its name whether it is well or not");
-    flock.until("it is started again", 20, |f| f.hosts.iter().map(|h| h.starts.len()).sum::<usize>() > starts);
-    flock.hosts[0].unhealthy = false;
-    flock.until("both are healthy again", 10, |f| f.is_up("web", 2));
+    assert_eq!(cluster.placed("web").len(), 2, "it still runs");
+    let exist = ["1.web.shop", "2.web.shop", "3.web.shop"].map(|name| cluster.has_name(name));
+    assert_eq!(exist, [true, true, false], "an unhealthy replica keeps its name");
+    cluster.until("it is started again", 20, |f| f.hosts.iter().map(|h| h.starts.len()).sum::<usize>() > starts);
+    cluster.hosts[0].unhealthy = false;
+    cluster.until("both are healthy again", 10, |f| f.is_up("web", 2));
 }
 
 #[test]
-fn what_ends_in_good_order_since_it_was_unhealthy_is_started_again() {
-    let mut flock = Flock::new(1);
+fn unhealthy_replica_that_exits_with_code_0_is_restarted() {
+    let mut cluster = Cluster::new(1);
     let mut checked = service(1);
     checked.spec.restart.condition = RestartCondition::OnFailure;
     checked.spec.health = Some(HealthCheck {
@@ -158,68 +158,68 @@ fn what_ends_in_good_order_since_it_was_unhealthy_is_started_again() {
         retries: 2,
         start_period: Duration::ZERO,
     });
-    flock.deploy(0, &[("web", checked)]);
-    flock.until("it is healthy", 3, |f| f.is_up("web", 1));
-    (flock.hosts[0].unhealthy, flock.hosts[0].stubborn) = (true, true);
-    // By then it was told to end.
-    flock.run(Duration::from_secs(20));
-    (flock.hosts[0].unhealthy, flock.hosts[0].stubborn) = (false, false);
-    let alloc = *flock.hosts[0].running.keys().next().expect("it runs");
-    flock.exit(0, alloc, Exit::Code(0));
-    flock.until("it is up again", 5, |f| f.is_up("web", 1));
+    cluster.deploy(0, &[("web", checked)]);
+    cluster.until("it is healthy", 3, |f| f.is_up("web", 1));
+    (cluster.hosts[0].unhealthy, cluster.hosts[0].ignores_stops) = (true, true);
+    // The replica receives its stop within this time.
+    cluster.run(Duration::from_secs(20));
+    (cluster.hosts[0].unhealthy, cluster.hosts[0].ignores_stops) = (false, false);
+    let alloc = *cluster.hosts[0].running.keys().next().expect("it runs");
+    cluster.exit(0, alloc, Exit::Code(0));
+    cluster.until("it is up again", 5, |f| f.is_up("web", 1));
 }
 
 #[test]
-fn nobody_waits_for_what_does_not_end_though_it_was_killed() {
-    // It falls ill, or is to make way for its new version.
-    for is_ill in [true, false] {
-        let mut flock = Flock::new(2);
-        flock.deploy(0, &[("web", checked(service(1)))]);
-        flock.until("it is healthy", 5, |f| f.is_up("web", 1));
-        let (_, n) = flock.placed("web")[0];
-        (flock.hosts[n].unhealthy, flock.hosts[n].stubborn) = (is_ill, true);
-        if !is_ill {
+fn unkillable_replica_is_replaced_on_another_node() {
+    // The replica is stopped because it is unhealthy, or for an update.
+    for is_unhealthy in [true, false] {
+        let mut cluster = Cluster::new(2);
+        cluster.deploy(0, &[("web", checked(service(1)))]);
+        cluster.until("it is healthy", 5, |f| f.is_up("web", 1));
+        let (_, n) = cluster.placed("web")[0];
+        (cluster.hosts[n].unhealthy, cluster.hosts[n].ignores_stops) = (is_unhealthy, true);
+        if !is_unhealthy {
             let mut newer = checked(service(1));
             newer.spec.environment.insert("VERSION".into(), "2".into());
-            flock.deploy(0, &[("web", newer)]);
+            cluster.deploy(0, &[("web", newer)]);
         }
-        let other = flock.hosts[1 - n].id;
-        let is_other = |f: &Flock| f.hosts[n].names[&key("web")].iter().map(|(node, _)| *node).eq([other]);
-        flock.until("it is up at the other", 200, is_other);
-        assert_eq!(flock.placed("web").len(), 2, "the old one is still there: {}", flock.describe());
-        flock.hosts[n].stubborn = false;
-        flock.until("that has ended", 60, |f| f.is_up("web", 1));
+        let other = cluster.hosts[1 - n].id;
+        let is_other = |f: &Cluster| f.hosts[n].names[&key("web")].iter().map(|(node, _)| *node).eq([other]);
+        cluster.until("it is up at the other", 200, is_other);
+        assert_eq!(cluster.placed("web").len(), 2, "the old one is still there: {}", cluster.describe());
+        cluster.hosts[n].ignores_stops = false;
+        cluster.until("that has ended", 60, |f| f.is_up("web", 1));
     }
 }
 
 #[test]
-fn what_may_not_run_twice_stays_where_it_does_not_end() {
+fn unkillable_job_or_replica_with_volume_is_not_started_twice() {
     let (mut job, mut db) = (service(1), service(1));
     job.mode = Mode::Job(Job::default());
     job.spec.restart.condition = RestartCondition::OnFailure;
-    db.spec.constraints.push(Constraint::on_data("_data"));
+    db.spec.constraints.push(Constraint::on_volume("_data"));
     for lone in [job, db] {
-        let mut flock = Flock::new(2);
-        flock.deploy(0, &[("lone", checked(lone))]);
-        flock.until("it runs", 5, |f| f.placed("lone").len() == 1);
-        flock.hosts.iter_mut().for_each(|host| (host.unhealthy, host.stubborn) = (true, true));
-        flock.run(Duration::from_secs(200));
-        assert_eq!(flock.hosts.iter().map(|h| h.starts.len()).sum::<usize>(), 1, "{}", flock.describe());
+        let mut cluster = Cluster::new(2);
+        cluster.deploy(0, &[("lone", checked(lone))]);
+        cluster.until("it runs", 5, |f| f.placed("lone").len() == 1);
+        cluster.hosts.iter_mut().for_each(|host| (host.unhealthy, host.ignores_stops) = (true, true));
+        cluster.run(Duration::from_secs(200));
+        assert_eq!(cluster.hosts.iter().map(|h| h.starts.len()).sum::<usize>(), 1, "{}", cluster.describe());
     }
 }
 
 #[test]
-fn a_container_of_which_one_may_run_starts_under_a_lease() {
-    let mut flock = Flock::new(1);
+fn majority_container_starts_under_lease() {
+    let mut cluster = Cluster::new(1);
     let drivers = DriverEvent::Drivers(vec![DriverKind::Exec, DriverKind::Docker]);
-    flock.later(0, Duration::ZERO, Input::Driver(drivers));
+    cluster.enqueue(0, Duration::ZERO, Input::Driver(drivers));
     let mut db = service(1);
     db.spec.prefer = Prefer::Majority;
     db.spec.ports[0].target = Some(5432);
     let image =
         Image { image: "db".to_string(), entrypoint: None, command: None, working_dir: None, options: Vec::new() };
     db.spec.workload = Workload::Docker(image);
-    flock.deploy(0, &[("db", db)]);
-    flock.until("it is up", 60, |f| f.is_up("db", 1));
-    assert!(flock.hosts[0].starts[0].lease.is_some());
+    cluster.deploy(0, &[("db", db)]);
+    cluster.until("it is up", 60, |f| f.is_up("db", 1));
+    assert!(cluster.hosts[0].starts[0].lease.is_some());
 }

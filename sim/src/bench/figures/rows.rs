@@ -1,6 +1,6 @@
-//! What is measured: for each row a scenario, and what of its outcome counts.
+//! The benchmark rows. Each has a scenario and the figures that are read from its outcome.
 //!
-//! Never: a scenario that is drawn; equal code must give equal figures, so that a difference means something.
+//! No scenario is randomly generated: equal code must give equal figures, so that a difference is meaningful.
 
 use std::fmt::Write as _;
 
@@ -9,11 +9,11 @@ use dunlin_gossip::limits::MAX_REPLICAS;
 use crate::report::json::Outcome;
 use crate::trace::measure::Sample;
 
-/// One row: a world, and what is read off it.
+/// One benchmark: a scenario and the figures read from its outcome.
 pub(super) struct Row {
     pub(super) name: &'static str,
     pub(super) about: &'static str,
-    /// Of so many hosts.
+    /// Returns the scenario's text for a number of hosts.
     pub(super) scenario: fn(u32) -> String,
     pub(super) read: fn(&Outcome) -> Vec<Reading>,
 }
@@ -22,7 +22,7 @@ pub(super) struct Row {
 pub(super) struct Reading {
     pub(super) name: &'static str,
     pub(super) value: Option<f64>,
-    /// The goal: at most this.
+    /// The goal, as an upper bound.
     pub(super) most: Option<f64>,
 }
 
@@ -35,36 +35,36 @@ fn count(name: &'static str, value: u64, most: Option<f64>) -> Reading {
     reading(name, Some(value as f64), most)
 }
 
-/// One to five milliseconds one way.
+/// A one-way latency of one to five milliseconds.
 const NEAR: &str = "latency: [1ms, 2ms, 3ms, 4ms, 5ms]";
 const HOUR: u32 = 3_600;
 
 pub(super) const ROWS: &[Row] = &[
     Row {
         name: "spread",
-        about: "a change known at all, 1 % lost",
+        about: "a change reaches all nodes, 1 % loss",
         scenario: |hosts| spread(hosts, &format!("{NEAR}, loss: 1%")),
-        read: |o| known(o, 0.5),
+        read: |o| propagation(o, 0.5),
     },
     Row {
         name: "spread-wan",
-        about: "the same, 50 to 150 ms one way",
+        about: "a change reaches all nodes, 1 % loss, 50 to 150 ms one way",
         scenario: |hosts| spread(hosts, "latency: [50ms, 75ms, 100ms, 125ms, 150ms], loss: 1%"),
-        read: |o| known(o, 2.0),
+        read: |o| propagation(o, 2.0),
     },
     Row {
         name: "deaths",
-        about: "a host's crash known at all",
+        about: "all nodes detect a host's crash",
         scenario: deaths,
         read: |o| {
-            let all = known_at_all(o);
+            let all = detection_by_all(o);
             vec![
                 reading("p50 s", o.detect_s.p50, Some(3.5)),
                 reading("p99 s", o.detect_s.p99, Some(5.0)),
                 reading("max s", o.detect_s.max, None),
                 reading("all p50 s", all.get(all.len().saturating_sub(1) / 2).copied(), Some(3.5)),
                 reading("all max s", all.last().copied(), Some(5.0)),
-                // What is suspect is left out of answers, so this is less than what it may be: detection and 0.2 s.
+                // DNS omits suspect nodes, so this is below its goal, which is the detection time plus 0.2 s.
                 reading("names p99 s", o.dns_stale_s.p99, Some(5.2)),
                 reading("names max s", o.dns_stale_s.max, None),
             ]
@@ -72,44 +72,44 @@ pub(super) const ROWS: &[Row] = &[
     },
     Row {
         name: "names",
-        about: "a process's death: its instance gone from the answers of all",
+        about: "a process exits: all nodes drop it from DNS",
         scenario: |hosts| names(hosts, "kill-processes"),
         read: stale,
     },
     Row {
         name: "names-hung",
-        about: "a process fails its health check: from its own node's answers on, the same",
+        about: "a health check fails: from its own node to all nodes dropping it from DNS",
         scenario: |hosts| names(hosts, "hang-processes"),
         read: stale,
     },
     Row {
         name: "deploy",
-        about: "a deploy of a replica a host: all ready",
+        about: "a deploy of one replica per host becomes ready",
         scenario: deploy,
         read: |o| vec![reading("slowest of 5 s", o.deploy_s.max, Some(2.0))],
     },
     Row {
         name: "cold-start",
-        about: "all start at once and know one seed: all know all",
+        about: "all nodes start at once with one seed and find each other",
         scenario: cold_start,
-        // Since the beginning, not since the last of them was admitted.
+        // Count from the start of the run, not from the last admission.
         read: |o| vec![reading("s", o.samples.membership_converge.last().map(|sample| sample.at_s), Some(10.0))],
     },
     Row {
         name: "loss-5",
-        about: "an hour with 5 % lost",
+        about: "an hour with 5 % loss",
         scenario: |hosts| hour(hosts, &format!("{NEAR}, loss: 5%"), &mut |_, _| None),
-        read: peace,
+        read: stability,
     },
     Row {
         name: "loss-10",
-        about: "an hour with 10 % lost",
+        about: "an hour with 10 % loss",
         scenario: |hosts| hour(hosts, &format!("{NEAR}, loss: 10%"), &mut |_, _| None),
-        read: peace,
+        read: stability,
     },
     Row {
         name: "stalls",
-        about: "an hour with 5 % lost; each minute another hundredth stands still for 10 s, and one for 1 s",
+        about: "an hour with 5 % loss; each minute 1 % of the hosts pause for 10 s and 1 % for 1 s",
         scenario: |hosts| {
             hour(hosts, &format!("{NEAR}, loss: 5%"), &mut |second, _| match second % 60 {
                 0 => Some("pause: {hosts: 1%, time: 10s}".to_owned()),
@@ -117,18 +117,18 @@ pub(super) const ROWS: &[Row] = &[
                 _ => None,
             })
         },
-        // Who stands still for 10 s may lose its own work, and its identity.
-        read: |o| peace(o).into_iter().filter(|reading| !["moves", "renewals"].contains(&reading.name)).collect(),
+        // A node that pauses for 10 s may lose its replicas and have to renew its identity.
+        read: |o| stability(o).into_iter().filter(|reading| !["moves", "renewals"].contains(&reading.name)).collect(),
     },
     Row {
         name: "black-holes",
-        about: "an hour in which as many pairs as there are hosts lose each other",
-        scenario: |hosts| hour(hosts, NEAR, &mut |second, last| at_ends(second, last)),
-        read: peace,
+        about: "an hour with one severed pair per host",
+        scenario: |hosts| hour(hosts, NEAR, &mut |second, last| sever_then_heal(second, last)),
+        read: stability,
     },
     Row {
         name: "one-way-links",
-        about: "an hour in which of as many pairs as there are hosts one does not hear the other",
+        about: "an hour with one pair per host severed in one direction",
         scenario: |hosts| {
             hour(hosts, NEAR, &mut |second, last| match second {
                 60 => Some("half-sever: 100%".to_owned()),
@@ -136,11 +136,11 @@ pub(super) const ROWS: &[Row] = &[
                 _ => None,
             })
         },
-        read: peace,
+        read: stability,
     },
     Row {
         name: "flip-flop-links",
-        about: "an hour in which such pairs lose each other for 20 s of 40",
+        about: "an hour with one pair per host severed for 20 s of every 40",
         scenario: |hosts| {
             hour(hosts, NEAR, &mut |second, last| match second % 40 {
                 _ if second == last => Some("heal: ".to_owned()),
@@ -149,11 +149,11 @@ pub(super) const ROWS: &[Row] = &[
                 _ => None,
             })
         },
-        read: peace,
+        read: stability,
     },
     Row {
         name: "flipping-host",
-        about: "one host is cut off for 20 s of 40, for an hour",
+        about: "one host is cut off for 20 s of every 40, for an hour",
         scenario: |hosts| {
             hour(hosts, NEAR, &mut |second, _| {
                 (second == 60).then(|| "flip-flop: {hosts: [1], on: 20s, off: 20s, times: 88}".to_owned())
@@ -163,9 +163,9 @@ pub(super) const ROWS: &[Row] = &[
     },
     Row {
         name: "idle",
-        about: "nothing happens, ten replicas a host",
+        about: "an idle cluster with ten replicas per host",
         scenario: idle,
-        // The goal is for each way: whichever costs more counts.
+        // The goal applies to each direction, so report the larger one.
         read: |o| {
             let (out, back) = (o.bytes_per_node_s, o.bytes_received_per_node_s);
             vec![
@@ -176,7 +176,7 @@ pub(super) const ROWS: &[Row] = &[
     },
     Row {
         name: "split",
-        about: "halves for an hour, a thousand writes a side: states equal after the heal",
+        about: "states converge after a one-hour partition with 1,000 writes per side",
         scenario: split,
         read: |o| {
             let last = o.samples.state_converge.last().map(|sample| sample.value_s);
@@ -185,19 +185,19 @@ pub(super) const ROWS: &[Row] = &[
     },
 ];
 
-/// A change is known once the slowest of all is.
-fn known(outcome: &Outcome, most: f64) -> Vec<Reading> {
+/// Reads the time until the slowest change reached all nodes.
+fn propagation(outcome: &Outcome, most: f64) -> Vec<Reading> {
     vec![reading("slowest of 20 s", outcome.state_converge_s.max, Some(most))]
 }
 
-/// How long names led to what was dead or failed.
+/// Reads how long DNS answered with a dead or unhealthy instance.
 fn stale(outcome: &Outcome) -> Vec<Reading> {
     let of = &outcome.dns_stale_s;
     vec![reading("p50 s", of.p50, None), reading("p99 s", of.p99, Some(0.5)), reading("max s", of.max, None)]
 }
 
-/// How late the last of all others knew of each death, ascending; nothing if anybody missed one.
-fn known_at_all(outcome: &Outcome) -> Vec<f64> {
+/// Returns for each crash the time until the last node detected it, sorted. It is empty if any node missed a crash.
+fn detection_by_all(outcome: &Outcome) -> Vec<f64> {
     let died = |known: &Sample| known.at_s - known.value_s;
     let deaths = outcome.samples.detect.chunk_by(|a, b| (died(a) - died(b)).abs() < 1.0);
     let by_all = deaths.filter(|known| known.len() + 1 == outcome.nodes as usize);
@@ -208,8 +208,8 @@ fn known_at_all(outcome: &Outcome) -> Vec<f64> {
     if is_whole { all } else { Vec::new() }
 }
 
-/// Nobody who is healthy is given up, nobody has to renew itself, nothing moves.
-fn peace(outcome: &Outcome) -> Vec<Reading> {
+/// Reads the figures of a stable cluster: false positives, identity renewals and moves should all be zero.
+fn stability(outcome: &Outcome) -> Vec<Reading> {
     vec![
         count("false positives", outcome.false_positives, Some(0.0)),
         count("renewals", outcome.renewals, Some(0.0)),
@@ -218,7 +218,7 @@ fn peace(outcome: &Outcome) -> Vec<Reading> {
     ]
 }
 
-/// So many replicas a host: of one service, or, where a flock would refuse it, of as few as have room for them.
+/// Formats `per_host` replicas per host as one service, or as several if one would exceed `MAX_REPLICAS`.
 fn service(hosts: u32, name: &str, per_host: u32, further: &str) -> String {
     let all = hosts.saturating_mul(per_host);
     let parts = all.div_ceil(MAX_REPLICAS).max(1);
@@ -234,7 +234,7 @@ fn stack(hosts: u32) -> String {
     format!("services:\n{}{}", service(hosts, "web", 1, ""), service(hosts, "api", 1, ""))
 }
 
-/// A scenario's text. What a row measures is not also promised, or a run that misses its goal would not be measured.
+/// Formats a scenario. It sets no limits, so that a run that misses its goal still yields a measurement.
 fn text(hosts: u32, name: &str, start: &str, network: &str, services: &str, timeline: &[String], end: u32) -> String {
     let mut text = format!(
         "name: {name}\nabout: measured\nhosts: {hosts}\nstart: {start}\nnetwork: {{{network}}}\n{services}faults-may-miss: true\nsettle: 30s\n"
@@ -247,7 +247,7 @@ fn text(hosts: u32, name: &str, start: &str, network: &str, services: &str, time
     text
 }
 
-/// A stack of no replicas: a new version of it is one change, and nothing follows from it.
+/// The stack has no replicas, so each deploy is a single change with no follow-up writes.
 fn spread(hosts: u32, network: &str) -> String {
     let timeline: Vec<String> = (0..20).map(|n| format!("at: {}s, deploy: ", 20 + 5 * n)).collect();
     text(hosts, "spread", "running", network, "services:\n  - {name: web, replicas: 0}\n", &timeline, 150)
@@ -260,14 +260,14 @@ fn deaths(hosts: u32) -> String {
     text(hosts, "deaths", "running", NEAR, &stack(hosts), &lines.collect::<Vec<_>>(), 170)
 }
 
-/// A process that is started again is ready so late that its death is missed everywhere before.
+/// A restarted process takes 4 s to become ready, so every node sees the failure before the recovery.
 fn names(hosts: u32, strike: &str) -> String {
     let services = format!("services:\n{}", service(hosts, "web", 2, "ready: 4s, "));
     let timeline: Vec<String> = (0..50).map(|n| format!("at: {}s, {strike}: 1", 20 + n)).collect();
     text(hosts, "names", "running", &format!("{NEAR}, loss: 1%"), &services, &timeline, 110)
 }
 
-/// What was deployed before is gone long before the next.
+/// Each deploy is removed long before the next one.
 fn deploy(hosts: u32) -> String {
     let services = format!("services:\n{}", service(hosts, "web", 1, ""));
     let rounds = (0..5_u32).map(|round| 20 + 40 * round);
@@ -284,14 +284,15 @@ fn idle(hosts: u32) -> String {
     text(hosts, "idle", "running", NEAR, &services, &[], 600)
 }
 
-/// An hour at rest but for what is said of each of its seconds; the last one ends what is under way.
+/// Builds a one-hour scenario. `line` returns the action for each second, if any. Its second argument is the last such
+/// second, at which it must end all faults.
 fn hour(hosts: u32, network: &str, line: &mut dyn FnMut(u32, u32) -> Option<String>) -> String {
     let last = HOUR - 60;
     let lines = (60..=last).filter_map(|second| Some(format!("at: {second}s, {}", line(second, last)?)));
     text(hosts, "hour", "running", network, &stack(hosts), &lines.collect::<Vec<_>>(), HOUR + 60)
 }
 
-fn at_ends(second: u32, last: u32) -> Option<String> {
+fn sever_then_heal(second: u32, last: u32) -> Option<String> {
     match second {
         60 => Some("sever: 100%".to_owned()),
         _ if second == last => Some("heal: ".to_owned()),

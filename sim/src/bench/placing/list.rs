@@ -1,4 +1,4 @@
-//! What the lists say: nodes with what they give, tasks with what they ask.
+//! Parses lists of nodes with their capacities, and of tasks with their requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -7,15 +7,15 @@ use dunlin_core::placement::{device, rank};
 use dunlin_gossip::hash::{hash64, mix};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    DeviceGroup, DeviceRequest, DriverKind, MAX_DEVICES, NodeHeader, NodeName, Placing, Platform, Resources,
-    ServiceSpec, Strategy, Supply, WHOLE, Workload,
+    DeviceGroup, DeviceRequest, DriverKind, ExtraCapacity, MAX_DEVICES, NodeHeader, NodeName, PlacementRules, Platform,
+    Resources, ServiceSpec, Strategy, WHOLE_DEVICE, Workload,
 };
 
 use super::csv::{Row, Table};
 
-/// The kind under which GPUs go.
+/// The device kind of GPUs.
 const GPU: &str = "gpu";
-/// More thousandths of a cpu, or MiB of memory, than any machine has.
+/// An upper bound on millicores or MiB of memory, beyond any real machine.
 const MAX_AMOUNT: u64 = 1 << 40;
 
 /// A node of a list.
@@ -28,31 +28,32 @@ pub(crate) struct Host {
     pub(crate) units: Vec<u32>,
 }
 
-/// Where a node of a list stands, and what it is called there.
+/// The name, zone and labels of a listed node.
 #[derive(Debug)]
 pub(crate) struct Place {
     pub(crate) name: Option<NodeName>,
-    /// Its zone's name; empty if the list says none.
+    /// The zone's name. Empty if the list has none.
     pub(crate) zone: String,
     pub(crate) labels: BTreeMap<String, String>,
 }
 
-/// From when until when a task was there, in seconds of the list's own time; none: to the end.
+/// A task's start and end, in seconds of the recording. An end of `None` means that it never ended.
 pub(crate) type Stay = (u64, Option<u64>);
 
-/// Columns that name a node: that of the trace, and those that lists of outages have.
+/// The columns that can hold a node's name: `sn` in the GPU trace, and those used in outage lists.
 const NAMES: [&str; 5] = ["sn", "name", "node", "machine", "host"];
-/// What a column of labels begins with.
+/// The prefix of label columns.
 const LABEL: &str = "label.";
 
-/// Tasks of a list: what is asked for, each different request once, and which of them each task is.
+/// The tasks of a list. `specs` holds each distinct request once, and `tasks` holds each task's index into it.
 #[derive(Debug)]
 pub(crate) struct Tasks {
     pub(crate) specs: Vec<ServiceSpec>,
     pub(crate) tasks: Vec<usize>,
 }
 
-/// Reads a list of nodes: `cpu_milli`, `memory_mib`, and if there are such columns `sn` (name), `gpu` (how many), `model`.
+/// Parses a list of nodes. It requires `cpu_milli` and `memory_mib`. `sn` (name), `gpu` (count) and `model` are
+/// optional.
 pub(crate) fn nodes(file: &str, text: &str) -> Result<Vec<Host>, String> {
     let table = Table::read(file, text, &["cpu_milli", "memory_mib"])?;
     let mut names = BTreeSet::new();
@@ -62,12 +63,12 @@ pub(crate) fn nodes(file: &str, text: &str) -> Result<Vec<Host>, String> {
 fn host(row: &Row<'_>, at: usize, names: &mut BTreeSet<String>) -> Result<Host, String> {
     let name = row.text("sn").map_or_else(|| format!("node-{at}"), str::to_owned);
     if !names.insert(name.clone()) {
-        return Err(row.wrong("sn", &format!("a second node {name:?}; names tell nodes apart")));
+        return Err(row.error("sn", &format!("duplicate node {name:?}; names must be unique")));
     }
     let count = row.number("gpu", MAX_DEVICES as u64)?.unwrap_or(0);
     let model = row.text("model").unwrap_or_default().to_owned();
     let group = DeviceGroup { kind: GPU.to_owned(), model, count: u32::try_from(count).unwrap_or(0) };
-    let supply = Supply { devices: Vec::from_iter((count > 0).then_some(group)), ..Supply::default() };
+    let supply = ExtraCapacity { devices: Vec::from_iter((count > 0).then_some(group)), ..ExtraCapacity::default() };
     let allocatable = resources(row)?;
     let hash = hash64(name.as_bytes());
     let node = NodeId((u128::from(hash) << 64 | u128::from(mix(hash, 1))).to_be_bytes());
@@ -85,21 +86,21 @@ fn host(row: &Row<'_>, at: usize, names: &mut BTreeSet<String>) -> Result<Host, 
             version: String::new(),
             certificate: Default::default(),
             supply,
-            ..NodeHeader::named(NodeName::new(&format!("n{at}")).map_err(|e| row.wrong("sn", &e.to_string()))?)
+            ..NodeHeader::named(NodeName::new(&format!("n{at}")).map_err(|e| row.error("sn", &e.to_string()))?)
         },
     })
 }
 
-/// Reads from a list of nodes where they stand: a column that names them, `zone`, and labels in columns such as `label.disk`.
+/// Parses each node's name, `zone` and labels (columns such as `label.disk`) from a list of nodes.
 pub(crate) fn places(file: &str, text: &str) -> Result<Vec<Place>, String> {
     let table = Table::read(file, text, &[])?;
     let place = |row: Row<'_>| {
         let named = NAMES.into_iter().find_map(|column| Some((column, row.text(column)?)));
         let name = |(column, text): (&str, &str)| match NodeName::new(text) {
             Ok(_) if text.contains('.') => {
-                Err(row.wrong(column, "a node's name has no dots: it is one label of a DNS name; write the first part"))
+                Err(row.error(column, "a node's name must not contain dots; write only its first label"))
             }
-            name => name.map_err(|e| row.wrong(column, &e.to_string())),
+            name => name.map_err(|e| row.error(column, &e.to_string())),
         };
         let labels = row.texts_after(LABEL).map(|(label, value)| (label.to_owned(), value.to_owned()));
         Ok(Place {
@@ -111,23 +112,24 @@ pub(crate) fn places(file: &str, text: &str) -> Result<Vec<Place>, String> {
     table.rows().map(place).collect()
 }
 
-/// Reads from a list of tasks when each was there: `creation_time` and `deletion_time`.
+/// Parses each task's `creation_time` and `deletion_time` from a list of tasks.
 pub(crate) fn stays(file: &str, text: &str) -> Result<Vec<Stay>, String> {
     let table = Table::read(file, text, &["creation_time", "deletion_time"])?;
     let stay = |row: Row<'_>| {
         let came = row.number("creation_time", MAX_AMOUNT)?;
-        let came = came.ok_or_else(|| row.wrong("creation_time", "is empty; write when the task came, in seconds"))?;
+        let came =
+            came.ok_or_else(|| row.error("creation_time", "is empty; write the task's start time in seconds"))?;
         let went = row.number("deletion_time", MAX_AMOUNT)?;
         if went.is_some_and(|went| went < came) {
-            return Err(row.wrong("deletion_time", "is before creation_time; swap the two"));
+            return Err(row.error("deletion_time", "is before creation_time; swap the two"));
         }
         Ok((came, went))
     };
     table.rows().map(stay).collect()
 }
 
-/// Reads a list of tasks: `cpu_milli`, `memory_mib`, and if there are such columns `num_gpu`, `gpu_milli` (the part of one),
-/// `gpu_spec` (models, with `|` between).
+/// Parses a list of tasks. It requires `cpu_milli` and `memory_mib`. `num_gpu`, `gpu_milli` (thousandths of one GPU)
+/// and `gpu_spec` (models separated by `|`) are optional.
 pub(crate) fn tasks(file: &str, text: &str, strategy: Strategy) -> Result<Tasks, String> {
     let table = Table::read(file, text, &["cpu_milli", "memory_mib"])?;
     let mut known: BTreeMap<(u64, u64, u32, u32, Vec<String>), usize> = BTreeMap::new();
@@ -148,19 +150,19 @@ pub(crate) fn tasks(file: &str, text: &str, strategy: Strategy) -> Result<Tasks,
 }
 
 fn resources(row: &Row<'_>) -> Result<Resources, String> {
-    let must = |name: &str| row.number(name, MAX_AMOUNT)?.ok_or_else(|| row.wrong(name, "is empty; write a number"));
+    let must = |name: &str| row.number(name, MAX_AMOUNT)?.ok_or_else(|| row.error(name, "is empty; write a number"));
     Ok(Resources { cpu_milli: must("cpu_milli")?, memory_bytes: must("memory_mib")? << 20 })
 }
 
 fn request(row: &Row<'_>) -> Result<Option<DeviceRequest>, String> {
     let count = row.number("num_gpu", MAX_DEVICES as u64)?.unwrap_or(0);
-    let milli = row.number("gpu_milli", u64::from(WHOLE))?;
+    let milli = row.number("gpu_milli", u64::from(WHOLE_DEVICE))?;
     let milli = match (count, milli) {
         (0, None | Some(0)) => return Ok(None),
-        (0, Some(_)) => return Err(row.wrong("gpu_milli", "a part of a GPU, and num_gpu says that it takes none")),
-        (1, Some(0)) => return Err(row.wrong("gpu_milli", "no part of the GPU that num_gpu asks for; write 1 to 1000")),
-        (1, Some(milli)) => u32::try_from(milli).unwrap_or(WHOLE),
-        _ => WHOLE,
+        (0, Some(_)) => return Err(row.error("gpu_milli", "requests part of a GPU, but num_gpu is 0")),
+        (1, Some(0)) => return Err(row.error("gpu_milli", "is 0, but num_gpu is 1; write 1 to 1000")),
+        (1, Some(milli)) => u32::try_from(milli).unwrap_or(WHOLE_DEVICE),
+        _ => WHOLE_DEVICE,
     };
     let models = row.text("gpu_spec").map(|text| text.split('|').map(|m| m.trim().to_owned()).collect());
     let count = u32::try_from(count).unwrap_or(u32::MAX);
@@ -168,7 +170,7 @@ fn request(row: &Row<'_>) -> Result<Option<DeviceRequest>, String> {
 }
 
 fn spec(reservation: Resources, request: Option<DeviceRequest>, strategy: Strategy) -> ServiceSpec {
-    let placing = Placing { devices: Vec::from_iter(request), strategy, ..Placing::default() };
+    let placing = PlacementRules { devices: Vec::from_iter(request), strategy, ..PlacementRules::default() };
     ServiceSpec { reservation, placing, ..ServiceSpec::bare(Workload::program("task")) }
 }
 
@@ -177,7 +179,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn columns_may_be_elsewhere_or_missing() {
+    fn columns_may_be_reordered_or_missing() {
         let hosts = nodes("n", "memory_mib,cpu_milli\n1024,2000\n").expect("it reads");
         assert_eq!(hosts[0].header.allocatable, Resources { cpu_milli: 2_000, memory_bytes: 1 << 30 });
         assert!(hosts[0].units.is_empty());
@@ -189,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_has_the_name_the_zone_and_the_labels_that_its_list_gives_it() {
+    fn node_gets_name_zone_and_labels_from_its_row() {
         let text = "label.disk,zone,host,cpu_milli,label.rack\nssd,attic,oslo,1,r1\n,,rome,1,r2\n";
         let places = places("n", text).expect("it reads");
         let told = places.iter().map(|place| {
@@ -201,16 +203,20 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused_with_its_place() {
+    fn invalid_row_is_rejected_with_its_location() {
         let fault = |text: &str| tasks("t", text, Strategy::Apart).map(drop).expect_err("it is wrong");
         assert!(fault("cpu_milli,memory_mib\n1,\n").starts_with("t:2:3: memory_mib: is empty"));
-        assert!(fault("cpu_milli,memory_mib,num_gpu,gpu_milli\n1,1,0,5\n").starts_with("t:2:7: gpu_milli: a part"));
-        assert!(fault("cpu_milli,memory_mib,num_gpu,gpu_milli\n1,1,1,0\n").starts_with("t:2:7: gpu_milli: no part"));
+        assert!(
+            fault("cpu_milli,memory_mib,num_gpu,gpu_milli\n1,1,0,5\n").starts_with("t:2:7: gpu_milli: requests part")
+        );
+        assert!(fault("cpu_milli,memory_mib,num_gpu,gpu_milli\n1,1,1,0\n").starts_with("t:2:7: gpu_milli: is 0"));
         assert!(fault("cpu_milli,memory_mib,num_gpu,gpu_milli\n1,1,1,1001\n").contains("more than 1000"));
         let twice = nodes("n", "sn,cpu_milli,memory_mib\na,1,1\na,1,1\n").map(drop).expect_err("a name twice");
-        assert!(twice.starts_with("n:3:1: sn: a second node"));
+        assert!(twice.starts_with("n:3:1: sn: duplicate node"));
         let misplaced = |text: &str| places("n", text).map(drop).expect_err("it is wrong");
-        assert!(misplaced("zone,host\na,db.example.com\n").starts_with("n:2:3: host: a node's name has no dots"));
+        assert!(
+            misplaced("zone,host\na,db.example.com\n").starts_with("n:2:3: host: a node's name must not contain dots")
+        );
         assert!(misplaced("sn\n-x\n").starts_with("n:2:1: sn: a name consists of"));
         let mistimed = |text: &str| stays("t", text).map(drop).expect_err("it is wrong");
         assert!(mistimed("creation_time\n1\n").contains("no column deletion_time"));

@@ -1,7 +1,7 @@
-//! A DNS server of many names under load, beside NSD and Knot: processor for each question, latency at half the load, memory.
+//! Compares the DNS server with NSD and Knot under load: CPU per query, latency at half load, and memory.
 //!
-//! The server has one core and dnsperf the other. dnsperf saturates first, so what a question costs the server is compared, not
-//! how many it answers. All servers take turns, so that what else the machine does meets each of them.
+//! The server has one core and dnsperf the other. dnsperf saturates first, so the benchmark compares the cost per query
+//! and not the throughput. The servers take turns, so that background load affects all of them.
 
 use std::fmt::Write as _;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
@@ -10,24 +10,24 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use dunlin_gossip::rng::Seed;
-use dunlin_tests::cluster::{PATIENCE, kill9, processes_in, text};
+use dunlin_tests::cluster::{TIMEOUT, kill9, processes_in, text};
 use dunlin_tests::env::{dunlin, has_program};
 use dunlin_tests::wait::until;
 use tempfile::TempDir;
 
-use crate::calm;
 use crate::idle::{TICKS, status_line, ticks};
 use crate::report::Figure;
+use crate::sleep;
 
-/// Seconds under load, each time.
+/// The length of each load run, in seconds.
 const SPAN: u32 = 6;
-/// Questions in dnsperf's file.
-const QUESTIONS: usize = 50_000;
+/// The number of queries in dnsperf's input file.
+const QUERIES: usize = 50_000;
 const FEW: u32 = 1_000;
 const MANY: u32 = 100_000;
 const CHANGES: u32 = 50;
 
-/// Who is measured.
+/// The server to measure.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Dunlin { names: u32, changes: u32 },
@@ -35,7 +35,7 @@ enum Kind {
     Knot,
 }
 
-/// A server on the first core; killed when dropped.
+/// A server pinned to the first core. Dropping it kills the server.
 struct Server {
     folder: TempDir,
     child: Child,
@@ -73,15 +73,15 @@ impl Server {
                 FEW
             }
         };
-        // Its processes are known by where they work.
+        // The server's processes are found by their working directory.
         let child = command.current_dir(dir).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
         let server = Self { child: child.expect("taskset"), at, names, folder };
-        until("the server to answer for its last name", PATIENCE, || is_up(at, names));
+        until("the server to answer for its last name", TIMEOUT, || is_up(at, names));
         server
     }
 
-    /// User and system time of all its processes, in seconds.
-    fn spent(&self) -> f64 {
+    /// The user and system time of all the server's processes, in seconds.
+    fn cpu_seconds(&self) -> f64 {
         processes_in(self.folder.path()).into_iter().map(ticks).sum::<f64>() / TICKS
     }
 
@@ -90,12 +90,12 @@ impl Server {
         processes_in(self.folder.path()).into_iter().map(of).sum()
     }
 
-    /// Puts it under load, as much as dnsperf can or so many questions a second, and gives what dnsperf says.
+    /// Runs dnsperf against the server with the extra arguments `more`, and returns its output.
     fn load(&self, more: &[&str]) -> String {
         let questions = self.folder.path().join("questions");
         let mut rng = Seed(1).rng();
         let mut lines = String::new();
-        for _ in 0..QUESTIONS {
+        for _ in 0..QUERIES {
             let _infallible = writeln!(lines, "s{}.default.dunlin.internal A", rng.below(self.names.into()));
         }
         std::fs::write(&questions, lines).expect("a file");
@@ -107,28 +107,28 @@ impl Server {
         text(&output.stdout)
     }
 
-    /// Microseconds of the processor for a question, and questions a second.
+    /// Returns the CPU microseconds per query, and the queries per second.
     fn cost(&self) -> (f64, f64) {
-        let before = self.spent();
-        let said = self.load(&[]);
-        let completed = number(&said, "Queries completed:");
-        assert!(number(&said, "Queries lost:") <= completed / 1_000.0, "{said}");
-        ((self.spent() - before) / completed * 1e6, number(&said, "Queries per second:"))
+        let before = self.cpu_seconds();
+        let output = self.load(&[]);
+        let completed = number(&output, "Queries completed:");
+        assert!(number(&output, "Queries lost:") <= completed / 1_000.0, "{output}");
+        ((self.cpu_seconds() - before) / completed * 1e6, number(&output, "Queries per second:"))
     }
 
-    /// Milliseconds within which 99 of 100 answers came, at so many questions a second.
+    /// The 99th percentile of latency in milliseconds, at the given query rate.
     fn p99(&self, per_second: f64) -> f64 {
-        let said = self.load(&["-v", "-Q", &format!("{per_second:.0}")]);
-        let answers = said.lines().filter(|line| line.starts_with("> "));
+        let output = self.load(&["-v", "-Q", &format!("{per_second:.0}")]);
+        let answers = output.lines().filter(|line| line.starts_with("> "));
         let mut times: Vec<f64> = answers.filter_map(|line| line.split(' ').next_back()?.parse().ok()).collect();
         times.sort_by(f64::total_cmp);
         times.get(times.len() * 99 / 100).map_or(f64::INFINITY, |seconds| seconds * 1e3)
     }
 }
 
-/// The number after a word of dnsperf's.
-fn number(said: &str, word: &str) -> f64 {
-    let line = said.lines().find_map(|line| line.trim().strip_prefix(word));
+/// Parses the number that follows a label in dnsperf's output.
+fn number(output: &str, word: &str) -> f64 {
+    let line = output.lines().find_map(|line| line.trim().strip_prefix(word));
     line.and_then(|rest| rest.split_whitespace().next()?.parse().ok()).unwrap_or(f64::NAN)
 }
 
@@ -154,7 +154,7 @@ fn is_up(at: SocketAddr, names: u32) -> Result<(), String> {
     }
 }
 
-/// The names of the others, as a zone file; its path.
+/// Writes the zone file for NSD and Knot, and returns its path.
 fn zone(dir: &Path) -> String {
     let mut lines = "dunlin.internal. 1 IN SOA ns.dunlin.internal. h.dunlin.internal. 1 60 10 600 1\n\
                      dunlin.internal. 1 IN NS ns.dunlin.internal.\nns.dunlin.internal. 1 IN A 127.0.0.1\n"
@@ -192,10 +192,10 @@ fn knot(dir: &Path, port: u16) -> String {
     write(dir, "knot.conf", &lines)
 }
 
-/// All of it; so many rounds.
+/// Measures all DNS figures over `runs` rounds.
 pub(crate) fn figures(runs: usize) -> Vec<Figure> {
     if !has_program("dnsperf") || !has_program("taskset") {
-        eprintln!("left out: dns, which needs dnsperf and taskset");
+        eprintln!("skipped: dns, which needs dnsperf and taskset");
         return Vec::new();
     }
     let few = Kind::Dunlin { names: FEW, changes: 0 };
@@ -205,7 +205,7 @@ pub(crate) fn figures(runs: usize) -> Vec<Figure> {
     let sbin = |program: &str| has_program(program) || Path::new("/usr/sbin").join(program).is_file();
     kinds.extend(others.into_iter().filter(|(.., program)| sbin(program)).map(|(kind, what, _)| (kind, what)));
     let servers: Vec<Server> = kinds.iter().map(|(kind, _)| Server::start(*kind)).collect();
-    calm(Duration::from_secs(2));
+    sleep(Duration::from_secs(2));
     let mut costs = vec![Vec::new(); servers.len()];
     let mut latencies = vec![Vec::new(); servers.len()];
     let (mut ratios, mut beside_peers) = (Vec::new(), Vec::new());
@@ -236,7 +236,7 @@ pub(crate) fn figures(runs: usize) -> Vec<Figure> {
         figures.push(Figure::new("the first of these to the better peer", "", [Some(1.0), None], beside_peers));
     }
     for ((kind, what), latencies) in kinds.iter().zip(latencies) {
-        // Peers show what the machine makes of it.
+        // NSD and Knot have no goal. They show what this machine can do.
         let goal = matches!(kind, Kind::Dunlin { .. }).then_some(1.0);
         figures.push(Figure::new(&format!("DNS, p99 at half that load: {what}"), "ms", [goal, None], latencies));
     }

@@ -1,25 +1,26 @@
-//! A node dies or is cut off: how long until its replicas are healthy elsewhere, and until no DNS server names it.
+//! Measures failover after a node dies or is cut off: the time until its replicas are healthy elsewhere, and until no
+//! DNS server returns its address.
 
 use std::net::Ipv4Addr;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use dunlin_tests::ask;
-use dunlin_tests::cluster::{Cluster, PATIENCE, processes_in, text};
+use dunlin_tests::cluster::{Cluster, TIMEOUT, processes_in, text};
+use dunlin_tests::query;
 use dunlin_tests::wait::until;
 use dunlin_tests::web;
 
-use crate::calm;
 use crate::report::Figure;
+use crate::sleep;
 
-/// Nodes, and replicas of the service.
+/// The number of nodes, and of the service's replicas.
 const NODES: u8 = 5;
-/// Between two looks.
-const LOOK: Duration = Duration::from_millis(10);
-/// Steady state before each fault.
-const CALM: Duration = Duration::from_secs(3);
+/// The polling interval.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// The idle time before each fault.
+const IDLE_BEFORE_FAULT: Duration = Duration::from_secs(3);
 
-/// A cluster in which so many replicas are ready.
+/// Starts a cluster and waits until this many replicas are ready.
 pub(crate) fn ready_cluster(replicas: usize, network: bool) -> Cluster {
     let cluster = if network { Cluster::start_on_network(NODES) } else { Cluster::start(NODES) };
     let deployed = cluster.deploy(0, &web::compose(replicas), &["--wait"]);
@@ -27,7 +28,7 @@ pub(crate) fn ready_cluster(replicas: usize, network: bool) -> Cluster {
     cluster
 }
 
-/// Kills (or with `silence` cuts off) a busy node, so many times.
+/// Kills a busy node `runs` times. With `silence`, it cuts the node off instead.
 pub(crate) fn figures(runs: usize, silence: bool) -> [Figure; 2] {
     let mut cluster = ready_cluster(usize::from(NODES), silence);
     let (mut healthy, mut names) = (Vec::new(), Vec::new());
@@ -47,16 +48,17 @@ pub(crate) fn figures(runs: usize, silence: bool) -> [Figure; 2] {
     ]
 }
 
-/// One fault and its repair; seconds to healthy and to gone from DNS, infinite if that did not happen in time.
+/// Injects and repairs one fault. Returns the seconds until the replicas are healthy and until the address is gone from
+/// DNS. A value is infinite on timeout.
 fn round(cluster: &mut Cluster, silence: bool) -> (f64, f64) {
-    let rows = until("all replicas", PATIENCE, || {
-        let rows = ask::ready(cluster, 0, "")?;
+    let rows = until("all replicas", TIMEOUT, || {
+        let rows = query::ready(cluster, 0, "")?;
         if rows.len() == usize::from(NODES) { Ok(rows) } else { Err(format!("{} ready", rows.len())) }
     });
     let all = usize::from(NODES);
     let victim = (1..all).find(|n| rows.iter().any(|r| r["node"] == cluster.nodes[*n].name)).expect("a busy node");
     let others: Vec<usize> = (0..all).filter(|n| *n != victim).collect();
-    calm(CALM);
+    sleep(IDLE_BEFORE_FAULT);
     let death = Instant::now();
     if silence {
         cluster.network.as_ref().expect("a network").cut(&others, &[victim]);
@@ -77,22 +79,22 @@ fn round(cluster: &mut Cluster, silence: bool) -> (f64, f64) {
 fn watch(cluster: &Cluster, victim: usize, others: &[usize], death: Instant) -> (f64, f64) {
     let (name, address): (_, Ipv4Addr) = (&cluster.nodes[victim].name, cluster.nodes[victim].address);
     let is_gone =
-        |n: &usize| ask::addresses(ask::server(cluster, *n), "web").is_ok_and(|found| !found.contains(&address));
+        |n: &usize| query::addresses(query::server(cluster, *n), "web").is_ok_and(|found| !found.contains(&address));
     let (mut dead, mut whole) = (None, None);
-    while (dead.is_none() || whole.is_none()) && death.elapsed() < PATIENCE {
+    while (dead.is_none() || whole.is_none()) && death.elapsed() < TIMEOUT {
         if dead.is_none() && others.iter().all(is_gone) {
             dead = Some(death.elapsed());
         }
-        if whole.is_none() && ask::ready(cluster, 0, name).is_ok_and(|rows| rows.len() == usize::from(NODES)) {
+        if whole.is_none() && query::ready(cluster, 0, name).is_ok_and(|rows| rows.len() == usize::from(NODES)) {
             whole = Some(death.elapsed());
         }
-        calm(LOOK);
+        sleep(POLL_INTERVAL);
     }
     let seconds = |time: Option<Duration>| time.map_or(f64::INFINITY, |t| t.as_secs_f64());
     (seconds(whole), seconds(dead))
 }
 
-/// One command for all, so that they die together.
+/// Kills all processes with one command, so that they die together.
 fn kill_at_once(processes: &[u32]) {
     let status = Command::new("kill").arg("-9").args(processes.iter().map(ToString::to_string)).status();
     assert!(status.is_ok(), "kill: {status:?}");

@@ -1,27 +1,27 @@
-//! An instance dies or turns sick: how long until no DNS server names it.
+//! Measures how long DNS servers still return an instance after it dies or becomes unhealthy.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use dunlin_tests::ask;
-use dunlin_tests::cluster::{Cluster, PATIENCE, kill9, processes_in, text};
+use dunlin_tests::cluster::{Cluster, TIMEOUT, kill9, processes_in, text};
+use dunlin_tests::query;
 use dunlin_tests::wait::until;
 
-use crate::calm;
 use crate::report::Figure;
+use crate::sleep;
 
-/// Nodes, and replicas of the service.
+/// The number of nodes, and of the service's replicas.
 const NODES: usize = 5;
-/// Between two looks.
-const LOOK: Duration = Duration::from_millis(2);
-/// A run that ends in its first seconds counts as a failed start, whose repetition is slowed down.
-const WELL: Duration = Duration::from_secs(6);
-/// Of the health check: how often it is made. One that fails is enough.
+/// The polling interval.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// How long a process runs before it is killed. An earlier exit counts as a failed start, which delays the restart.
+const MIN_UPTIME: Duration = Duration::from_secs(6);
+/// The interval of the health check. One failure makes a replica unhealthy.
 const INTERVAL: Duration = Duration::from_millis(100);
 
-/// Each replica serves only a second after its start, so that one that is restarted is not back before it was missed; and it
-/// is sick while there is a file of its node's name.
+/// The Compose file. Each replica waits a second before it serves, so that a restarted one is not back before DNS has
+/// dropped it. A replica is unhealthy while `folder` holds a file named after its node.
 fn compose(folder: &str) -> String {
     format!(
         "services:
@@ -42,7 +42,7 @@ fn compose(folder: &str) -> String {
     )
 }
 
-/// Kills a process, and makes a health check fail, so many times each.
+/// Kills a process and makes a health check fail, `runs` times each.
 pub(crate) fn figures(runs: usize) -> [Figure; 2] {
     let folder = tempfile::tempdir().expect("a folder");
     let cluster = Cluster::start(5);
@@ -51,16 +51,16 @@ pub(crate) fn figures(runs: usize) -> [Figure; 2] {
     let (mut killed, mut sick) = (Vec::new(), Vec::new());
     for run in 0..runs {
         let n = run % NODES;
-        let victim = all_ready(&cluster, n);
-        let process = serving(&cluster, n, victim);
+        let victim = wait_all_ready(&cluster, n);
+        let process = find_process(&cluster, n, victim);
         let start = Instant::now();
         kill9(process);
-        killed.push(gone(&cluster, victim, start));
-        let victim = all_ready(&cluster, n);
+        killed.push(time_until_gone(&cluster, victim, start));
+        let victim = wait_all_ready(&cluster, n);
         let file = folder.path().join(&cluster.nodes[n].name);
         let start = Instant::now();
         std::fs::write(&file, "").expect("a file");
-        sick.push(gone(&cluster, victim, start));
+        sick.push(time_until_gone(&cluster, victim, start));
         std::fs::remove_file(&file).expect("it was there");
     }
     [
@@ -74,22 +74,22 @@ pub(crate) fn figures(runs: usize) -> [Figure; 2] {
     ]
 }
 
-/// Waits until every server names all, and gives the instance of a node.
-fn all_ready(cluster: &Cluster, n: usize) -> SocketAddr {
+/// Waits until every DNS server returns all instances, and returns the instance on node `n`.
+fn wait_all_ready(cluster: &Cluster, n: usize) -> SocketAddr {
     let found = |n: usize| -> Result<BTreeSet<SocketAddr>, String> {
-        ask::instances(ask::server(cluster, n), "web").map(BTreeSet::from_iter).map_err(|error| error.to_string())
+        query::instances(query::server(cluster, n), "web").map(BTreeSet::from_iter).map_err(|error| error.to_string())
     };
-    let instances = until("every server to name all", PATIENCE, || {
+    let instances = until("every server to name all", TIMEOUT, || {
         let all = (0..NODES).map(found).collect::<Result<Vec<_>, _>>()?;
         if all.iter().all(|found| found.len() == NODES) { Ok(all[0].clone()) } else { Err(format!("{all:?}")) }
     });
-    calm(WELL);
+    sleep(MIN_UPTIME);
     let address = cluster.nodes[n].address;
     instances.into_iter().find(|instance| instance.ip() == address).expect("an instance of the node")
 }
 
-/// The process of a node's workload that serves there.
-fn serving(cluster: &Cluster, n: usize, at: SocketAddr) -> u32 {
+/// Finds the workload process on node `n` that listens at `at`.
+fn find_process(cluster: &Cluster, n: usize, at: SocketAddr) -> u32 {
     let port = format!("PORT={}", at.port());
     let serves = |pid: &u32| {
         let read = |file: &str| text(&std::fs::read(format!("/proc/{pid}/{file}")).unwrap_or_default());
@@ -98,16 +98,17 @@ fn serving(cluster: &Cluster, n: usize, at: SocketAddr) -> u32 {
     processes_in(&cluster.nodes[n].dir).into_iter().find(serves).expect("the workload's process")
 }
 
-/// Seconds until none of all servers names it; infinite if one does for ever.
-fn gone(cluster: &Cluster, victim: SocketAddr, start: Instant) -> f64 {
+/// The seconds until no DNS server returns `victim`. The value is infinite on timeout.
+fn time_until_gone(cluster: &Cluster, victim: SocketAddr, start: Instant) -> f64 {
     let mut naming: Vec<usize> = (0..NODES).collect();
-    while start.elapsed() < PATIENCE {
-        naming
-            .retain(|n| ask::instances(ask::server(cluster, *n), "web").map_or(true, |found| found.contains(&victim)));
+    while start.elapsed() < TIMEOUT {
+        naming.retain(|n| {
+            query::instances(query::server(cluster, *n), "web").map_or(true, |found| found.contains(&victim))
+        });
         if naming.is_empty() {
             return start.elapsed().as_secs_f64();
         }
-        calm(LOOK);
+        sleep(POLL_INTERVAL);
     }
     f64::INFINITY
 }

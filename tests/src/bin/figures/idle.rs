@@ -1,19 +1,19 @@
-//! What an agent costs that has nothing to do: memory, processor, wake-ups, traffic. And what a keeper costs.
+//! Measures an idle agent's memory, CPU, wake-ups and traffic, and a keeper's memory.
 
 use std::time::{Duration, Instant};
 
-use dunlin_tests::ask;
 use dunlin_tests::cluster::{Cluster, processes_in, text};
+use dunlin_tests::query;
 
-use crate::calm;
 use crate::failover::ready_cluster;
 use crate::report::Figure;
+use crate::sleep;
 
-/// Until the flock has settled.
+/// How long the cluster settles before the measurement.
 const SETTLE: Duration = Duration::from_secs(20);
-/// The time measured.
+/// The length of the measurement.
 const SPAN: Duration = Duration::from_secs(60);
-/// Clock ticks a second of `/proc/PID/stat`: the kernel's interface to programs has 100 on every architecture.
+/// Clock ticks per second in `/proc/PID/stat`. The kernel's user-space interface has 100 on every architecture.
 pub(crate) const TICKS: f64 = 100.0;
 
 /// Counters of one agent.
@@ -36,7 +36,7 @@ pub(crate) fn ticks(pid: u32) -> f64 {
     fields.filter_map(|word| word.parse::<f64>().ok()).sum()
 }
 
-/// Voluntary switches of all threads: how often they woke up.
+/// Voluntary context switches of all threads, which is how often they woke up.
 fn switches(pid: u32) -> f64 {
     let threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
     let ids = threads.filter_map(|thread| thread.file_name().to_str()?.parse().ok());
@@ -45,18 +45,18 @@ fn switches(pid: u32) -> f64 {
 
 fn count(cluster: &Cluster, n: usize) -> Count {
     let pid = cluster.nodes[n].pid().expect("an agent");
-    let status = ask::agent(cluster, n, "status").unwrap_or_default();
+    let status = query::agent(cluster, n, "status").unwrap_or_default();
     let sent = status["network"]["bytes_sent"].as_f64().unwrap_or(f64::NAN);
     Count { ticks: ticks(pid), switches: switches(pid), sent }
 }
 
-/// Five idle agents, each a sample.
+/// Measures five idle agents. Each agent is one sample.
 pub(crate) fn figures() -> Vec<Figure> {
     let cluster = Cluster::start(5);
-    calm(SETTLE);
+    sleep(SETTLE);
     let start = Instant::now();
     let before: Vec<Count> = (0..5).map(|n| count(&cluster, n)).collect();
-    calm(SPAN);
+    sleep(SPAN);
     let seconds = start.elapsed().as_secs_f64();
     let after: Vec<Count> = (0..5).map(|n| count(&cluster, n)).collect();
     let rate = |of: fn(&Count) -> f64| -> Vec<f64> {
@@ -77,7 +77,7 @@ pub(crate) fn figures() -> Vec<Figure> {
     ]
 }
 
-/// Keepers of running workloads.
+/// Measures the resident memory of the keepers of running workloads.
 fn keepers() -> Figure {
     let cluster = ready_cluster(5, false);
     let is_keeper = |pid: &u32| {

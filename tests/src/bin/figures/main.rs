@@ -1,7 +1,9 @@
-//! The figures of real clusters on this machine: how fast they heal, deploy and restart, and what an idle agent costs.
+//! Benchmarks real clusters on this machine: how fast they heal, deploy and restart, and what an idle agent costs.
 //!
-//! `cargo run --release -p dunlin-tests --bin figures [RUNS] [--only NAME]... [--json]` prints a table, or with `--json` one
-//! document. Timings depend on the machine and what else it does; nothing here is asserted, a missed goal is shown.
+//! `cargo run --release -p dunlin-tests --bin figures [RUNS] [--only NAME]... [--json]`
+//!
+//! It prints a table, or one JSON document. Timings depend on the machine and its load, so a missed goal is only
+//! reported and is no failure.
 
 mod disturb;
 mod dns;
@@ -17,44 +19,44 @@ use dunlin_tests::env::has_namespaces;
 use dunlin_tests::hosts;
 use report::Figure;
 
-/// Runs of the failovers, unless told otherwise; other figures take at most [`FEW`].
+/// The default number of runs. Figures that vary little take at most [`FEW`].
 const RUNS: usize = 20;
-/// Runs of what varies little.
+/// The number of runs for figures that vary little.
 const FEW: usize = 5;
 /// Names of the figures, for `--only`.
 const NAMES: [&str; 8] = ["deploy", "agent", "idle", "dns", "fresh", "kill", "cut", "network"];
 const USAGE: &str = "usage: figures [RUNS] [--only deploy|agent|idle|dns|fresh|kill|cut|network]... [--json]";
 
-struct Wanted {
+struct Options {
     runs: usize,
     only: Vec<String>,
     json: bool,
 }
 
-fn wanted(arguments: impl Iterator<Item = String>) -> Option<Wanted> {
-    let mut wanted = Wanted { runs: RUNS, only: Vec::new(), json: false };
+fn parse_options(arguments: impl Iterator<Item = String>) -> Option<Options> {
+    let mut options = Options { runs: RUNS, only: Vec::new(), json: false };
     let mut arguments = arguments.skip(1);
     while let Some(argument) = arguments.next() {
         match argument.as_str() {
-            "--json" => wanted.json = true,
-            "--only" => wanted.only.push(arguments.next().filter(|name| NAMES.contains(&name.as_str()))?),
-            number => wanted.runs = number.parse().ok().filter(|n| *n > 0)?,
+            "--json" => options.json = true,
+            "--only" => options.only.push(arguments.next().filter(|name| NAMES.contains(&name.as_str()))?),
+            number => options.runs = number.parse().ok().filter(|n| *n > 0)?,
         }
     }
-    Some(wanted)
+    Some(options)
 }
 
-/// Lets this long pass, so that a round begins in a steady state and not in the wake of the last one.
-fn calm(time: Duration) {
+/// Sleeps for `time`, for example so that a round starts in a steady state.
+fn sleep(time: Duration) {
     let start = Instant::now();
     while let Some(left) = time.checked_sub(start.elapsed()).filter(|left| !left.is_zero()) {
         std::thread::park_timeout(left);
     }
 }
 
-fn measure(wanted: &Wanted) -> Vec<Figure> {
-    let is_wanted = |name: &str| wanted.only.is_empty() || wanted.only.iter().any(|only| only == name);
-    let few = wanted.runs.min(FEW);
+fn measure(options: &Options) -> Vec<Figure> {
+    let is_wanted = |name: &str| options.only.is_empty() || options.only.iter().any(|only| only == name);
+    let few = options.runs.min(FEW);
     let mut figures = Vec::new();
     if is_wanted("deploy") {
         figures.extend(disturb::deploy_and_process(few));
@@ -69,30 +71,30 @@ fn measure(wanted: &Wanted) -> Vec<Figure> {
         figures.extend(dns::figures(few));
     }
     if is_wanted("fresh") {
-        figures.extend(fresh::figures(wanted.runs));
+        figures.extend(fresh::figures(options.runs));
     }
     if is_wanted("kill") {
-        figures.extend(failover::figures(wanted.runs, false));
+        figures.extend(failover::figures(options.runs, false));
     }
     if is_wanted("cut") {
         if has_namespaces() {
-            figures.extend(failover::figures(wanted.runs, true));
+            figures.extend(failover::figures(options.runs, true));
         } else {
-            eprintln!("left out: cut, which needs root and network namespaces");
+            eprintln!("skipped: cut, which needs root and network namespaces");
         }
     }
     if is_wanted("network") && hosts::can_run("figures of the service network") {
-        figures.extend(network::figures(wanted.runs));
+        figures.extend(network::figures(options.runs));
     }
     figures
 }
 
 fn main() -> std::process::ExitCode {
-    let Some(wanted) = wanted(std::env::args()) else {
+    let Some(options) = parse_options(std::env::args()) else {
         eprintln!("{USAGE}");
         return std::process::ExitCode::from(2);
     };
-    let figures = measure(&wanted);
-    println!("{}", if wanted.json { report::json(&figures).to_string() } else { report::table(&figures) });
+    let figures = measure(&options);
+    println!("{}", if options.json { report::json(&figures).to_string() } else { report::table(&figures) });
     std::process::ExitCode::SUCCESS
 }

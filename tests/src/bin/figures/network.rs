@@ -4,13 +4,13 @@ use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
-use dunlin_tests::cluster::PATIENCE;
+use dunlin_tests::cluster::TIMEOUT;
 use dunlin_tests::hosts::{Container, Host, Hosts};
 use dunlin_tests::wait::until;
 
-use crate::calm;
 use crate::idle::{TICKS, status_line, ticks};
 use crate::report::Figure;
+use crate::sleep;
 
 const STACK: &str = "services:
   client: {image: busybox, command: [sleep, '86400'], deploy: {placement: {constraints: [node.hostname == h1]}}}
@@ -32,7 +32,7 @@ const CROWD: &str = "services:
 const STREAM: Duration = Duration::from_secs(4);
 /// A connection that takes longer went to the dead host.
 const CONNECT: Duration = Duration::from_millis(50);
-/// How long the client goes on after a cut.
+/// How long the client keeps connecting after the host is cut off.
 const AFTER_CUT: Duration = Duration::from_secs(8);
 /// The time over which an idle agent is measured.
 const IDLE: Duration = Duration::from_secs(40);
@@ -97,7 +97,7 @@ fn send_stream(mut sender: TcpStream, listener: &TcpListener, mut watch: impl Fn
         let receive = move || std::iter::from_fn(|| receiver.read(&mut buffer).ok().filter(|n| *n > 0)).sum::<usize>();
         let received = scope.spawn(receive);
         while began.elapsed() < STREAM {
-            calm(Duration::from_millis(100));
+            sleep(Duration::from_millis(100));
             watch();
         }
         received.join().expect("the receiver")
@@ -117,8 +117,8 @@ fn measure_failover(hosts: &Hosts, client: &Container, runs: usize) -> Figure {
     let mut samples = Vec::new();
     for _ in 0..runs {
         let two = || Some(client.resolve("tasks.web")).filter(|found| found.len() == 2).ok_or_else(String::new);
-        until("both replicas", PATIENCE, two);
-        calm(Duration::from_secs(5));
+        until("both replicas", TIMEOUT, two);
+        sleep(Duration::from_secs(5));
         let stable = SocketAddr::from((client.resolve("web")[0], 80));
         hosts.set_link(2, false);
         let began = Instant::now();
@@ -128,7 +128,7 @@ fn measure_failover(hosts: &Hosts, client: &Container, runs: usize) -> Figure {
                 if TcpStream::connect_timeout(&stable, CONNECT).is_err() {
                     last = began.elapsed();
                 }
-                calm(Duration::from_millis(10));
+                sleep(Duration::from_millis(10));
             }
             Ok(last)
         });
@@ -140,11 +140,11 @@ fn measure_failover(hosts: &Hosts, client: &Container, runs: usize) -> Figure {
 
 fn measure_idle_agent(hosts: &Hosts) -> [Figure; 2] {
     hosts.deploy("crowd", CROWD);
-    calm(Duration::from_secs(20));
+    sleep(Duration::from_secs(20));
     let agent = hosts.all[0].processes().into_iter().find(|(_, line)| line.contains(" agent "));
     let pid = agent.expect("the agent").0.as_raw().cast_unsigned();
     let before = ticks(pid);
-    calm(IDLE);
+    sleep(IDLE);
     let processor = (ticks(pid) - before) / TICKS / IDLE.as_secs_f64() * 100.0;
     let resident = status_line(pid, "VmRSS") / 1_024.0;
     [

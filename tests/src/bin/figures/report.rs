@@ -1,12 +1,12 @@
-//! Samples beside their goals: a Markdown table for people and the documentation, JSON for programs.
+//! Renders samples next to their goals, as a Markdown table or as JSON.
 
 use serde_json::{Value, json};
 
-/// One measured thing.
+/// One measured quantity.
 pub(crate) struct Figure {
     pub(crate) what: String,
     pub(crate) unit: &'static str,
-    /// The goals of the median and of the worst sample, where there are any.
+    /// The optional goals for the median and for the worst sample.
     pub(crate) goal_p50: Option<f64>,
     pub(crate) goal_worst: Option<f64>,
     pub(crate) samples: Vec<f64>,
@@ -48,7 +48,7 @@ fn number(value: Option<f64>) -> String {
     }
 }
 
-/// The table.
+/// Renders the figures as a Markdown table.
 pub(crate) fn table(figures: &[Figure]) -> String {
     let mut out = String::from(
         "| what | unit | best | median | goal | worst | goal | samples | |\n|---|---|---|---|---|---|---|---|---|",
@@ -70,7 +70,7 @@ pub(crate) fn table(figures: &[Figure]) -> String {
     out
 }
 
-/// The document.
+/// Renders the figures as JSON.
 pub(crate) fn json(figures: &[Figure]) -> Value {
     let row = |figure: &Figure| {
         json!({

@@ -1,7 +1,7 @@
-//! What lies on a disk: a state file is written as an agent writes it, then damaged, then opened again.
+//! Fuzzes the state file: it writes one as an agent does, damages it, and opens it again.
 //!
-//! The law: opening says what is wrong, or gives records that were written, each of them whole; it invents nothing and does not
-//! panic. A file that nobody damaged gives everything that was confirmed, in whatever moment its agent was killed.
+//! Opening must either report an error or return only intact records that were written. It must not panic. An undamaged
+//! file must return everything that was confirmed, no matter when its agent was killed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -20,8 +20,8 @@ use crate::mutate::mutate;
 
 const CLUSTER: ClusterId = ClusterId([9; 16]);
 const FILE: &str = "state.redb";
-/// A disk that does not answer for so long hangs.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// A disk that confirms nothing for this long counts as hung.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 type Slots = BTreeMap<Vec<u8>, Arc<[u8]>>;
 
@@ -34,12 +34,12 @@ fn record(rng: &mut Rng) -> Record {
     Record::write(id, stamp, Hlc(rng.next_u64() >> 8), Some(&vec![7; size]))
 }
 
-/// Commits like an agent; what the disk confirmed is in the slots, everything ever written in the set.
+/// Commits random records as an agent does. Returns the confirmed slots, and every record that was ever written.
 fn write(rng: &mut Rng, data: &Path, boots: u64) -> Result<(Slots, BTreeSet<Vec<u8>>), String> {
     let (mut slots, mut ever) = (Slots::new(), BTreeSet::new());
     for boot in 1..=boots {
         let (disk, loaded) = Disk::open(data, CLUSTER, Wall(boot), 0).map_err(|e| e.to_string())?;
-        same(&slots, &loaded.records)?;
+        check_same(&slots, &loaded.records)?;
         let mut progress = disk.progress();
         let commits = rng.range(1..6);
         for seq in 1..=commits {
@@ -61,7 +61,7 @@ fn write(rng: &mut Rng, data: &Path, boots: u64) -> Result<(Slots, BTreeSet<Vec<
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().map_err(|e| e.to_string())?;
         let done =
             async { progress.wait_for(|p| p.persisted >= PersistSeq(commits) || p.failed.is_some()).await.is_ok() };
-        let confirmed = runtime.block_on(async { tokio::time::timeout(PATIENCE, done).await });
+        let confirmed = runtime.block_on(async { tokio::time::timeout(TIMEOUT, done).await });
         if confirmed != Ok(true) {
             return Err(format!("boot {boot}: the disk does not confirm {commits} commits"));
         }
@@ -69,10 +69,14 @@ fn write(rng: &mut Rng, data: &Path, boots: u64) -> Result<(Slots, BTreeSet<Vec<
     Ok((slots, ever))
 }
 
-fn same(slots: &Slots, records: &[Record]) -> Result<(), String> {
+fn check_same(slots: &Slots, records: &[Record]) -> Result<(), String> {
     let held: BTreeSet<&[u8]> = records.iter().map(|record| &record.bytes()[..]).collect();
     let wanted: BTreeSet<&[u8]> = slots.values().map(|bytes| &bytes[..]).collect();
-    if held == wanted { Ok(()) } else { Err(format!("{} records confirmed, others came back", wanted.len())) }
+    if held == wanted {
+        Ok(())
+    } else {
+        Err(format!("{} records confirmed, but the disk returned different ones", wanted.len()))
+    }
 }
 
 fn damage(rng: &mut Rng, path: &Path) -> Result<(), String> {
@@ -80,7 +84,7 @@ fn damage(rng: &mut Rng, path: &Path) -> Result<(), String> {
     let other = bytes.get(..4_096).unwrap_or_default().to_vec();
     match rng.below(4) {
         0 => bytes.truncate(usize::try_from(rng.below(bytes.len() as u64 + 1)).unwrap_or(0)),
-        // A page that was not written, or was written somewhere else.
+        // A page that was not written, or was written to the wrong place.
         1 => {
             let page = usize::try_from(rng.below((bytes.len() / 4_096).max(1) as u64)).unwrap_or(0) * 4_096;
             let fill = if rng.below(2) == 0 { vec![0; 4_096] } else { other };
@@ -106,7 +110,7 @@ fn damage(rng: &mut Rng, path: &Path) -> Result<(), String> {
     std::fs::write(path, bytes).map_err(|e| e.to_string())
 }
 
-/// One disk: written, damaged most of the time, opened.
+/// Writes a state file, damages it in four of five cases, and opens it.
 pub(crate) fn case(seed: Seed) -> Result<(), String> {
     let mut rng = seed.split("disk").rng();
     let folder = tempfile::TempDir::with_prefix("dunlin-fuzz-").map_err(|e| e.to_string())?;
@@ -117,7 +121,7 @@ pub(crate) fn case(seed: Seed) -> Result<(), String> {
         damage(&mut rng, &folder.path().join(FILE))?;
     }
     match Disk::open(folder.path(), CLUSTER, Wall(100), 0) {
-        Ok((_, loaded)) if !is_damaged => same(&slots, &loaded.records),
+        Ok((_, loaded)) if !is_damaged => check_same(&slots, &loaded.records),
         Ok((_, loaded)) => {
             let invented = loaded.records.iter().find(|record| !ever.contains(&record.bytes()[..]));
             invented.map_or(Ok(()), |record| Err(format!("{record:?} was never written")))

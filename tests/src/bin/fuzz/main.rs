@@ -1,10 +1,10 @@
-//! Fuzzing on the stable toolchain: what comes from wires, what DNS is asked, what lies on disks, and sequences of operations.
+//! A fuzzer for the stable toolchain. Its targets are wire input, DNS queries, state files and operation sequences.
 //!
 //! `cargo run --release -p dunlin-tests --bin fuzz -- wire|dns|disk|ops [--seconds S | --cases N] [--from CASE]`
 //!
-//! A case is a number: what it does follows from that alone. A case that fails is told with the command that runs it again,
-//! and the process exits with 1; so it does if it has grown since it was warm. There is no guidance by coverage; instead, inputs
-//! begin as what real nodes say and write (docs/decisions/0020-fuzzing-on-stable.md says why).
+//! A case is fully determined by its number. If a case fails, the fuzzer prints the command that repeats it and exits
+//! with 1. It also fails if its memory has grown since the warm-up. It has no coverage guidance. Instead it mutates
+//! what real nodes send and write; docs/decisions/0020-fuzzing-on-stable.md explains why.
 
 mod disk;
 mod dns;
@@ -21,18 +21,18 @@ use dunlin_gossip::rng::Seed;
 
 const USAGE: &str = "usage: fuzz wire|dns|disk|ops [--seconds S | --cases N] [--from CASE]\n\
                      example: fuzz wire --seconds 600";
-/// Without a limit of its own, so long.
+/// The default run time.
 const SECONDS: u64 = 10;
-/// The process is warm after a tenth of its time, and after this at the latest.
-const WARM: Duration = Duration::from_secs(60);
-/// What it may take more at its end: caches fill (the forwarder's 10,000 answers), and allocators keep what the largest case had.
-/// A leak of 80 bytes a case is more in ten minutes.
-const MOST_GROWTH_MIB: u64 = 32;
+/// The longest warm-up. Otherwise the warm-up is a tenth of the run time.
+const MAX_WARM_UP: Duration = Duration::from_secs(60);
+/// How much memory may grow after the warm-up. Caches fill (the forwarder keeps 10,000 answers), and allocators keep
+/// what the largest case needed. A leak of 80 bytes per case exceeds this in ten minutes.
+const MAX_GROWTH_MIB: u64 = 32;
 
-/// One kind of input: what a case does with its seed, and what was wrong.
+/// A fuzz target: it runs the case for a seed and returns what went wrong.
 type Target = fn(Seed) -> Result<(), String>;
 
-struct Wanted {
+struct Options {
     name: String,
     target: Target,
     time: Duration,
@@ -40,7 +40,7 @@ struct Wanted {
     from: u64,
 }
 
-fn wanted(mut arguments: impl Iterator<Item = String>) -> Option<Wanted> {
+fn parse_options(mut arguments: impl Iterator<Item = String>) -> Option<Options> {
     let name = arguments.next()?;
     let target: Target = match name.as_str() {
         "wire" => wire::case,
@@ -49,20 +49,20 @@ fn wanted(mut arguments: impl Iterator<Item = String>) -> Option<Wanted> {
         "ops" => ops::case,
         _ => return None,
     };
-    let mut wanted = Wanted { name, target, time: Duration::from_secs(SECONDS), cases: u64::MAX, from: 1 };
+    let mut options = Options { name, target, time: Duration::from_secs(SECONDS), cases: u64::MAX, from: 1 };
     while let Some(option) = arguments.next() {
         let number = arguments.next()?.parse().ok()?;
         match option.as_str() {
-            "--seconds" => wanted.time = Duration::from_secs(number),
-            "--cases" => (wanted.cases, wanted.time) = (number, Duration::MAX),
-            "--from" => wanted.from = number,
+            "--seconds" => options.time = Duration::from_secs(number),
+            "--cases" => (options.cases, options.time) = (number, Duration::MAX),
+            "--from" => options.from = number,
             _ => return None,
         }
     }
-    Some(wanted)
+    Some(options)
 }
 
-/// What a case says of itself, a panic being one of the ways.
+/// Runs one case, and turns a panic into an error.
 fn run(target: Target, case: u64) -> Result<(), String> {
     let outcome = catch_unwind(AssertUnwindSafe(|| target(Seed(case))));
     outcome.unwrap_or_else(|panic| {
@@ -72,7 +72,7 @@ fn run(target: Target, case: u64) -> Result<(), String> {
     })
 }
 
-/// What the process takes now; none where the system does not tell.
+/// The resident memory of this process, if the system reports it.
 fn resident_mib() -> Option<u64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
     let kib = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?.split_whitespace().next()?;
@@ -81,12 +81,12 @@ fn resident_mib() -> Option<u64> {
 
 #[allow(clippy::print_stdout, clippy::print_stderr, reason = "this program's output is its report")]
 fn main() -> ExitCode {
-    let Some(wanted) = wanted(std::env::args().skip(1)) else {
+    let Some(options) = parse_options(std::env::args().skip(1)) else {
         eprintln!("{USAGE}");
         return ExitCode::from(2);
     };
-    let Wanted { name, target, time, cases, from } = wanted;
-    // What is caught is told below; libraries that panic on damage, and are caught, say nothing.
+    let Options { name, target, time, cases, from } = options;
+    // Silence the panic hook. Failures are reported below, and some libraries panic on damaged input and are caught.
     std::panic::set_hook(Box::new(|_| {}));
     let began = Instant::now();
     let (mut done, mut slowest, mut warm) = (0, (Duration::ZERO, 0), None);
@@ -100,11 +100,11 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
         done += 1;
-        if warm.is_none() && began.elapsed() >= WARM.min(time / 10) {
+        if warm.is_none() && began.elapsed() >= MAX_WARM_UP.min(time / 10) {
             warm = resident_mib();
         }
     }
-    let grown = warm.zip(resident_mib()).filter(|(warm, now)| *now > warm + MOST_GROWTH_MIB);
+    let grown = warm.zip(resident_mib()).filter(|(warm, now)| *now > warm + MAX_GROWTH_MIB);
     if let Some((warm, now)) = grown {
         eprintln!("{name}: the process has grown from {warm} to {now} MiB in {done} cases from {from} on");
         return ExitCode::FAILURE;

@@ -1,25 +1,25 @@
-//! Changes bytes as faults and enemies do: bits, numbers at their bounds, cuts, repetitions, parts of something else.
+//! Mutates bytes: it flips bits, writes boundary values, truncates, repeats, and splices in parts of another input.
 
 use dunlin_gossip::rng::Rng;
 
-/// Numbers at which code likes to go wrong, among them the markers of the codec's variable lengths.
+/// Boundary values, including the markers of the codec's variable-length integers.
 const EDGES: [u8; 10] = [0, 1, 2, 127, 128, 250, 251, 252, 253, 255];
 /// No input grows beyond this.
-const MOST: usize = 64 * 1024;
+const MAX_BYTES: usize = 64 * 1024;
 
 fn at(rng: &mut Rng, length: usize) -> usize {
     usize::try_from(rng.below(length.max(1) as u64)).unwrap_or(0)
 }
 
-/// One to a few changes.
+/// Applies one to four mutations. `other` is the source for splices.
 pub(crate) fn mutate(rng: &mut Rng, bytes: &mut Vec<u8>, other: &[u8]) {
     for _ in 0..=rng.below(4) {
-        once(rng, bytes, other);
+        mutate_once(rng, bytes, other);
     }
-    bytes.truncate(MOST);
+    bytes.truncate(MAX_BYTES);
 }
 
-fn once(rng: &mut Rng, bytes: &mut Vec<u8>, other: &[u8]) {
+fn mutate_once(rng: &mut Rng, bytes: &mut Vec<u8>, other: &[u8]) {
     let place = at(rng, bytes.len());
     match rng.below(8) {
         0 => {

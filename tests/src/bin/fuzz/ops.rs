@@ -1,9 +1,11 @@
-//! Sequences of operations on replicated state: several writers write, delete, reboot, admit, remove, close hours and collect, in
-//! two versions of the wire; what they wrote is given to states in different orders, more than once, and with gaps.
+//! Fuzzes sequences of operations on replicated state. Several writers write, delete, reboot, admit and remove, in two
+//! wire versions. States then receive the records in different orders, repeatedly, and with gaps.
 //!
-//! The laws: any order and any repetition lead to one state (merging commutes and repeats without effect); joining two parts
-//! by walking their difference is the same as having seen everything (merging associates); a state comes back from its disk
-//! as it was.
+//! The checked properties:
+//!
+//! - Any order and any repetition lead to the same state (merging is commutative and idempotent).
+//! - Syncing two partial states gives the same state as receiving everything (merging is associative).
+//! - A state that is restored from its disk is unchanged.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,7 +13,7 @@ use std::sync::Arc;
 use dunlin_gossip::contract::PersistOp;
 use dunlin_gossip::id::{Actor, Generation, NodeId};
 use dunlin_gossip::model::{
-    AllocId, Asker, NodeHeader, NodeName, Platform, Removal, RemovalKind, Resources, ServiceKey, ServiceName,
+    AllocId, NodeHeader, NodeName, Platform, Removal, RemovalKind, Requester, Resources, ServiceKey, ServiceName,
     StackName, TokenId,
 };
 use dunlin_gossip::rng::{Rng, Seed};
@@ -24,7 +26,7 @@ const WRITERS: u64 = 4;
 const HOUR: u64 = 3_600_000;
 const BEGIN: u64 = 1_000 * HOUR;
 
-/// A writer, and what its disk would hold.
+/// A writer, with its boot count and its allocations.
 struct Writer {
     state: State,
     boots: u64,
@@ -74,7 +76,7 @@ fn header(adopted: &[u64], grown: bool) -> Vec<u8> {
 fn removal(rng: &mut Rng, about: NodeId) -> Vec<u8> {
     let kind = if rng.below(2) == 0 { RemovalKind::Left } else { RemovalKind::Revoked };
     let grown = rng.below(3) == 0;
-    // Who appends a field writes all that were appended before it.
+    // A version that appends a field also writes all fields that were appended earlier.
     let token = grown.then_some(TokenId(7));
     let mut bytes = codec::encode(&Removal { node: about, by: node(0), at: Wall(BEGIN), kind, token });
     if grown {
@@ -83,15 +85,15 @@ fn removal(rng: &mut Rng, about: NodeId) -> Vec<u8> {
     bytes
 }
 
-/// Merges what a writer wrote at home, and notes it.
-fn keep(writer: &mut Writer, wall: Wall, records: Vec<Record>, log: &mut Vec<Record>) {
+/// Merges a writer's records into its own state, and appends them to the log.
+fn commit(writer: &mut Writer, wall: Wall, records: Vec<Record>, log: &mut Vec<Record>) {
     for record in records {
         let _at_home = writer.state.merge(record.clone(), wall);
         log.push(record);
     }
 }
 
-/// A node boots anew: from a disk that may lack its last records, and publishes what it adopts.
+/// Reboots a node with its records restored, and publishes the random subset of allocations that it adopts.
 fn reboot(rng: &mut Rng, n: u64, writer: &mut Writer, wall: Wall, log: &mut Vec<Record>) {
     writer.boots += 1;
     let mut state = State::new(actor(n, writer.boots));
@@ -108,7 +110,7 @@ fn reboot(rng: &mut Rng, n: u64, writer: &mut Writer, wall: Wall, log: &mut Vec<
         let id = RecordId::allocation(node(n), AllocId(alloc));
         records.push(writer.state.stage_actual(wall, id, Some(&[1])));
     }
-    keep(writer, wall, records, log);
+    commit(writer, wall, records, log);
 }
 
 fn operate(rng: &mut Rng, writers: &mut [Writer], wall: Wall, log: &mut Vec<Record>) {
@@ -118,8 +120,8 @@ fn operate(rng: &mut Rng, writers: &mut [Writer], wall: Wall, log: &mut Vec<Reco
         0..=3 => {
             let payload = (rng.below(4) > 0).then(|| vec![u8::try_from(rng.below(3)).unwrap_or(0)]);
             let batch = [(register(rng), payload), (register(rng), Some(vec![9]))];
-            let (_, records) = writer.state.stage_desired(wall, &Asker::default(), &batch);
-            keep(writer, wall, records, log);
+            let (_, records) = writer.state.stage_desired(wall, &Requester::default(), &batch);
+            commit(writer, wall, records, log);
         }
         4 | 5 => {
             let alloc = rng.below(5);
@@ -128,23 +130,23 @@ fn operate(rng: &mut Rng, writers: &mut [Writer], wall: Wall, log: &mut Vec<Reco
             writer.allocs.extend(payload.map(|_| alloc));
             let id = RecordId::allocation(node(n), AllocId(alloc));
             let record = writer.state.stage_actual(wall, id, payload.as_ref().map(<[u8; 1]>::as_slice));
-            keep(writer, wall, vec![record], log);
+            commit(writer, wall, vec![record], log);
         }
         6 => {
             let id = RecordId::new(Class::OneWriter, Kind(0x7f01), &node(n).0);
             let record = writer.state.stage_actual(wall, id, Some(&[3]));
-            keep(writer, wall, vec![record], log);
+            commit(writer, wall, vec![record], log);
         }
         7 => {
             let about = node(rng.below(WRITERS + 2));
             let record = writer.state.stage_fact(wall, RecordId::roster(about), &[1, 2]);
-            keep(writer, wall, vec![record], log);
+            commit(writer, wall, vec![record], log);
         }
         8 if rng.below(4) == 0 => {
             let about = node(rng.below(WRITERS + 2));
             let payload = removal(rng, about);
             let record = writer.state.stage_fact(wall, RecordId::removal(about), &payload);
-            keep(writer, wall, vec![record], log);
+            commit(writer, wall, vec![record], log);
         }
         9 => reboot(rng, n, writer, wall, log),
         _ => {
@@ -177,16 +179,16 @@ fn merge_all<'a>(state: &mut State, records: impl IntoIterator<Item = &'a Record
     }
 }
 
-fn same(what: &str, a: &State, b: &State) -> Result<(), String> {
+fn check_same(what: &str, a: &State, b: &State) -> Result<(), String> {
     if everything(a) != everything(b) {
         return Err(format!("{what}: {:?} and {:?}", everything(a), everything(b)));
     }
     let roots = (a.root() == b.root(), a.sync_root() == b.sync_root());
-    if roots == (true, true) { Ok(()) } else { Err(format!("{what}: equal records, other hashes")) }
+    if roots == (true, true) { Ok(()) } else { Err(format!("{what}: equal records but different hashes")) }
 }
 
-/// Walks until nothing is said any more.
-fn converse(a: &mut State, b: &mut State) -> Result<(), String> {
+/// Runs the anti-entropy walk between two states until no message is left.
+fn sync(a: &mut State, b: &mut State) -> Result<(), String> {
     let mut talk = vec![(true, walk::start(a))];
     while let Some((to_b, message)) = talk.pop() {
         let message: Walk = codec::decode(&codec::encode(&message)).map_err(|e| e.to_string())?;
@@ -197,7 +199,7 @@ fn converse(a: &mut State, b: &mut State) -> Result<(), String> {
     Ok(())
 }
 
-/// A state that hears everything, and its disk.
+/// Merges the whole log into a new state. Returns the state and its disk.
 fn with_disk(log: &[Record]) -> (State, BTreeMap<Vec<u8>, Arc<[u8]>>) {
     let (mut state, mut disk) = (State::new(actor(20, 1)), BTreeMap::new());
     for record in log {
@@ -213,7 +215,7 @@ fn with_disk(log: &[Record]) -> (State, BTreeMap<Vec<u8>, Arc<[u8]>>) {
     (state, disk)
 }
 
-/// One history and the laws.
+/// Generates one history and checks the properties.
 pub(crate) fn case(seed: Seed) -> Result<(), String> {
     let mut rng = seed.split("ops").rng();
     let mut log = history(&mut rng);
@@ -225,7 +227,7 @@ pub(crate) fn case(seed: Seed) -> Result<(), String> {
     rng.shuffle(&mut shuffled);
     let mut other = State::new(actor(21, 1));
     merge_all(&mut other, shuffled);
-    same("another order is another state", &straight, &other)?;
+    check_same("a different order gives a different state", &straight, &other)?;
     for record in &log {
         if matches!(other.merge(record.clone(), Wall(BEGIN)), Merge::Changed { .. }) {
             return Err(format!("{record:?} changed a state that had seen it"));
@@ -239,20 +241,20 @@ pub(crate) fn case(seed: Seed) -> Result<(), String> {
     }
     let mut rounds = 0;
     while a.sync_root() != b.sync_root() {
-        converse(&mut a, &mut b)?;
+        sync(&mut a, &mut b)?;
         rounds += 1;
         if rounds > 4 {
-            return Err("two states do not become one by walking".to_owned());
+            return Err("two states do not converge by syncing".to_owned());
         }
     }
-    same("parts joined are not the whole", &a, &straight)?;
-    same("parts joined are not the whole", &b, &straight)?;
+    check_same("synced parts differ from the full state", &a, &straight)?;
+    check_same("synced parts differ from the full state", &b, &straight)?;
     let mut again = State::new(actor(20, 2));
     for bytes in disk.values() {
         again.restore(Record::read(bytes).map_err(|e| e.to_string())?);
     }
     again.end_restore();
-    // Evidence of boots that never completed shares one place on the disk; peers give it again.
+    // Headers of boots that never completed share one disk slot. Peers send them again.
     merge_all(&mut again, log.iter().filter(|record| record.id().kind == Kind::HEADER));
-    same("the disk holds another state", &again, &straight)
+    check_same("the state restored from disk differs", &again, &straight)
 }

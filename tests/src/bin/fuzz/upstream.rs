@@ -1,4 +1,4 @@
-//! A resolver that answers as an enemy would: an honest answer, changed. What it says follows from the question alone.
+//! A hostile mock resolver that returns mutations of valid answers. Its answer depends only on the query.
 
 use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
@@ -8,11 +8,11 @@ use dunlin_gossip::rng::{Rng, Seed};
 
 use crate::mutate::mutate;
 
-/// Bytes of a header.
+/// The size of a DNS header.
 const HEADER: usize = 12;
-/// Of an answer: the server takes no more by UDP.
-const MOST: usize = 4_096;
-/// What other zones have: types, and contents with names that point to the question.
+/// The size limit of an answer. The server accepts no more over UDP.
+const MAX_BYTES: usize = 4_096;
+/// Sample records as (type, data). Some names in the data point to the question.
 const RECORDS: [(u16, &[u8]); 11] = [
     (1, &[192, 0, 2, 1]),
     (28, &[0x20, 1, 0x0d, 0xb8, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1]),
@@ -27,12 +27,12 @@ const RECORDS: [(u16, &[u8]); 11] = [
     (47, &[0, 0, 1, 0x40]),
 ];
 
-/// The type to ask for in a case.
+/// Picks the record type to query in a case.
 pub(crate) fn kind(rng: &mut Rng) -> u16 {
     rng.pick(&RECORDS).map_or(1, |(kind, _)| *kind)
 }
 
-/// Begins to answer over UDP and TCP, as long as the process runs; where.
+/// Starts answering over UDP and TCP until the process exits. Returns the address.
 pub(crate) fn start() -> std::io::Result<SocketAddr> {
     let (tcp, udp) = loop {
         let tcp = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
@@ -42,11 +42,11 @@ pub(crate) fn start() -> std::io::Result<SocketAddr> {
     };
     let at = tcp.local_addr()?;
     thread::spawn(move || {
-        let mut buffer = [0; MOST];
+        let mut buffer = [0; MAX_BYTES];
         while let Ok((length, from)) = udp.recv_from(&mut buffer) {
             let question = buffer.get(..length).unwrap_or_default();
-            // The honest one follows: what is not taken for an answer would be waited for.
-            for answer in [hostile(question), honest(question, &mut seed(question).rng())] {
+            // A valid answer follows the hostile one. Otherwise the server would discard that and wait.
+            for answer in [mutated_answer(question), valid_answer(question, &mut seed(question).rng())] {
                 let _gone = udp.send_to(&answer, from);
             }
         }
@@ -64,30 +64,30 @@ fn by_tcp(mut stream: TcpStream) -> std::io::Result<()> {
     stream.read_exact(&mut length)?;
     let mut question = vec![0; u16::from_be_bytes(length).into()];
     stream.read_exact(&mut question)?;
-    let answer = hostile(&question);
+    let answer = mutated_answer(&question);
     stream.write_all(&u16::try_from(answer.len()).unwrap_or(u16::MAX).to_be_bytes())?;
     stream.write_all(&answer)
 }
 
-/// Of all but the number by which question and answer belong together: that is drawn anew each time.
+/// Derives a seed from the query, without its id, which is random each time.
 fn seed(question: &[u8]) -> Seed {
     // FNV-1a.
     let mix = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
     Seed(question.iter().skip(2).fold(0xcbf2_9ce4_8422_2325, mix))
 }
 
-/// Header and question as they were asked.
-fn asked(question: &[u8]) -> &[u8] {
+/// The header and the question section of a query.
+fn question_section(question: &[u8]) -> &[u8] {
     let mut end = HEADER;
     while let Some(length) = question.get(end).filter(|length| **length > 0) {
         end += 1 + usize::from(*length);
     }
-    // The end of the name, type and class.
+    // The name's terminator, the type and the class take five bytes.
     question.get(..end + 5).unwrap_or(question)
 }
 
-fn honest(question: &[u8], rng: &mut Rng) -> Vec<u8> {
-    let mut bytes = asked(question).to_vec();
+fn valid_answer(question: &[u8], rng: &mut Rng) -> Vec<u8> {
+    let mut bytes = question_section(question).to_vec();
     let kind = bytes.last_chunk::<4>().map_or(1, |[a, b, _, _]| u16::from_be_bytes([*a, *b]));
     let fits = RECORDS.iter().filter(|(held, _)| *held == kind);
     let more: Vec<_> = (0..rng.below(4)).filter_map(|_| rng.pick(&RECORDS)).collect();
@@ -99,7 +99,7 @@ fn honest(question: &[u8], rng: &mut Rng) -> Vec<u8> {
         bytes.extend_from_slice(content);
         count += 1;
     }
-    // An answer with recursion, and so many records of one section.
+    // The header: a response with recursion, and the records spread over the sections.
     let others = count.saturating_sub(1);
     let sections = [[count, 0, 0], [1, others, 0], [1, 0, others]];
     let [answers, authorities, additionals] = rng.pick(&sections).copied().unwrap_or_default();
@@ -108,16 +108,16 @@ fn honest(question: &[u8], rng: &mut Rng) -> Vec<u8> {
     bytes
 }
 
-fn hostile(question: &[u8]) -> Vec<u8> {
+fn mutated_answer(question: &[u8]) -> Vec<u8> {
     let mut rng = seed(question).rng();
-    let mut bytes = honest(question, &mut rng);
-    // Most keep what makes them an answer to this question: others are thrown away unread.
-    let kept = if rng.below(8) == 0 { 0 } else { asked(question).len() };
+    let mut bytes = valid_answer(question, &mut rng);
+    // Most answers keep the header and question intact, because the server discards others unread.
+    let kept = if rng.below(8) == 0 { 0 } else { question_section(question).len() };
     let mut rest = bytes.split_off(kept.min(bytes.len()));
     mutate(&mut rng, &mut rest, question);
     bytes.append(&mut rest);
     let odd = match rng.below(8) {
-        // Cut, so that it is asked again by TCP; another code; counts that promise more or less.
+        // Set TC to force a retry over TCP, change the response code, or falsify a record count.
         0 => Some((2, 0x83)),
         1 => Some((3, 0x80 | u8::try_from(rng.below(16)).unwrap_or(0))),
         2 | 3 => Some((6 + rng.below(6), u8::try_from(rng.below(256)).unwrap_or(0))),
@@ -128,6 +128,6 @@ fn hostile(question: &[u8]) -> Vec<u8> {
     {
         *byte = value;
     }
-    bytes.truncate(MOST);
+    bytes.truncate(MAX_BYTES);
     bytes
 }

@@ -1,7 +1,10 @@
-//! What comes from outside: packets, frames, records and joins, as nodes say them and then changed, fed to whole engines.
+//! Fuzzes wire input. It records the packets, frames, records and joins of real gossip engines, mutates them, and feeds
+//! them back.
 //!
-//! The laws: nothing panics; a call's work is bounded; what is no message is counted and changes nothing; and when the noise is
-//! over, the nodes that are still there hold one state again.
+//! The checked properties:
+//!
+//! - Nothing panics, and each call does a bounded amount of work.
+//! - After the noise, the surviving nodes converge to one state.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -13,27 +16,27 @@ use dunlin_gossip::engine::{Gossip, GossipConfig, Timing};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::{Actor, ClusterId, Generation, NodeId};
 use dunlin_gossip::model::{
-    Allocation, Asker, NodeHeader, NodeName, Refusal, Removal, RosterEntry, Service, ServiceKey, ServiceName,
+    Allocation, NodeHeader, NodeName, Refusal, Removal, Requester, RosterEntry, Service, ServiceKey, ServiceName,
     StackManifest, StackName, Token,
 };
 use dunlin_gossip::rng::{Rng, Seed};
-use dunlin_gossip::state::Away;
+use dunlin_gossip::state::AwayReport;
 use dunlin_gossip::state::hours::{Hours, Settled};
 use dunlin_gossip::state::walk::Walk;
 use dunlin_gossip::time::{Duration, Instant, Wall};
-use dunlin_gossip::wire::{Declared, Record, RecordId, Stamp, WireVersion, codec, frame_class};
-use dunlin_net::{JoinToken, join_message_reads};
+use dunlin_gossip::wire::{DeclaredVersion, Record, RecordId, Stamp, WireVersion, codec, frame_class};
+use dunlin_net::{JoinToken, is_join_message};
 
 use crate::mutate::mutate;
 
 const NODES: usize = 3;
 const EPOCH: u64 = 1_800_000_000_000;
 const LATENCY: Duration = Duration::from_millis(1);
-/// More outputs of one call than this are an amplifier.
-const MOST_OUTPUTS: usize = 20_000;
-/// Changed inputs of one case.
+/// A call with more outputs than this counts as amplification.
+const MAX_OUTPUTS: usize = 20_000;
+/// The number of mutated inputs per case.
 const NOISE: u64 = 150;
-/// What is kept of what was said, to be changed.
+/// The number of sent messages that are kept for mutation.
 const CORPUS: usize = 400;
 
 fn node(n: usize) -> NodeId {
@@ -56,30 +59,30 @@ fn entry(n: usize) -> Option<Record> {
     Some(Record::write(RecordId::roster(node(n)), Stamp::Fact { author }, hlc, Some(&codec::encode(&entry))))
 }
 
-/// A few engines whose packets, frames and commits arrive at once and always.
-struct Flock {
+/// A few gossip engines whose packets, frames and commits always arrive after `LATENCY`.
+struct Cluster {
     engines: Vec<Option<Gossip>>,
     disks: Vec<BTreeMap<Vec<u8>, Arc<[u8]>>>,
     queue: VecDeque<(Instant, usize, GossipInput)>,
     links: BTreeMap<(usize, LinkId), (usize, LinkId)>,
     numbers: u64,
     now: Instant,
-    /// What was said: packets and frames, and who said it to whom.
-    said: Vec<(usize, usize, Vec<u8>, bool)>,
-    wrong: Option<String>,
+    /// The recorded messages, as (sender, receiver, bytes, is_frame).
+    sent: Vec<(usize, usize, Vec<u8>, bool)>,
+    failure: Option<String>,
 }
 
-impl Flock {
+impl Cluster {
     fn new(seed: Seed, wires: [WireVersion; NODES]) -> Self {
-        let mut flock = Self {
+        let mut cluster = Self {
             engines: (0..NODES).map(|_| None).collect(),
             disks: (0..NODES).map(|_| BTreeMap::new()).collect(),
             queue: VecDeque::new(),
             links: BTreeMap::new(),
             numbers: 0,
             now: Instant::from_millis(1_000),
-            said: Vec::new(),
-            wrong: None,
+            sent: Vec::new(),
+            failure: None,
         };
         for (n, wire) in wires.into_iter().enumerate() {
             let records = (0..NODES).filter_map(entry).collect();
@@ -93,11 +96,11 @@ impl Flock {
             let generation = Generation(EPOCH + n as u64);
             let boot = Boot { base: None, records, first: false, generation, alive: Vec::new() };
             let mut out = GossipOutputs::default();
-            let gossip = Gossip::new(config, boot, seed.nth(n as u64), flock.now, flock.wall(), &mut out);
-            flock.engines[n] = Some(gossip);
-            flock.carry_out(n, out);
+            let gossip = Gossip::new(config, boot, seed.nth(n as u64), cluster.now, cluster.wall(), &mut out);
+            cluster.engines[n] = Some(gossip);
+            cluster.carry_out(n, out);
         }
-        flock
+        cluster
     }
 
     fn wall(&self) -> Wall {
@@ -116,14 +119,14 @@ impl Flock {
     }
 
     fn note(&mut self, from: usize, to: usize, bytes: &[u8], is_frame: bool) {
-        if self.said.len() < CORPUS {
-            self.said.push((from, to, bytes.to_vec(), is_frame));
+        if self.sent.len() < CORPUS {
+            self.sent.push((from, to, bytes.to_vec(), is_frame));
         }
     }
 
     fn carry_out(&mut self, n: usize, out: GossipOutputs) {
-        if out.list.len() > MOST_OUTPUTS {
-            self.wrong = Some(format!("one call of node {n} put out {} things", out.list.len()));
+        if out.list.len() > MAX_OUTPUTS {
+            self.failure = Some(format!("one call of node {n} produced {} outputs", out.list.len()));
         }
         for output in out.list {
             match output {
@@ -152,8 +155,8 @@ impl Flock {
                     }
                     self.put(n, GossipInput::Persisted(seq));
                 }
-                // It ends, as its shell would have it; a real one boots again.
-                GossipOutput::Event(GossipEvent::DiskIsOld { .. } | GossipEvent::Fatal(_)) => self.engines[n] = None,
+                // Stop the engine, as the agent would. A real node would then restart.
+                GossipOutput::Event(GossipEvent::DiskIsStale { .. } | GossipEvent::Fatal(_)) => self.engines[n] = None,
                 GossipOutput::Event(_) => {}
             }
         }
@@ -178,11 +181,11 @@ impl Flock {
         self.put(to, GossipInput::LinkDown { link: Some(theirs), peer, reason });
     }
 
-    /// Everything that happens until then.
+    /// Advances virtual time by `time` and delivers everything that is due.
     fn run(&mut self, time: Duration) {
         let end = self.now + time;
         let mut steps = 0_u64;
-        while self.wrong.is_none() {
+        while self.failure.is_none() {
             let deadlines = self.engines.iter().enumerate();
             let timer = deadlines.filter_map(|(n, e)| Some((e.as_ref()?.next_deadline()?, n))).min();
             let queued = self.queue.front().map(|(at, ..)| *at);
@@ -203,7 +206,7 @@ impl Flock {
             self.act(n, |engine, now, wall, out| engine.handle(now, wall, input, out));
             steps += 1;
             if steps > 300_000 {
-                self.wrong = Some("the nodes do not come to rest".to_owned());
+                self.failure = Some("the nodes never become idle".to_owned());
             }
         }
     }
@@ -214,16 +217,16 @@ impl Flock {
         roots
     }
 
-    /// Those that run and hold each other for members.
-    fn is_whole(&self) -> bool {
+    /// True if all running engines see each other alive.
+    fn all_see_each_other(&self) -> bool {
         let all = || self.engines.iter().enumerate().filter_map(|(n, engine)| Some((n, engine.as_ref()?)));
         all().all(|(n, engine)| all().all(|(m, _)| n == m || engine.member_state(node(m)) == Some(MemberState::Alive)))
     }
 }
 
-/// Writes what every run begins with.
-fn populate(flock: &mut Flock, rng: &mut Rng) {
-    flock.run(Duration::from_secs(3));
+/// Writes the records that every case starts with.
+fn populate(cluster: &mut Cluster, rng: &mut Rng) {
+    cluster.run(Duration::from_secs(3));
     for n in 0..NODES {
         let name = StackName::new("shop").and_then(|stack| {
             Ok(ServiceKey {
@@ -241,37 +244,37 @@ fn populate(flock: &mut Flock, rng: &mut Rng) {
             (RecordId::stack(&key.stack), Some(codec::encode(&manifest))),
             (RecordId::service(&key), Some(vec![3; usize::try_from(rng.below(300)).unwrap_or(0)])),
         ];
-        flock.act(n, |engine, now, wall, out| drop(engine.write(now, wall, &Asker::new("ann"), batch, out)));
-        flock.act(n, |engine, now, wall, out| {
-            let mut said: Vec<_> = engine.declaration().into_iter().map(|(id, p)| (id, Some(p))).collect();
-            said.push((RecordId::header(node(n)), Some(vec![1, 2, 3])));
-            engine.publish(now, wall, said, out);
+        cluster.act(n, |engine, now, wall, out| drop(engine.write(now, wall, &Requester::new("ann"), batch, out)));
+        cluster.act(n, |engine, now, wall, out| {
+            let mut records: Vec<_> = engine.declaration().into_iter().map(|(id, p)| (id, Some(p))).collect();
+            records.push((RecordId::header(node(n)), Some(vec![1, 2, 3])));
+            engine.publish(now, wall, records, out);
         });
-        flock.run(Duration::from_millis(300));
+        cluster.run(Duration::from_millis(300));
     }
-    flock.run(Duration::from_secs(6));
+    cluster.run(Duration::from_secs(6));
 }
 
-/// Reads bytes as everything that they could be.
+/// Parses the bytes with every decoder.
 fn read_as_anything(bytes: &[u8]) -> Result<(), String> {
     let _class: Option<FrameClass> = frame_class(bytes);
-    let _joins = join_message_reads(bytes);
+    let _joins = is_join_message(bytes);
     let _token = std::str::from_utf8(bytes).map(JoinToken::parse);
     let _walk = codec::decode::<Walk>(bytes);
     let Ok(record) = Record::read(bytes) else { return Ok(()) };
     if record.bytes()[..] != *bytes || record.position() != record.id().hash() || record.slot().is_empty() {
         return Err(format!("{record:?} is not what was read"));
     }
-    let _meanings = (record.header(), record.allocation(), record.author(), record.asker().len());
+    let _meanings = (record.header(), record.allocation(), record.author(), record.requester().len());
     let _more = (record.read_as::<Service>(), record.read_as::<StackManifest>(), record.read_as::<Token>());
     let _yet = (record.read_as::<RosterEntry>(), record.read_as::<Removal>(), record.read_as::<Refusal>());
-    let _other = (record.read_as::<Hours>(), record.read_as::<Settled>(), record.read_as::<Away>());
-    let _rest = (record.read_as::<NodeHeader>(), record.read_as::<Allocation>(), record.read_as::<Declared>());
-    let _grasp = (WireVersion::CURRENT.grasp(&record), WireVersion::NEXT.grasp(&record));
+    let _other = (record.read_as::<Hours>(), record.read_as::<Settled>(), record.read_as::<AwayReport>());
+    let _rest = (record.read_as::<NodeHeader>(), record.read_as::<Allocation>(), record.read_as::<DeclaredVersion>());
+    let _coverage = (WireVersion::CURRENT.coverage(&record), WireVersion::NEXT.coverage(&record));
     Ok(())
 }
 
-/// The messages of a join, as a newcomer and a host write them.
+/// A join request and its reply.
 fn join_messages() -> [Vec<u8>; 2] {
     let addresses: Vec<std::net::SocketAddr> = vec![([127, 0, 0, 1], 7400).into()];
     let ask = (1_u16, 7_u64, [1_u8; 32], vec![2_u8; 91], [3_u8; 32], "n1".to_owned(), addresses);
@@ -279,52 +282,52 @@ fn join_messages() -> [Vec<u8>; 2] {
     [codec::encode(&ask), codec::encode(&answer)]
 }
 
-fn noise(flock: &mut Flock, rng: &mut Rng) -> Result<(), String> {
-    let said = std::mem::take(&mut flock.said);
+fn inject_noise(cluster: &mut Cluster, rng: &mut Rng) -> Result<(), String> {
+    let sent = std::mem::take(&mut cluster.sent);
     let joins = join_messages();
     for _ in 0..NOISE {
-        let Some((from, to, bytes, is_frame)) = rng.pick(&said).cloned() else { return Ok(()) };
-        let other = rng.pick(&said).map(|(_, _, bytes, _)| bytes.clone()).unwrap_or_default();
+        let Some((from, to, bytes, is_frame)) = rng.pick(&sent).cloned() else { return Ok(()) };
+        let other = rng.pick(&sent).map(|(_, _, bytes, _)| bytes.clone()).unwrap_or_default();
         let mut changed = bytes;
         mutate(rng, &mut changed, &other);
         read_as_anything(&changed)?;
         let mut join = rng.pick(&joins).cloned().unwrap_or_default();
         mutate(rng, &mut join, &changed);
         read_as_anything(&join)?;
-        if let Some(held) = flock.disks[to].values().nth(usize::try_from(rng.below(8)).unwrap_or(0)) {
+        if let Some(held) = cluster.disks[to].values().nth(usize::try_from(rng.below(8)).unwrap_or(0)) {
             let mut record = held.to_vec();
             mutate(rng, &mut record, &other);
             read_as_anything(&record)?;
         }
-        let over = flock.links.iter().find(|((n, _), (m, _))| *n == to && *m == from).map(|((_, link), _)| *link);
+        let over = cluster.links.iter().find(|((n, _), (m, _))| *n == to && *m == from).map(|((_, link), _)| *link);
         match (is_frame, over) {
-            (true, Some(link)) => flock.put(to, GossipInput::Frame { link, frame: changed.into() }),
+            (true, Some(link)) => cluster.put(to, GossipInput::Frame { link, frame: changed.into() }),
             (true, None) => {}
-            (false, _) => flock.put(to, GossipInput::Packet { from: node(from), bytes: changed }),
+            (false, _) => cluster.put(to, GossipInput::Packet { from: node(from), bytes: changed }),
         }
         if rng.below(8) == 0 {
-            flock.run(Duration::from_millis(rng.below(400)));
+            cluster.run(Duration::from_millis(rng.below(400)));
         }
     }
     Ok(())
 }
 
-/// One flock, its words, and what becomes of them.
+/// Forms a cluster, feeds it mutations of its own messages, and checks that it converges.
 pub(crate) fn case(seed: Seed) -> Result<(), String> {
     let mut rng = seed.split("wire").rng();
     let versions = [WireVersion::CURRENT, WireVersion::NEXT];
     let wires = [(); NODES].map(|()| *rng.pick(&versions).unwrap_or(&WireVersion::CURRENT));
-    let mut flock = Flock::new(seed, wires);
-    populate(&mut flock, &mut rng);
-    if flock.roots().len() != 1 || !flock.is_whole() {
-        return Err(format!("no flock came about: roots {:x?}", flock.roots()));
+    let mut cluster = Cluster::new(seed, wires);
+    populate(&mut cluster, &mut rng);
+    if cluster.roots().len() != 1 || !cluster.all_see_each_other() {
+        return Err(format!("the cluster did not form: roots {:x?}", cluster.roots()));
     }
-    noise(&mut flock, &mut rng)?;
-    flock.run(Duration::from_secs(120));
-    match flock.wrong.take() {
-        Some(wrong) => Err(wrong),
-        None if flock.is_whole() && flock.roots().len() > 1 => {
-            Err(format!("after the noise states stay apart: roots {:x?}", flock.roots()))
+    inject_noise(&mut cluster, &mut rng)?;
+    cluster.run(Duration::from_secs(120));
+    match cluster.failure.take() {
+        Some(failure) => Err(failure),
+        None if cluster.all_see_each_other() && cluster.roots().len() > 1 => {
+            Err(format!("states do not converge after the noise: roots {:x?}", cluster.roots()))
         }
         None => Ok(()),
     }

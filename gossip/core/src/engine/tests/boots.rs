@@ -1,10 +1,10 @@
-//! What a boot brings: an old disk, another process of the same boot, what peers tell of an earlier one.
+//! Boots: stale disks, handovers between processes of one boot, and records from earlier boots.
 
 use super::*;
 use crate::model::{NodeHeader, Platform, Resources};
 
 #[test]
-fn an_old_disk_is_noticed_dropped_and_filled_again() {
+fn stale_disk_is_detected_wiped_and_refilled() {
     let mut world = World::running(3, 8);
     world.put(3, "old", b"1");
     world.run(Duration::from_secs(1));
@@ -17,12 +17,12 @@ fn an_old_disk_is_noticed_dropped_and_filled_again() {
     world.put(3, "new", b"2");
     world.run(Duration::from_secs(2));
     world.kill(3);
-    // The disk of the boot before, and a clock that went back with it.
+    // Restore the previous boot's disk, and set the clock back to match it.
     let host = world.hosts.get_mut(&3).expect("a host");
     host.disk = disk;
     world.boot_at(3, Generation(generation.expect("booted").0 + 1));
     world.run(Duration::from_secs(3));
-    assert!(world.has_event(3, |event| *event == GossipEvent::DiskIsOld { newest }));
+    assert!(world.has_event(3, |event| *event == GossipEvent::DiskIsStale { newest }));
     let left = world.hosts[&3].disk.values().filter_map(|bytes| Record::read(bytes).ok());
     let is_kept = |record: &Record| record.id().class == Class::GrowOnly || record.id().kind == Kind::OWED_COPY;
     assert!(left.into_iter().all(|record| is_kept(&record)));
@@ -33,23 +33,23 @@ fn an_old_disk_is_noticed_dropped_and_filled_again() {
     world.run(Duration::from_secs(10));
     assert_eq!(world.roots().len(), 1);
     assert_eq!(world.value(3, "new").as_deref(), Some(&b"2"[..]));
-    world.settled();
+    world.assert_settled();
 }
 
 #[test]
-fn what_was_on_its_way_to_a_disk_that_is_dropped_counts_for_nothing() {
+fn pending_write_is_not_acknowledged_after_wipe() {
     let mut world = World::running(2, 8);
     let (since, newest) = (world.now, world.hosts[&2].generation.expect("booted"));
     world.put(2, "web", b"1");
-    world.act(2, |gossip, _, _, out| gossip.start_anew(newest, out));
+    world.act(2, |gossip, _, _, out| gossip.wipe_and_restart(newest, out));
     world.run(Duration::from_secs(1));
-    let told: Vec<_> = world.hosts[&2].events.iter().filter(|(at, _)| *at >= since).map(|(_, event)| event).collect();
-    assert!(told.contains(&&GossipEvent::DiskIsOld { newest }), "{told:?}");
-    assert!(!told.iter().any(|event| matches!(event, GossipEvent::Durable { .. })), "{told:?}");
+    let events: Vec<_> = world.hosts[&2].events.iter().filter(|(at, _)| *at >= since).map(|(_, event)| event).collect();
+    assert!(events.contains(&&GossipEvent::DiskIsStale { newest }), "{events:?}");
+    assert!(!events.iter().any(|event| matches!(event, GossipEvent::Durable { .. })), "{events:?}");
 }
 
 impl World {
-    /// Boots under a generation, whatever the clock says.
+    /// Boots a host with the given generation, regardless of the clock.
     fn boot_at(&mut self, n: u8, generation: Generation) {
         let (now, wall) = (self.now, Wall(generation.0));
         let host = self.hosts.get_mut(&n).expect("a host");
@@ -68,12 +68,12 @@ impl World {
         let boot = Boot { base: None, records, first: false, generation, alive: Vec::new() };
         let gossip = Gossip::new(config, boot, Seed(1), now, wall, &mut out);
         host.gossip = Some(gossip);
-        self.carry_out(n, out);
+        self.execute(n, out);
     }
 }
 
 #[test]
-fn a_process_that_takes_over_from_another_of_its_boot_knows_all_at_once() {
+fn handover_process_knows_all_members_at_once() {
     let mut world = World::new(12, 16);
     let generation = Generation(EPOCH);
     let alive: Vec<_> = (1..=12).map(|n| (node(n), generation)).collect();
@@ -95,19 +95,19 @@ fn a_process_that_takes_over_from_another_of_its_boot_knows_all_at_once() {
         let gossip = Gossip::new(config, boot, Seed(u64::from(n)), now, wall, &mut out);
         host.gossip = Some(gossip);
         let packets = out.list.iter().filter(|output| matches!(output, GossipOutput::Packet { .. })).count();
-        assert_eq!(packets, 0, "nobody needs to be introduced");
-        world.carry_out(n, out);
+        assert_eq!(packets, 0, "a handover sends no announcements");
+        world.execute(n, out);
     }
-    world.settled();
+    world.assert_settled();
     world.put(3, "web", b"v1");
     world.run(Duration::from_secs(30));
-    world.settled();
+    world.assert_settled();
     assert!((1..=12).all(|n| world.value(n, "web").as_deref() == Some(b"v1")));
-    assert!(world.told(1, 2, MemberState::Suspect, Instant::ZERO).is_none(), "and nobody is suspected");
+    assert!(world.member_event(1, 2, MemberState::Suspect, Instant::ZERO).is_none(), "and nobody is suspected");
 }
 
 #[test]
-fn what_peers_tell_of_an_earlier_boot_never_lies_over_what_this_one_writes() {
+fn record_from_earlier_boot_does_not_overwrite_pending_write() {
     let mut world = World::running(2, 12);
     let id = RecordId::new(Class::OneWriter, Kind(99), &[[1; 16].as_slice(), b"x"].concat());
     let stamp = crate::wire::Stamp::Sequence { generation: Generation(1), sequence: 7 };
@@ -115,7 +115,7 @@ fn what_peers_tell_of_an_earlier_boot_never_lies_over_what_this_one_writes() {
     let slot = older.slot();
     world.act(1, |gossip, now, wall, out| {
         gossip.publish(now, wall, vec![(id, Some(b"new".to_vec()))], out);
-        gossip.take(wall, older, Origin::Rider, out);
+        gossip.merge_record(wall, older, Origin::Rider, out);
     });
     world.run(Duration::from_secs(2));
     let on_disk = world.hosts[&1].disk.get(&slot).and_then(|bytes| Record::read(bytes).ok());
@@ -123,7 +123,7 @@ fn what_peers_tell_of_an_earlier_boot_never_lies_over_what_this_one_writes() {
 }
 
 #[test]
-fn an_own_fact_is_on_disk_from_its_acknowledgement_on() {
+fn own_fact_stays_on_disk_despite_older_fact_and_collection() {
     let mut world = World::running(2, 18);
     let id = RecordId::new(Class::GrowOnly, Kind(99), b"x");
     let stamp = crate::wire::Stamp::Fact { author: Actor { node: node(2), generation: Generation(1) } };
@@ -133,30 +133,30 @@ fn an_own_fact_is_on_disk_from_its_acknowledgement_on() {
         let record = world.hosts[&1].disk.get(&slot).and_then(|bytes| Record::read(bytes).ok());
         record.and_then(|record| record.payload().map(<[u8]>::to_vec))
     };
-    // While it is being written, a peer tells of an older one, and one that was taken back is collected.
+    // While the fact is being written, a peer sends an older one, and garbage collection deletes the slot.
     world.act(1, |gossip, now, wall, out| {
-        gossip.state_fact(now, wall, id, b"new".to_vec(), out);
-        gossip.take(wall, older, Origin::Rider, out);
+        gossip.write_fact(now, wall, id, b"new".to_vec(), out);
+        gossip.merge_record(wall, older, Origin::Rider, out);
         gossip.flush_persist(out);
     });
     assert_eq!(on_disk(&world), Some(b"new".to_vec()));
     let persist = vec![PersistOp::Delete { slot: slot.clone() }];
     world.act(1, |gossip, _, _, out| {
-        gossip.let_go(crate::state::Collected { ids: Vec::new(), persist }, out);
+        gossip.apply_collected(crate::state::Collected { ids: Vec::new(), persist }, out);
         gossip.flush_persist(out);
     });
     assert_eq!(on_disk(&world), Some(b"new".to_vec()));
 }
 
 #[test]
-fn what_a_deletion_left_on_disk_goes_at_the_next_boot() {
+fn deleted_record_left_by_crash_is_removed_at_next_boot() {
     let mut world = World::running(2, 17);
     world.put(1, "web", b"1");
     world.run(Duration::from_secs(1));
     world.act(1, |gossip, now, wall, out| {
-        gossip.write(now, wall, &Asker::default(), vec![(service("web"), None)], out).expect("accepted");
+        gossip.write(now, wall, &Requester::default(), vec![(service("web"), None)], out).expect("accepted");
     });
-    // Between the two commits: one has the tombstone, the next would take away what it deletes.
+    // Crash between two commits: the first wrote the tombstone, and the second would delete the value.
     world.kill(1);
     let on_disk = |world: &World| -> Vec<bool> {
         let records = world.hosts[&1].disk.values().filter_map(|bytes| Record::read(bytes).ok());
@@ -168,13 +168,13 @@ fn what_a_deletion_left_on_disk_goes_at_the_next_boot() {
 }
 
 #[test]
-fn who_greeted_only_the_empty_looks_elsewhere() {
+fn node_with_only_empty_neighbours_dials_other_peers() {
     let mut world = World::new(60, 7);
     world.boot(1);
     world.run(Duration::from_secs(11));
     world.put(1, "web", b"v1");
     world.run(Duration::from_secs(1));
-    // All others begin at once and hold nothing: some find neighbours that are as empty as they are.
+    // All other nodes start at once without state, so some get only empty neighbours.
     (2..=60).for_each(|n| world.boot(n));
     world.run(Duration::from_secs(6));
     let waiting: Vec<u8> = (1..=60).filter(|n| !world.gossip(*n).is_synced()).collect();
@@ -183,10 +183,10 @@ fn who_greeted_only_the_empty_looks_elsewhere() {
 }
 
 #[test]
-fn what_a_boot_says_first_outlasts_what_it_makes_void() {
+fn first_writes_of_a_boot_survive_voiding_the_previous_boot() {
     let mut world = World::running(2, 13);
     let id = |kind| RecordId::new(Class::OneWriter, kind, &node(2).0);
-    // One sorts after the header, one is written before the first batch is on disk.
+    // `late` sorts after the header. `later` is written before the first batch is on disk.
     let (late, later) = (id(Kind(98)), id(Kind(99)));
     let header = codec::encode(&NodeHeader {
         service_address: core::net::IpAddr::V4(core::net::Ipv4Addr::LOCALHOST),
@@ -195,9 +195,9 @@ fn what_a_boot_says_first_outlasts_what_it_makes_void() {
         platform: Platform { os: String::new(), arch: String::new() },
         version: String::new(),
         certificate: Default::default(),
-        ..NodeHeader::named(NodeName::new("n2").expect("a fine name"))
+        ..NodeHeader::named(NodeName::new("n2").expect("a valid name"))
     });
-    let say = |world: &mut World, value: &[u8]| {
+    let publish = |world: &mut World, value: &[u8]| {
         world.act(2, |gossip, now, wall, out| {
             let first = vec![(id(Kind::HEADER), Some(header.clone())), (late.clone(), Some(value.to_vec()))];
             gossip.publish(now, wall, first, out);
@@ -205,11 +205,11 @@ fn what_a_boot_says_first_outlasts_what_it_makes_void() {
         });
         world.run(Duration::from_secs(2));
     };
-    say(&mut world, b"1");
+    publish(&mut world, b"1");
     world.kill(2);
     world.run(Duration::from_secs(1));
     world.boot(2);
-    say(&mut world, b"2");
+    publish(&mut world, b"2");
     for id in [&late, &later] {
         let on_disk = world.hosts[&2].disk.values().filter_map(|bytes| Record::read(bytes).ok());
         let kept: Vec<_> = on_disk.filter(|r| r.id() == id).filter_map(|r| r.payload().map(Vec::from)).collect();

@@ -1,27 +1,27 @@
-//! Clocks that are wrong for a while: how far the stamps of that time lead others, and for how long.
+//! Temporarily wrong clocks: how far and for how long their timestamps affect other nodes.
 
 use super::*;
 use crate::limits::MAX_CLOCK_AHEAD;
 
 const DAY: u64 = 24 * 3_600_000;
 
-fn publishes(world: &mut World, n: u8) {
+fn publish_header(world: &mut World, n: u8) {
     world.act(n, |gossip, now, wall, out| {
         gossip.publish(now, wall, vec![(RecordId::header(node(n)), Some(b"unreadable here".to_vec()))], out);
     });
 }
 
 #[test]
-fn what_was_stamped_during_a_jump_leads_nobody_once_it_is_over() {
+fn timestamps_from_a_clock_jump_do_not_affect_later_writes() {
     let mut world = World::running(3, 18);
     world.ahead.insert(1, DAY);
-    // Nobody has told it yet.
-    publishes(&mut world, 1);
+    // Node 1 has not heard another clock since the jump.
+    publish_header(&mut world, 1);
     assert!(world.put(1, "web", b"1").wall() > world.wall().plus(MAX_CLOCK_AHEAD));
     world.run(Duration::from_millis(20));
     world.ahead.clear();
     world.run(Duration::from_secs(2));
-    // This one finds it on its disk.
+    // Node 2 restarts and finds the future timestamp on its disk.
     world.kill(2);
     world.boot(2);
     world.run(Duration::from_secs(12));
@@ -35,16 +35,18 @@ fn what_was_stamped_during_a_jump_leads_nobody_once_it_is_over() {
 }
 
 #[test]
-fn who_is_told_that_its_clock_is_ahead_stamps_by_those_of_the_others() {
+fn node_with_fast_clock_stamps_with_median_time() {
     for ahead in [DAY, 365 * DAY] {
         let mut world = World::new(3, 19);
         world.ahead.insert(1, ahead);
         (1..=3).for_each(|n| world.boot(n));
-        publishes(&mut world, 1);
+        publish_header(&mut world, 1);
         world.run(Duration::from_secs(12));
-        publishes(&mut world, 1);
+        publish_header(&mut world, 1);
         world.act(1, |gossip, now, wall, out| {
-            gossip.tell(now, wall, vec![(service("x"), Some(vec![1]))], out).expect("nobody else can tell it");
+            gossip
+                .write_internal(now, wall, vec![(service("x"), Some(vec![1]))], out)
+                .expect("internal writes ignore the clock");
         });
         world.run(Duration::from_secs(1));
         for register in [RecordId::header(node(1)), service("x")] {
@@ -54,15 +56,15 @@ fn who_is_told_that_its_clock_is_ahead_stamps_by_those_of_the_others() {
     }
 }
 
-/// Most of the others have not spoken since: what they told before the jump is not held against those who have.
+/// Most peers have not been heard since the jump. Their stale offsets must not outvote the new ones.
 #[test]
-fn whose_clock_is_set_is_told_so_by_the_first_who_speak() {
+fn clock_jump_is_detected_from_the_first_peers_heard() {
     let mut world = World::running(24, 20);
     world.ahead.insert(1, DAY);
     world.run(Duration::from_secs(1));
     world.act(1, |gossip, now, wall, out| {
         let write = vec![(service("x"), Some(vec![1]))];
-        let refusal = gossip.write(now, wall, &Asker::default(), write, out).err();
+        let refusal = gossip.write(now, wall, &Requester::default(), write, out).err();
         assert!(matches!(refusal, Some(WriteError::ClockOff { ahead: true, .. })), "{refusal:?}");
     });
     world.ahead.clear();
@@ -70,9 +72,9 @@ fn whose_clock_is_set_is_told_so_by_the_first_who_speak() {
     world.put(1, "x", b"1");
 }
 
-/// Of two nobody knows which is right, and at the start nobody has spoken.
+/// Two nodes cannot know which clock is right, and right after boot no peer has been heard.
 #[test]
-fn a_clock_is_confirmed_by_most_members_or_not_at_all() {
+fn clock_is_confirmed_only_by_a_majority() {
     let mut alone = World::new(1, 21);
     alone.boot(1);
     assert!(alone.gossip(1).is_clock_confirmed());
@@ -88,9 +90,9 @@ fn a_clock_is_confirmed_by_most_members_or_not_at_all() {
     }
 }
 
-/// Who hears nobody does not know that its clock is wrong, and an hour that it closes stays closed.
+/// An isolated node cannot know that its clock is wrong, and a closed hour stays closed.
 #[test]
-fn who_is_alone_under_a_wrong_clock_closes_no_hours() {
+fn isolated_node_with_wrong_clock_closes_no_hours() {
     let mut world = World::running(3, 22);
     world.partition(&[1], &[2, 3]);
     world.ahead.insert(1, 365 * DAY);
@@ -98,15 +100,15 @@ fn who_is_alone_under_a_wrong_clock_closes_no_hours() {
     world.ahead.clear();
     world.cut.clear();
     world.run(Duration::from_secs(30));
-    publishes(&mut world, 1);
+    publish_header(&mut world, 1);
     world.run(Duration::from_secs(1));
     let stamp = world.gossip(1).state().value(&RecordId::header(node(1))).map(Record::hlc).expect("it is durable");
     assert!(stamp.wall() <= world.wall().plus(MAX_CLOCK_AHEAD), "{stamp:?}");
 }
 
-/// Nobody else could tell it that its clock is wrong.
+/// A sole member has no other clock to compare with.
 #[test]
-fn the_only_member_closes_hours_once_its_clock_is_steady() {
+fn sole_member_closes_hours_once_its_clock_is_steady() {
     let mut world = World::running(1, 23);
     let settled = |world: &World| world.gossip(1).state().settled_below().wall();
     world.ahead.insert(1, 365 * DAY);
@@ -114,7 +116,7 @@ fn the_only_member_closes_hours_once_its_clock_is_steady() {
     world.ahead.clear();
     world.run(world.timing.hours_period);
     assert_eq!(settled(&world), Wall(0));
-    publishes(&mut world, 1);
+    publish_header(&mut world, 1);
     world.run(Duration::from_secs(1));
     let stamp = world.gossip(1).state().value(&RecordId::header(node(1))).map(Record::hlc).expect("it is durable");
     assert!(stamp.wall() <= world.wall().plus(MAX_CLOCK_AHEAD), "{stamp:?}");
@@ -122,9 +124,9 @@ fn the_only_member_closes_hours_once_its_clock_is_steady() {
     assert!((EPOCH..=world.wall().0).contains(&settled(&world).0), "{:?}", settled(&world));
 }
 
-/// After a power cut all may agree on a time that has yet to come, until a server of the time is up again.
+/// After a power cut, all clocks may agree on a future time until a time server is back.
 #[test]
-fn hours_stay_open_while_all_clocks_are_wrong_after_a_boot() {
+fn hours_stay_open_while_all_clocks_are_wrong_after_boot() {
     let mut world = World::new(3, 24);
     world.ahead = (1..=3).map(|n| (n, DAY)).collect();
     (1..=3).for_each(|n| world.boot(n));

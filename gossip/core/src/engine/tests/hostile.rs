@@ -1,9 +1,9 @@
-//! Noise, chaos, and what must hold whatever comes.
+//! Invariants under garbage input and random faults.
 
 use super::*;
 
 #[test]
-fn noise_changes_nothing() {
+fn garbage_packets_and_frames_change_nothing() {
     let mut world = World::running(3, 14);
     world.put(1, "web", b"v1");
     let mut rng = Seed(99).rng();
@@ -21,11 +21,11 @@ fn noise_changes_nothing() {
     assert_eq!(world.roots().len(), 1);
     assert_eq!(world.value(3, "web").as_deref(), Some(&b"v1"[..]));
     assert!(world.gossip(1).unreadable() > 1_000);
-    world.settled();
+    world.assert_settled();
 }
 
 #[test]
-fn the_same_seed_gives_the_same_trace() {
+fn same_seed_gives_same_trace() {
     let run = |seed| {
         let mut world = World::running(5, seed);
         world.put(1, "web", b"v1");
@@ -38,7 +38,7 @@ fn the_same_seed_gives_the_same_trace() {
 }
 
 #[test]
-fn an_idle_node_is_quiet() {
+fn idle_node_sends_at_most_500_bytes_per_second() {
     let mut world = World::running(5, 15);
     let before = world.sent[&1];
     world.run(Duration::from_secs(60));
@@ -46,7 +46,7 @@ fn an_idle_node_is_quiet() {
     assert!(rate <= 500, "{rate} bytes/s");
 }
 
-/// A minute and a half of kills, boots, cuts, loss and writes, then peace.
+/// Runs about 90 s of kills, boots, partitions, packet loss and writes, then heals and checks convergence.
 fn chaos(seed: u64) {
     let mut world = World::running(6, seed);
     let mut rng = Seed(seed).split("chaos").rng();
@@ -72,17 +72,18 @@ fn chaos(seed: u64) {
         }
     }
     world.run(Duration::from_secs(40));
-    world.settled();
+    world.assert_settled();
     assert_eq!(world.roots().len(), 1, "seed {seed}");
     for host in world.hosts.values() {
         let held = host.gossip.as_ref().expect("it runs").state().snapshot().records().count();
-        let is_said = |bytes: &&Arc<[u8]>| Record::read(bytes).is_ok_and(|record| record.id().kind != Kind::MISSED);
-        let kept = host.disk.values().filter(is_said).count();
-        assert_eq!(kept, held, "seed {seed}: the disk holds what the state holds");
+        let is_replicated =
+            |bytes: &&Arc<[u8]>| Record::read(bytes).is_ok_and(|record| record.id().kind != Kind::MISSED);
+        let kept = host.disk.values().filter(is_replicated).count();
+        assert_eq!(kept, held, "seed {seed}: disk and state have the same records");
     }
 }
 
 #[test]
-fn after_any_faults_all_agree_again() {
+fn cluster_converges_after_random_faults() {
     (100..120).for_each(chaos);
 }

@@ -1,15 +1,15 @@
-//! Writes: how they spread, agree, are acknowledged and refused.
+//! Writes: spreading, convergence, acknowledgements and refusals.
 
 use super::*;
 
 #[test]
-fn a_newcomer_copies_everything_before_it_counts_as_synced() {
+fn new_node_is_synced_only_after_full_copy() {
     let mut world = World::new(3, 1);
     world.boot(1);
     world.run(Duration::from_secs(11));
     for n in 0..900 {
         world.put(1, &alloc::format!("s{n}"), &vec![7; 300]);
-        // More than that is refused.
+        // Stay below the write rate limit.
         if n % 25 == 24 {
             world.run(Duration::from_secs(1));
         }
@@ -24,7 +24,7 @@ fn a_newcomer_copies_everything_before_it_counts_as_synced() {
 }
 
 #[test]
-fn a_write_reaches_all_and_is_acknowledged_by_those_that_keep_it() {
+fn write_reaches_all_nodes_and_each_acknowledges_it() {
     let mut world = World::running(5, 2);
     let hlc = world.put(3, "web", b"v1");
     assert_eq!(world.value(3, "web"), None, "not before it is durable");
@@ -39,7 +39,7 @@ fn a_write_reaches_all_and_is_acknowledged_by_those_that_keep_it() {
 }
 
 #[test]
-fn concurrent_writes_end_in_one_state() {
+fn concurrent_writes_converge() {
     let mut world = World::running(10, 3);
     for n in 1..=10 {
         world.put(n, "web", &[n]);
@@ -50,12 +50,12 @@ fn concurrent_writes_end_in_one_state() {
 }
 
 #[test]
-fn two_pairs_that_each_agree_find_that_they_differ() {
+fn internally_consistent_halves_detect_their_difference() {
     let mut world = World::running(4, 13);
     let id = RecordId::new(Class::OneWriter, Kind(99), &[[1; 16].as_slice(), b"x"].concat());
     let stamp = crate::wire::Stamp::Sequence { generation: world.gossip(1).generation(), sequence: 9 };
     let record = Record::write(id, stamp, Hlc::from_wall(Wall(EPOCH)), Some(b"x"));
-    // Two hold a record that never reached the others.
+    // Two nodes have a record that never reached the others.
     for n in [1, 2] {
         let record = record.clone();
         world.act(n, |gossip, _, wall, _| drop(gossip.state.merge(record, wall)));
@@ -66,7 +66,7 @@ fn two_pairs_that_each_agree_find_that_they_differ() {
 }
 
 #[test]
-fn records_ride_on_packets_where_no_link_stands() {
+fn records_are_piggybacked_on_packets_without_links() {
     let mut world = World::new(3, 12);
     world.no_links = true;
     (1..=3).for_each(|n| world.boot(n));
@@ -81,50 +81,50 @@ fn records_ride_on_packets_where_no_link_stands() {
 }
 
 #[test]
-fn writes_are_refused_with_a_wrong_clock_a_failed_disk_or_too_much() {
+fn write_is_refused_for_size_wrong_clock_or_failed_disk() {
     let mut world = World::running(3, 13);
     let write = vec![(service("x"), Some(vec![1]))];
     world.act(1, |gossip, now, wall, out| {
         let id = service("x");
         let big = vec![(id.clone(), Some(vec![1; 98_305 - id.key.len()]))];
-        let refusal = gossip.write(now, wall, &Asker::default(), big, out).expect_err("it is too large");
-        assert!(alloc::format!("{refusal}").contains("has 98305 bytes; a record may have 98304 and"), "{refusal}");
+        let refusal = gossip.write(now, wall, &Requester::default(), big, out).expect_err("it is too large");
+        assert!(alloc::format!("{refusal}").contains("has 98305 bytes; the limit is 98304 bytes"), "{refusal}");
         gossip.membership.set_offset(node(2), 400_000);
         gossip.membership.set_offset(node(3), 400_000);
         assert!(matches!(
-            gossip.write(now, wall, &Asker::default(), write.clone(), out),
+            gossip.write(now, wall, &Requester::default(), write.clone(), out),
             Err(WriteError::ClockOff { ahead: false, .. })
         ));
         gossip.handle(now, wall, GossipInput::PersistFailed(String::from("full")), out);
-        assert_eq!(gossip.write(now, wall, &Asker::default(), write, out), Err(WriteError::DiskFailed));
+        assert_eq!(gossip.write(now, wall, &Requester::default(), write, out), Err(WriteError::DiskFailed));
     });
     assert!(world.has_event(1, |event| matches!(event, GossipEvent::Fatal(_))));
 }
 
 #[test]
-fn a_batch_may_delete_whatever_there_is() {
+fn deletions_do_not_count_towards_batch_limit() {
     let most = crate::limits::MAX_BATCH;
     let batch = |payload: Option<Vec<u8>>| -> Vec<(RecordId, Option<Vec<u8>>)> {
         (0..=most).map(|n| (service(&alloc::format!("s{n}")), payload.clone())).collect()
     };
     World::running(2, 17).act(1, |gossip, now, wall, out| {
-        let refusal = gossip.write(now, wall, &Asker::default(), batch(Some(vec![1])), out).err();
+        let refusal = gossip.write(now, wall, &Requester::default(), batch(Some(vec![1])), out).err();
         assert_eq!(refusal, Some(WriteError::TooMany { given: most + 1 }));
-        assert!(gossip.write(now, wall, &Asker::default(), batch(None), out).is_ok());
+        assert!(gossip.write(now, wall, &Requester::default(), batch(None), out).is_ok());
     });
 }
 
-/// More than a link's queue has room for.
+/// The batch is larger than a link's queue.
 #[test]
-fn a_batch_of_any_size_is_acknowledged_once_all_of_it_is_there() {
+fn huge_batch_is_acknowledged_once_fully_stored() {
     let mut world = World::running(2, 18);
     let mut written = None;
     world.act(1, |gossip, now, wall, out| {
         let batch = (0..50_u8).map(|n| (service(&alloc::format!("a{n}")), Some(vec![n; 98_000]))).collect();
-        written = gossip.write(now, wall, &Asker::default(), batch, out).ok();
+        written = gossip.write(now, wall, &Requester::default(), batch, out).ok();
     });
     let (hlc, _) = written.expect("accepted");
-    // Sooner than by a sync.
+    // The deadline is too short for a sync to deliver the batch.
     let end = world.now + Duration::from_secs(1);
     while !world.has_event(1, |event| *event == GossipEvent::Stored { hlc, by: node(2) }) {
         assert!(world.now < end, "it is not acknowledged");
@@ -133,9 +133,9 @@ fn a_batch_of_any_size_is_acknowledged_once_all_of_it_is_there() {
     assert!((0..50).all(|n| world.value(2, &alloc::format!("a{n}")).is_some()));
 }
 
-/// Of two nobody knows which is right, but no stamp shall lie in the future.
+/// Two nodes cannot know which clock is right, but timestamps must not be in the future.
 #[test]
-fn a_clock_that_is_ahead_stops_the_writes_of_its_own_node_only() {
+fn fast_clock_blocks_writes_only_on_its_own_node() {
     for last in [2, 3] {
         let mut world = World::running(last, 16);
         world.ahead.insert(last, 600_000);
@@ -143,7 +143,7 @@ fn a_clock_that_is_ahead_stops_the_writes_of_its_own_node_only() {
         for n in 1..=last {
             world.act(n, |gossip, now, wall, out| {
                 let write = vec![(service("x"), Some(vec![n]))];
-                let refusal = gossip.write(now, wall, &Asker::default(), write, out).err();
+                let refusal = gossip.write(now, wall, &Requester::default(), write, out).err();
                 let is_ahead = matches!(refusal, Some(WriteError::ClockOff { ahead: true, .. }));
                 assert_eq!((refusal.is_some(), is_ahead), (n == last, n == last), "{n} of {last}: {refusal:?}");
             });
@@ -152,12 +152,12 @@ fn a_clock_that_is_ahead_stops_the_writes_of_its_own_node_only() {
 }
 
 #[test]
-fn an_edit_wins_over_what_its_author_saw_however_far_ahead_that_was_stamped() {
+fn edit_supersedes_seen_value_with_future_timestamp() {
     let mut world = World::running(3, 14);
-    // Written while the clock of its node was two hours ahead.
+    // Node 1 writes while its clock is two hours ahead.
     world.act(1, |gossip, now, wall, out| {
         let write = vec![(service("web"), Some(b"1".to_vec()))];
-        gossip.write(now, Wall(wall.0 + 7_200_000), &Asker::default(), write, out).expect("accepted");
+        gossip.write(now, Wall(wall.0 + 7_200_000), &Requester::default(), write, out).expect("accepted");
     });
     world.run(Duration::from_secs(2));
     world.put(2, "web", b"2");
@@ -165,16 +165,19 @@ fn an_edit_wins_over_what_its_author_saw_however_far_ahead_that_was_stamped() {
     world.run(Duration::from_secs(2));
     assert!((1..=3).all(|n| world.value(n, "web").as_deref() == Some(b"2")));
     let stamp = world.gossip(3).state().value(&service("db")).map(Record::hlc).expect("written");
-    assert!(stamp.wall() <= world.wall().plus(crate::limits::MAX_CLOCK_AHEAD), "only what follows is stamped so");
+    assert!(
+        stamp.wall() <= world.wall().plus(crate::limits::MAX_CLOCK_AHEAD),
+        "unrelated writes keep normal timestamps"
+    );
 }
 
 #[test]
-fn hours_that_have_not_begun_are_not_closed_by_a_clock_that_is_ahead() {
+fn fast_clock_does_not_close_future_hours() {
     let mut world = World::running(3, 15);
     let day: i64 = 24 * 3_600_000;
     world.act(1, |gossip, now, wall, out| {
         let ahead = Wall(wall.0 + day.unsigned_abs());
-        // Before anybody has told it, and after.
+        // Run once before the node knows the peers' clock offsets, and once after.
         for _ in 0..2 {
             (gossip.upkeep_at, gossip.hours_at) = (now, now);
             gossip.handle(now, ahead, GossipInput::Deadline, out);
@@ -184,7 +187,7 @@ fn hours_that_have_not_begun_are_not_closed_by_a_clock_that_is_ahead() {
     });
     world.run(Duration::from_secs(2));
     world.act(1, |gossip, _, _, _| (2..=3).for_each(|n| gossip.membership.set_offset(node(n), 0)));
-    // Set right, it stamps with the time that it is.
+    // Once the clock is corrected, timestamps are current again.
     let bound = world.wall().plus(crate::limits::MAX_CLOCK_AHEAD * 2);
     assert!(world.put(1, "web", b"1").wall() <= bound);
 }

@@ -1,13 +1,13 @@
-//! A node that was removed: dropped by all, told so, and never gossiped back by those who had not heard.
+//! Node removal: all peers drop the node, the node is notified, and uninformed peers do not bring it back.
 
 use super::*;
 use crate::contract::REMOVED;
-use crate::model::{AllocId, Asker, Removal, RemovalKind};
+use crate::model::{AllocId, Removal, RemovalKind, Requester};
 
 pub(super) fn revoke(world: &mut World, by: u8, who: u8) {
     world.act(by, |gossip, now, wall, out| {
         let removal = Removal { node: node(who), kind: RemovalKind::Revoked, by: node(by), at: wall, token: None };
-        gossip.state_fact(now, wall, RecordId::removal(node(who)), codec::encode(&removal), out);
+        gossip.write_fact(now, wall, RecordId::removal(node(who)), codec::encode(&removal), out);
     });
 }
 
@@ -16,7 +16,7 @@ fn removed(who: u8) -> impl Fn(&GossipEvent) -> bool {
 }
 
 #[test]
-fn it_is_dropped_everywhere_told_and_knows_after_its_next_boot() {
+fn removed_node_is_dropped_notified_and_remembers_after_restart() {
     let mut world = World::running(4, 21);
     let alloc = RecordId::allocation(node(4), AllocId(1));
     let claimed = alloc.clone();
@@ -30,15 +30,16 @@ fn it_is_dropped_everywhere_told_and_knows_after_its_next_boot() {
     world.run(Duration::from_secs(2));
     for n in 1..=3 {
         assert!(world.has_event(n, removed(4)), "{n} drops it");
-        let (after, reason) = world.told(n, 4, MemberState::Left, began).expect("told");
+        let (after, reason) = world.member_event(n, 4, MemberState::Left, began).expect("a left event");
         assert!(after < Duration::from_millis(200) && reason == MemberReason::Removed, "{after:?}");
         assert!(world.gossip(n).links().all(|(_, peer)| peer != node(4)));
         assert_eq!(world.gossip(n).state().value(&alloc), None, "its claims are void on {n}");
     }
-    assert!(world.has_event(4, removed(4)), "it was told");
-    assert!(world.gossip(4).state().value(&alloc).is_some(), "it keeps its own claims, to stop what runs by them");
+    assert!(world.has_event(4, removed(4)), "the removed node is notified");
+    assert!(world.gossip(4).state().value(&alloc).is_some(), "it keeps its own claims, to stop their workloads");
     world.act(4, |gossip, now, wall, out| {
-        let written = gossip.write(now, wall, &Asker::default(), vec![(service("web"), Some(b"late".to_vec()))], out);
+        let written =
+            gossip.write(now, wall, &Requester::default(), vec![(service("web"), Some(b"late".to_vec()))], out);
         assert_eq!(written.map(drop), Err(WriteError::Leaving), "it accepts nothing any more");
     });
     world.kill(4);
@@ -49,9 +50,9 @@ fn it_is_dropped_everywhere_told_and_knows_after_its_next_boot() {
 }
 
 #[test]
-fn who_had_not_heard_does_not_bring_it_back() {
+fn uninformed_peer_does_not_bring_removed_node_back() {
     let mut world = World::running(5, 22);
-    // The removal is known on one side; the node itself and its friend are on the other.
+    // Nodes 1 to 3 know of the removal. The removed node and node 4 are on the other side of the partition.
     world.partition(&[1, 2, 3], &[4, 5]);
     world.run(Duration::from_secs(20));
     revoke(&mut world, 1, 5);
@@ -62,14 +63,14 @@ fn who_had_not_heard_does_not_bring_it_back() {
     world.run(Duration::from_secs(60));
     for n in 1..=4 {
         assert!(world.has_event(n, removed(5)) && world.gossip(n).member_state(node(5)).is_none(), "{n}");
-        let back = world.told(n, 5, MemberState::Alive, healed);
+        let back = world.member_event(n, 5, MemberState::Alive, healed);
         assert!(back.is_none() || n == 4, "{n} took it back: {back:?}");
     }
-    assert!(world.has_event(5, removed(5)), "it was told");
+    assert!(world.has_event(5, removed(5)), "the removed node is notified");
 }
 
 #[test]
-fn only_a_member_can_tell_a_node_that_it_was_removed() {
+fn removal_notice_is_accepted_only_from_members() {
     let mut world = World::running(2, 23);
     world.input(Duration::ZERO, 1, GossipInput::Expelled { by: node(9) });
     world.run(Duration::from_secs(1));
@@ -80,7 +81,7 @@ fn only_a_member_can_tell_a_node_that_it_was_removed() {
 }
 
 #[test]
-fn facts_told_outside_a_link_are_taken_and_nothing_else_is() {
+fn only_roster_facts_are_accepted_outside_a_link() {
     let mut world = World::running(2, 24);
     let stamp = crate::wire::Stamp::Fact { author: Actor { node: node(1), generation: Generation(1) } };
     let removal = Removal { node: node(7), kind: RemovalKind::Revoked, by: node(1), at: Wall(EPOCH), token: None };
@@ -94,14 +95,14 @@ fn facts_told_outside_a_link_are_taken_and_nothing_else_is() {
         assert!(world.gossip(n).roster().is_removed(node(7)));
         assert_eq!(world.gossip(n).state().value(&other), None);
     }
-    assert_eq!(REMOVED, "the peer was removed from the cluster", "shells act upon it");
+    assert_eq!(REMOVED, "the peer was removed from the cluster", "shells match this text");
 }
 
 #[test]
-fn a_removed_node_is_cut_off_and_an_admitted_one_joins() {
+fn removed_node_loses_membership_and_links() {
     let mut world = World::running(3, 11);
     world.act(1, |gossip, now, wall, out| {
-        gossip.state_fact(now, wall, RecordId::removal(node(3)), b"gone".to_vec(), out);
+        gossip.write_fact(now, wall, RecordId::removal(node(3)), b"gone".to_vec(), out);
     });
     world.run(Duration::from_secs(2));
     for n in [1, 2] {
@@ -114,7 +115,7 @@ fn a_removed_node_is_cut_off_and_an_admitted_one_joins() {
 }
 
 #[test]
-fn whose_admission_is_lost_to_the_others_makes_itself_known() {
+fn node_delivers_its_admission_to_peers_that_lack_it() {
     let mut world = World::new(3, 11);
     for n in [1, 2] {
         world.hosts.get_mut(&n).expect("a host").disk.remove(&fact(3).slot());
@@ -125,5 +126,5 @@ fn whose_admission_is_lost_to_the_others_makes_itself_known() {
     assert_eq!(world.gossip(3).member_state(node(1)), Some(MemberState::Down));
     world.cut.clear();
     world.run(Duration::from_secs(40));
-    world.settled();
+    world.assert_settled();
 }

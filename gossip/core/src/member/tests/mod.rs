@@ -1,12 +1,12 @@
-//! Members by hand.
+//! Membership tests that pass packets between members by hand.
 
-mod flock;
+mod cluster;
 mod oracle;
 
 use alloc::vec::Vec;
 
 use super::identity::Boot;
-use super::message::{Claim, Line};
+use super::message::{Status, Update};
 use super::timers::Slot;
 use super::{Membership, SwimId};
 use crate::contract::{MemberReason, MemberState};
@@ -19,34 +19,34 @@ fn node(n: u8) -> NodeId {
     NodeId([n; 16])
 }
 
-/// A member that holds these others alive.
+/// Creates a member that considers `others` alive.
 fn member(n: u8, others: &[u8]) -> Membership {
     let (now, generation) = (Instant::from_millis(1), Generation(7));
     let mut member = Membership::new(node(n), generation, Timing::default(), Seed(u64::from(n)), now);
     let alive: Vec<(NodeId, Generation)> = others.iter().map(|other| (node(*other), generation)).collect();
-    member.begin(now, others.iter().map(|other| node(*other)), &alive);
+    member.add_initial(now, others.iter().map(|other| node(*other)), &alive);
     member
 }
 
-/// What it has to say to another.
-fn said(by: &mut Membership, to: u8) -> Vec<Vec<u8>> {
+/// Drains a member's outbox and returns the packets addressed to `to`.
+fn packets_to(by: &mut Membership, to: u8) -> Vec<Vec<u8>> {
     let sends = core::mem::take(&mut by.outbox.sends);
-    let said = sends.iter().filter(|send| send.to == node(to));
-    let said = said.filter_map(|send| by.outbox.bytes.get(send.range.clone())).map(<[u8]>::to_vec).collect();
+    let packets = sends.iter().filter(|send| send.to == node(to));
+    let packets = packets.filter_map(|send| by.outbox.bytes.get(send.range.clone())).map(<[u8]>::to_vec).collect();
     by.outbox.bytes.clear();
-    said
+    packets
 }
 
 #[test]
-fn who_renews_its_identity_and_then_hears_nobody_finds_the_others_down() {
+fn renewed_node_that_hears_nothing_marks_others_down() {
     let now = Instant::from_millis(2);
     let (mut two, mut three) = (member(2, &[1, 3]), member(3, &[1, 2]));
-    let down = Line { id: SwimId::new(node(2), Generation(7)), incarnation: 0, claim: Claim::Down };
+    let down = Update { id: SwimId::new(node(2), Generation(7)), incarnation: 0, status: Status::Down };
     three.apply(now, down, MemberReason::Silence, true);
     two.announce(node(3));
-    said(&mut two, 3).iter().for_each(|packet| three.packet(now, node(2), packet, None));
-    said(&mut three, 2).iter().for_each(|packet| two.packet(now, node(3), packet, None));
-    assert_eq!((two.renewals, two.flaps), (1, 1), "it was told that it is held for dead, by one that it had not lost");
+    packets_to(&mut two, 3).iter().for_each(|packet| three.on_packet(now, node(2), packet, None));
+    packets_to(&mut three, 2).iter().for_each(|packet| two.on_packet(now, node(3), packet, None));
+    assert_eq!((two.renewals, two.flaps), (1, 1), "declared down by a member that it had not lost");
     while let Some(at) = two.next_deadline().filter(|at| *at < Instant::from_millis(30_000)) {
         two.tick(at);
     }
@@ -54,8 +54,8 @@ fn who_renews_its_identity_and_then_hears_nobody_finds_the_others_down() {
     assert_eq!(states, [MemberState::Down, MemberState::Down]);
 }
 
-/// Lets time pass for one that hears nothing.
-fn pass(by: &mut Membership, until: u64) {
+/// Runs a member's timers until `until` without delivering any packets.
+fn run_until(by: &mut Membership, until: u64) {
     while let Some(at) = by.next_deadline().filter(|at| *at < Instant::from_millis(until)) {
         by.tick(at);
     }
@@ -66,32 +66,32 @@ fn states(of: &Membership) -> Vec<MemberState> {
 }
 
 #[test]
-fn what_was_concluded_alone_is_taken_back_at_the_first_word_and_nobody_renews() {
+fn isolated_node_reverts_local_verdicts_on_contact_without_renewals() {
     let (mut one, mut two, mut three) = (member(1, &[2, 3]), member(2, &[1, 3]), member(3, &[1, 2]));
     for (n, other) in [(2, &mut two), (3, &mut three)] {
         other.gossip();
-        said(other, 1).iter().for_each(|packet| one.packet(Instant::from_millis(2), node(n), packet, None));
+        packets_to(other, 1).iter().for_each(|packet| one.on_packet(Instant::from_millis(2), node(n), packet, None));
     }
-    pass(&mut one, 9_000);
-    assert_eq!(states(&one), [MemberState::Alive; 2], "who hears nobody accuses nobody");
-    pass(&mut one, 40_000);
+    run_until(&mut one, 9_000);
+    assert_eq!(states(&one), [MemberState::Alive; 2], "no suspicion without witnesses");
+    run_until(&mut one, 40_000);
     assert_eq!(states(&one), [MemberState::Down; 2]);
-    said(&mut one, 2);
+    packets_to(&mut one, 2);
     let now = Instant::from_millis(40_000);
     two.announce(node(1));
-    said(&mut two, 1).iter().for_each(|packet| one.packet(now, node(2), packet, None));
+    packets_to(&mut two, 1).iter().for_each(|packet| one.on_packet(now, node(2), packet, None));
     assert_eq!(states(&one), [MemberState::Alive, MemberState::Down]);
-    said(&mut one, 2).iter().for_each(|packet| two.packet(now, node(1), packet, None));
+    packets_to(&mut one, 2).iter().for_each(|packet| two.on_packet(now, node(1), packet, None));
     assert_eq!((one.renewals, two.renewals), (0, 0));
-    assert_eq!(states(&two), [MemberState::Alive; 2], "it told nobody what it thought");
+    assert_eq!(states(&two), [MemberState::Alive; 2], "local-only states are not gossiped");
 }
 
 #[test]
-fn who_stood_still_gives_suspects_the_time_that_it_missed() {
+fn stall_extends_suspicion_timeouts() {
     let mut one = member(1, &[2, 3]);
     let at = Instant::from_millis;
     let two = SwimId::new(node(2), Generation(7));
-    one.apply(at(2), one.line_on(two, 0), MemberReason::Silence, true);
+    one.apply(at(2), one.own_suspicion(two, 0), MemberReason::Silence, true);
     one.confirm(at(2), node(2).short(), node(3).short(), false);
     one.heard_any = at(100);
     one.tick(at(10_000));
@@ -100,128 +100,128 @@ fn who_stood_still_gives_suspects_the_time_that_it_missed() {
 }
 
 #[test]
-fn an_agent_that_crashes_twice_has_a_window_each_time() {
+fn each_agent_crash_gets_its_own_restart_window() {
     let (mut one, at) = (member(1, &[2, 3]), Instant::from_millis);
-    one.refused(at(100), node(2));
-    pass(&mut one, 400);
-    let back = Line { id: SwimId::new(node(2), Generation(8)), incarnation: 0, claim: Claim::Alive };
-    one.told(at(400), node(3).short(), back, true);
-    one.refused(at(600), node(2));
-    pass(&mut one, 1_600);
+    one.on_refused(at(100), node(2));
+    run_until(&mut one, 400);
+    let back = Update { id: SwimId::new(node(2), Generation(8)), incarnation: 0, status: Status::Alive };
+    one.on_update(at(400), node(3).short(), back, true);
+    one.on_refused(at(600), node(2));
+    run_until(&mut one, 1_600);
     assert_eq!(one.state(node(2)), Some(MemberState::Suspect));
-    pass(&mut one, 1_700);
+    run_until(&mut one, 1_700);
     assert_eq!(one.state(node(2)), Some(MemberState::Down));
 }
 
 #[test]
-fn refusals_say_nothing_of_whom_others_reach_until_it_answers() {
+fn refusals_are_ignored_while_only_relays_reach_the_member() {
     let (mut one, mut two, mut three) = (member(1, &[2, 3]), member(2, &[1, 3]), member(3, &[1, 2]));
     let now = Instant::from_millis(2);
     let refused = |one: &mut Membership| {
-        one.refused(now, node(2));
+        one.on_refused(now, node(2));
         one.state(node(2))
     };
     assert_eq!(refused(&mut one), Some(MemberState::Suspect));
-    said(&mut one, 3).iter().for_each(|packet| three.packet(now, node(1), packet, None));
-    said(&mut three, 2).iter().for_each(|packet| two.packet(now, node(3), packet, None));
-    said(&mut two, 3).iter().for_each(|packet| three.packet(now, node(2), packet, None));
-    said(&mut three, 1).iter().for_each(|packet| one.packet(now, node(3), packet, None));
+    packets_to(&mut one, 3).iter().for_each(|packet| three.on_packet(now, node(1), packet, None));
+    packets_to(&mut three, 2).iter().for_each(|packet| two.on_packet(now, node(3), packet, None));
+    packets_to(&mut two, 3).iter().for_each(|packet| three.on_packet(now, node(2), packet, None));
+    packets_to(&mut three, 1).iter().for_each(|packet| one.on_packet(now, node(3), packet, None));
     assert_eq!(refused(&mut one), Some(MemberState::Alive));
-    // What it has asked meanwhile gets through.
-    said(&mut one, 2).iter().for_each(|packet| two.packet(now, node(1), packet, None));
-    said(&mut two, 1).iter().for_each(|packet| one.packet(now, node(2), packet, None));
+    // The direct ping that node 1 sent meanwhile gets through.
+    packets_to(&mut one, 2).iter().for_each(|packet| two.on_packet(now, node(1), packet, None));
+    packets_to(&mut two, 1).iter().for_each(|packet| one.on_packet(now, node(2), packet, None));
     assert_eq!(refused(&mut one), Some(MemberState::Suspect));
 }
 
-/// Nor if the agent of one has restarted meanwhile.
+/// This also holds if one of the two agents restarted during the partition.
 #[test]
-fn of_two_that_lost_each_other_none_was_lost_alone() {
+fn mutual_loss_does_not_count_as_flap() {
     for generation in [7, 8] {
         let (mut one, mut two) = (member(1, &[2]), member(2, &[1]));
         let now = Instant::from_millis(2);
         for (member, other) in [(&mut one, 2), (&mut two, 1)] {
-            let down = Line { id: SwimId::new(node(other), Generation(7)), incarnation: 0, claim: Claim::Down };
+            let down = Update { id: SwimId::new(node(other), Generation(7)), incarnation: 0, status: Status::Down };
             member.apply(now, down, MemberReason::Silence, true);
         }
         two.boot = SwimId::new(node(2), Generation(generation)).boot;
         one.announce(node(2));
         for _ in 0..2 {
-            said(&mut one, 2).iter().for_each(|packet| two.packet(now, node(1), packet, None));
-            said(&mut two, 1).iter().for_each(|packet| one.packet(now, node(2), packet, None));
+            packets_to(&mut one, 2).iter().for_each(|packet| two.on_packet(now, node(1), packet, None));
+            packets_to(&mut two, 1).iter().for_each(|packet| one.on_packet(now, node(2), packet, None));
         }
         assert_eq!((one.renewals, two.renewals), (1, u64::from(generation == 7)));
-        assert_eq!((one.flaps, two.flaps), (0, 0), "that was the network");
+        assert_eq!((one.flaps, two.flaps), (0, 0), "a partition is not a flap");
     }
 }
 
-/// The question has not even left when the time of the suspicion is over.
+/// The suspicion has already expired when the down report arrives, before any ping was sent.
 #[test]
-fn who_is_called_dead_has_time_to_answer() {
+fn member_reported_down_gets_time_to_reply() {
     let (mut one, at) = (member(1, &[2, 3, 4]), Instant::from_millis);
     let two = SwimId::new(node(2), Generation(7));
-    let line = |claim| Line { id: two, incarnation: 0, claim };
-    one.told(at(10), node(3).short(), line(Claim::Suspect { by: node(3).short() }), true);
+    let update = |status| Update { id: two, incarnation: 0, status };
+    one.on_update(at(10), node(3).short(), update(Status::Suspect { by: node(3).short() }), true);
     one.heard_any = at(1_999);
-    one.told(at(2_000), node(4).short(), line(Claim::Down), true);
+    one.on_update(at(2_000), node(4).short(), update(Status::Down), true);
     for (now, state) in [(2_000, MemberState::Suspect), (2_250, MemberState::Down)] {
-        one.suspicion_ends(at(now), two.short);
+        one.on_suspicion_timeout(at(now), two.short);
         assert_eq!(one.state(node(2)), Some(state));
     }
 }
 
-/// One that saw some die tells of deaths that passed us by; one that calls a whole side dead was on the other.
+/// A list with a few down members reports missed deaths. A list with very many comes from across a partition.
 #[test]
-fn who_calls_everybody_dead_makes_nobody_ask() {
+fn member_list_from_across_a_partition_triggers_no_pings() {
     let all: Vec<u8> = (1..=202).collect();
     for (dead, asked) in [(3, 3), (200, 0)] {
         let (mut one, mut two) = (member(1, &all), member(2, &all));
         let now = Instant::from_millis(2);
         for n in 3..3 + dead {
-            let down = Line { id: SwimId::new(node(n), Generation(7)), incarnation: 0, claim: Claim::Down };
+            let down = Update { id: SwimId::new(node(n), Generation(7)), incarnation: 0, status: Status::Down };
             two.apply(now, down, MemberReason::Silence, false);
         }
-        one.learn(now, node(2), &two.lines());
+        one.merge_entries(now, node(2), &two.entries());
         assert_eq!(one.outbox.sends.len(), asked, "{dead} dead");
     }
 }
 
-/// The rumour of it came while this one heard nobody for some seconds.
+/// The receiver missed the rumour while it was cut off for a few seconds.
 #[test]
-fn a_view_tells_of_a_death_that_passed_its_receiver_by() {
+fn view_reports_deaths_that_the_receiver_missed() {
     let all: Vec<u8> = (1..=200).collect();
-    // So many at once were lost to a partition rather than to death.
-    for (dead, told) in [(1, 1), (8, 8), (20, 8), (100, 0)] {
+    // Losing 100 members at once suggests a partition, so none is reported.
+    for (dead, reported) in [(1, 1), (8, 8), (20, 8), (100, 0)] {
         let (mut one, mut two) = (member(1, &all), member(2, &all));
         let now = Instant::from_millis(2);
         for n in 3..3 + dead {
-            let down = Line { id: SwimId::new(node(n), Generation(7)), incarnation: 0, claim: Claim::Down };
+            let down = Update { id: SwimId::new(node(n), Generation(7)), incarnation: 0, status: Status::Down };
             two.apply(now, down, MemberReason::Silence, true);
         }
         one.announce(node(2));
-        said(&mut one, 2).iter().for_each(|packet| two.packet(now, node(1), packet, None));
-        said(&mut two, 1).iter().for_each(|packet| one.packet(now, node(2), packet, None));
+        packets_to(&mut one, 2).iter().for_each(|packet| two.on_packet(now, node(1), packet, None));
+        packets_to(&mut two, 1).iter().for_each(|packet| one.on_packet(now, node(2), packet, None));
         let doubts = states(&one).iter().filter(|state| **state == MemberState::Suspect).count();
-        assert_eq!(doubts, told, "{dead} dead");
+        assert_eq!(doubts, reported, "{dead} dead");
     }
 }
 
 #[test]
-fn an_agent_ends_with_its_last_identity() {
+fn membership_is_exhausted_after_the_last_identity() {
     let mut one = member(1, &[2]);
     one.boot = Boot::new(Generation(7), u16::MAX - 1);
     one.renew(Instant::from_millis(2));
-    assert!(!one.spent);
+    assert!(!one.is_exhausted);
     (0..2).for_each(|_| one.renew(Instant::from_millis(2)));
-    assert!(one.spent);
+    assert!(one.is_exhausted);
 }
 
 #[test]
-fn the_more_try_a_lost_member_the_less_often_each_does() {
+fn retry_interval_grows_with_ratio_of_live_to_lost_members() {
     let all: Vec<u8> = (1..=240).collect();
     for (lost, seconds) in [(1, 28), (5, 4), (120, 2)] {
         let (mut one, at) = (member(1, &all), Instant::from_millis);
         for n in 2..2 + lost {
-            let down = Line { id: SwimId::new(node(n), Generation(7)), incarnation: 0, claim: Claim::Down };
+            let down = Update { id: SwimId::new(node(n), Generation(7)), incarnation: 0, status: Status::Down };
             one.apply(at(2), down, MemberReason::Silence, false);
         }
         one.timers = Default::default();
@@ -231,71 +231,71 @@ fn the_more_try_a_lost_member_the_less_often_each_does() {
     }
 }
 
-/// A packet to a suspect says so, and the answer may contradict before it tells who is held for dead.
+/// A packet to a suspect carries the suspicion, so the reply may refute it before it declares the sender down.
 #[test]
-fn who_suspects_the_one_that_gave_it_up_was_not_lost_alone() {
+fn being_declared_down_by_a_suspect_is_not_a_flap() {
     for suspect in [None, Some(0)] {
         let (mut one, mut two) = (member(1, &[2]), member(2, &[1]));
         let now = Instant::from_millis(2);
-        one.apply(now, one.line_on(SwimId::new(node(2), Generation(7)), 0), MemberReason::Silence, true);
-        let down = Line { id: SwimId::new(node(1), Generation(7)), incarnation: 0, claim: Claim::Down };
+        one.apply(now, one.own_suspicion(SwimId::new(node(2), Generation(7)), 0), MemberReason::Silence, true);
+        let down = Update { id: SwimId::new(node(1), Generation(7)), incarnation: 0, status: Status::Down };
         two.apply(now, down, MemberReason::Silence, true);
-        one.ask(now, node(2).short());
-        said(&mut one, 2).iter().for_each(|packet| two.packet(now, node(1), packet, suspect));
-        said(&mut two, 1).iter().for_each(|packet| one.packet(now, node(2), packet, None));
+        one.start_pinging(now, node(2).short());
+        packets_to(&mut one, 2).iter().for_each(|packet| two.on_packet(now, node(1), packet, suspect));
+        packets_to(&mut two, 1).iter().for_each(|packet| one.on_packet(now, node(2), packet, None));
         assert_eq!((one.renewals, one.flaps), (1, 0), "{suspect:?}");
     }
 }
 
 #[test]
-fn two_that_renewed_themselves_unheard_take_each_others_word() {
+fn two_nodes_that_renewed_unnoticed_accept_each_other() {
     let (mut one, mut two) = (member(1, &[2]), member(2, &[1]));
     let now = Instant::from_millis(2);
     one.renew(now);
     two.renew(now);
     one.gossip();
     for _ in 0..2 {
-        said(&mut one, 2).iter().for_each(|packet| two.packet(now, node(1), packet, None));
-        said(&mut two, 1).iter().for_each(|packet| one.packet(now, node(2), packet, None));
+        packets_to(&mut one, 2).iter().for_each(|packet| two.on_packet(now, node(1), packet, None));
+        packets_to(&mut two, 1).iter().for_each(|packet| one.on_packet(now, node(2), packet, None));
     }
-    let held = |by: &Membership, about: u8| by.book.get(node(about).short()).and_then(|peer| peer.boot);
+    let held = |by: &Membership, about: u8| by.table.get(node(about).short()).and_then(|peer| peer.boot);
     assert_eq!((held(&one, 2), held(&two, 1)), (Some(two.boot), Some(one.boot)));
 }
 
-/// The rumour of its boot has missed the other, who asks the boot that it knows of before giving it up.
+/// Node 1 missed the rumour of the new boot, and pings the previous boot before declaring it down.
 #[test]
-fn who_asks_an_earlier_boot_hears_of_the_next() {
+fn ping_to_earlier_boot_is_answered_with_current_identity() {
     let now = Instant::from_millis(2);
     let (mut one, mut two) = (member(1, &[2]), member(2, &[1]));
     two.boot = SwimId::new(node(2), Generation(8)).boot;
-    let suspect = one.line_on(SwimId::new(node(2), Generation(7)), 0);
+    let suspect = one.own_suspicion(SwimId::new(node(2), Generation(7)), 0);
     one.apply(now, suspect, MemberReason::Gossip, true);
-    one.ask(now, node(2).short());
-    said(&mut one, 2).iter().for_each(|packet| two.packet(now, node(1), packet, None));
-    said(&mut two, 1).iter().for_each(|packet| one.packet(now, node(2), packet, None));
+    one.start_pinging(now, node(2).short());
+    packets_to(&mut one, 2).iter().for_each(|packet| two.on_packet(now, node(1), packet, None));
+    packets_to(&mut two, 1).iter().for_each(|packet| one.on_packet(now, node(2), packet, None));
     assert_eq!(states(&one), [MemberState::Alive]);
 }
 
-/// The contradiction has missed it.
+/// Node 2 missed the refutation.
 #[test]
-fn who_still_suspects_one_that_has_contradicted_is_told_so() {
+fn stale_suspicion_is_answered_with_the_refutation() {
     let (mut one, mut two) = (member(1, &[2, 3]), member(2, &[1, 3]));
     let (now, three) = (Instant::from_millis(2), SwimId::new(node(3), Generation(7)));
-    one.apply(now, Line { id: three, incarnation: 1, claim: Claim::Alive }, MemberReason::Gossip, false);
-    two.apply(now, two.line_on(three, 0), MemberReason::Silence, true);
-    two.speak_to(node(1).short());
-    said(&mut two, 1).iter().for_each(|packet| one.packet(now, node(2), packet, None));
-    said(&mut one, 2).iter().for_each(|packet| two.packet(now, node(1), packet, None));
+    one.apply(now, Update { id: three, incarnation: 1, status: Status::Alive }, MemberReason::Gossip, false);
+    two.apply(now, two.own_suspicion(three, 0), MemberReason::Silence, true);
+    two.gossip_to(node(1).short());
+    packets_to(&mut two, 1).iter().for_each(|packet| one.on_packet(now, node(2), packet, None));
+    packets_to(&mut one, 2).iter().for_each(|packet| two.on_packet(now, node(1), packet, None));
     assert_eq!((states(&one), states(&two)), ([MemberState::Alive; 2].to_vec(), [MemberState::Alive; 2].to_vec()));
 }
 
 #[test]
-fn no_cut_or_change_of_a_packet_panics() {
+fn truncated_or_corrupted_packets_do_not_panic() {
     let (mut one, mut two) = (member(1, &[2, 3]), member(2, &[1, 3]));
     let now = Instant::from_millis(2);
-    one.apply(now, one.line_on(SwimId::new(node(3), Generation(7)), 0), MemberReason::Silence, true);
+    one.apply(now, one.own_suspicion(SwimId::new(node(3), Generation(7)), 0), MemberReason::Silence, true);
     one.gossip();
-    let packet = said(&mut one, 2).remove(0);
+    let packet = packets_to(&mut one, 2).remove(0);
     let mut rng = Seed(5).rng();
     for _ in 0..20_000 {
         let mut bad = packet.clone();
@@ -304,7 +304,7 @@ fn no_cut_or_change_of_a_packet_panics() {
             *byte ^= 1 << rng.below(8);
         }
         let suspect = u16::try_from(rng.below(1 << 16)).ok().filter(|n| n % 3 == 0);
-        two.packet(now, node(1), &bad, suspect);
-        said(&mut two, 1);
+        two.on_packet(now, node(1), &bad, suspect);
+        packets_to(&mut two, 1);
     }
 }

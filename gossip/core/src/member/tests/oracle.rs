@@ -1,7 +1,7 @@
-//! Stock foca 2.0.0 as the oracle: the same protocol by other people.
+//! Uses unmodified foca 2.0.0, an independent SWIM implementation, as a test oracle.
 //!
-//! Its limits: it has no Lifeguard, believes at once that somebody is down, and starts the time of a suspicion only at the
-//! member whose probe failed. So single claims are compared below those rules, and flocks by what comes out.
+//! foca has no Lifeguard, believes down reports at once, and runs the suspicion timer only on the member whose probe
+//! failed. So single updates are compared below those rules, and clusters are compared by their outcomes.
 
 use alloc::vec::Vec;
 use core::num::{NonZeroU8, NonZeroUsize};
@@ -15,7 +15,7 @@ use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::SeedableRng as _;
 
 use super::super::identity::Boot;
-use super::super::message::{Claim, Line};
+use super::super::message::{Status, Update};
 use super::super::{Membership, SwimId};
 use super::node;
 use crate::contract::{MemberReason, MemberState};
@@ -25,7 +25,7 @@ use crate::rng::Seed;
 use crate::time::{Duration, Instant};
 use crate::wire::codec::DecodeError;
 
-/// Our identity as foca wants it.
+/// Wraps our identity for foca.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Id(pub(super) SwimId);
 
@@ -45,9 +45,9 @@ impl Identity for Id {
     }
 }
 
-/// Everything at a fixed width.
+/// A fixed-width codec for foca.
 #[derive(Debug)]
-pub(super) struct Wide;
+pub(super) struct FixedCodec;
 
 fn put(id: Id, buf: &mut impl BufMut) {
     buf.put_u64(id.0.short);
@@ -59,7 +59,7 @@ fn get(buf: &mut impl Buf) -> Result<Id, DecodeError> {
     boot.map(|boot| Id(SwimId { short, boot })).ok_or(DecodeError)
 }
 
-impl Codec<Id> for Wide {
+impl Codec<Id> for FixedCodec {
     type Error = DecodeError;
 
     fn encode_header(&mut self, header: &Header<Id>, mut buf: impl BufMut) -> Result<(), DecodeError> {
@@ -121,15 +121,15 @@ impl Codec<Id> for Wide {
     }
 }
 
-/// What foca wanted done.
+/// The actions that foca requested.
 #[derive(Debug, Default)]
-pub(super) struct Wishes {
+pub(super) struct Actions {
     pub(super) sends: Vec<(u64, Vec<u8>)>,
     pub(super) timers: Vec<(Timer<Id>, Duration)>,
     pub(super) down: Vec<u64>,
 }
 
-impl Runtime<Id> for Wishes {
+impl Runtime<Id> for Actions {
     fn notify(&mut self, notification: Notification<'_, Id>) {
         if let Notification::MemberDown(id) = notification {
             self.down.push(id.0.short);
@@ -145,9 +145,9 @@ impl Runtime<Id> for Wishes {
     }
 }
 
-pub(super) type Stock = Foca<Id, Wide, ChaCha8Rng, NoCustomBroadcast>;
+pub(super) type Stock = Foca<Id, FixedCodec, ChaCha8Rng, NoCustomBroadcast>;
 
-/// foca with our times.
+/// Creates a foca instance with our timing.
 pub(super) fn stock(id: SwimId, seed: u64) -> Stock {
     let timing = Timing::default();
     let mut config = Config::simple();
@@ -157,7 +157,7 @@ pub(super) fn stock(id: SwimId, seed: u64) -> Stock {
     config.max_transmissions = NonZeroU8::new(6).expect("some");
     config.suspect_to_down_after = timing.suspicion;
     config.notify_down_members = true;
-    Foca::new(Id(id), config, ChaCha8Rng::seed_from_u64(seed), Wide)
+    Foca::new(Id(id), config, ChaCha8Rng::seed_from_u64(seed), FixedCodec)
 }
 
 fn boot(generation: u64, renewals: u16) -> Boot {
@@ -167,11 +167,11 @@ fn boot(generation: u64, renewals: u16) -> Boot {
 fn ours(n: u8, others: &[u8]) -> Membership {
     let now = Instant::from_millis(1);
     let mut membership = Membership::new(node(n), Generation(2), Timing::default(), Seed(1), now);
-    membership.begin(now, others.iter().map(|other| node(*other)), &[]);
+    membership.add_initial(now, others.iter().map(|other| node(*other)), &[]);
     membership
 }
 
-/// What is held of each: boot, incarnation, state.
+/// The stored state of each member: short id, boot, incarnation, state.
 type Held = Vec<(u64, Boot, u16, u8)>;
 
 fn held_by_us(membership: &Membership) -> Held {
@@ -180,7 +180,7 @@ fn held_by_us(membership: &Membership) -> Held {
         MemberState::Suspect => 1,
         MemberState::Down | MemberState::Left => 2,
     };
-    let known = membership.book.iter().filter_map(|peer| Some((peer, peer.boot?)));
+    let known = membership.table.iter().filter_map(|peer| Some((peer, peer.boot?)));
     known.map(|(peer, boot)| (peer.node.short(), boot, peer.incarnation, state(peer.state))).collect()
 }
 
@@ -191,55 +191,55 @@ fn held_by_foca(foca: &Stock) -> Held {
     held
 }
 
-/// Somebody, which boot of it, under which incarnation, in which state.
-fn claims() -> impl Strategy<Value = Vec<(u8, u64, u16, u16, u8)>> {
+/// Random updates: node, generation, renewals, incarnation, state.
+fn random_updates() -> impl Strategy<Value = Vec<(u8, u64, u16, u16, u8)>> {
     prop::collection::vec((2_u8..6, 1_u64..4, 0_u16..2, 0_u16..4, 0_u8..3), 0..60)
 }
 
 proptest! {
-    /// Alive, suspect, down, incarnations, boots and renewals take precedence over each other as in foca's book.
+    /// States, incarnations, generations and renewals have the same precedence as in foca.
     #[test]
-    fn every_claim_is_judged_as_foca_judges_it(claims in claims()) {
+    fn update_precedence_matches_foca(updates in random_updates()) {
         let mut membership = ours(1, &[2, 3, 4, 5]);
         let mut foca = stock(SwimId { short: node(1).short(), boot: boot(2, 0) }, 1);
-        let mut wishes = Wishes::default();
-        for (who, generation, renewals, incarnation, state) in claims {
+        let mut actions = Actions::default();
+        for (who, generation, renewals, incarnation, state) in updates {
             let id = SwimId { short: node(who).short(), boot: boot(generation, renewals) };
-            let (theirs, claim) = match state {
-                0 => (State::Alive, Claim::Alive),
-                1 => (State::Suspect, Claim::Suspect { by: node(9).short() }),
-                _ => (State::Down, Claim::Down),
+            let (theirs, status) = match state {
+                0 => (State::Alive, Status::Alive),
+                1 => (State::Suspect, Status::Suspect { by: node(9).short() }),
+                _ => (State::Down, Status::Down),
             };
-            let line = Line { id, incarnation, claim };
-            membership.apply(Instant::from_millis(1), line, MemberReason::Gossip, true);
-            let update = Member::new(Id(id), incarnation, theirs);
-            prop_assert!(foca.apply_many(core::iter::once(update), true, &mut wishes).is_ok());
+            let update = Update { id, incarnation, status };
+            membership.apply(Instant::from_millis(1), update, MemberReason::Gossip, true);
+            let member = Member::new(Id(id), incarnation, theirs);
+            prop_assert!(foca.apply_many(core::iter::once(member), true, &mut actions).is_ok());
             prop_assert_eq!(held_by_us(&membership), held_by_foca(&foca));
         }
-        // And the figures that are kept beside the book.
-        let alive = membership.book.iter().filter(|peer| peer.state == MemberState::Alive).count();
-        prop_assert_eq!((membership.alive, membership.lost.len()), (alive, membership.book.len() - alive));
-        let suspects = membership.book.iter().filter(|p| p.boot.is_some() && p.state == MemberState::Suspect);
+        // The counters and sets kept beside the table must match it.
+        let alive = membership.table.iter().filter(|peer| peer.state == MemberState::Alive).count();
+        prop_assert_eq!((membership.alive, membership.lost.len()), (alive, membership.table.len() - alive));
+        let suspects = membership.table.iter().filter(|p| p.boot.is_some() && p.state == MemberState::Suspect);
         prop_assert!(suspects.map(|p| p.node.short()).eq(membership.suspicions.keys().copied()));
     }
 
-    /// Who is suspected under an incarnation contradicts under the same next one.
+    /// A suspected node refutes with the same incarnation as foca does.
     #[test]
-    fn a_suspicion_of_us_is_contradicted_as_foca_does(suspicions in prop::collection::vec(0_u16..9, 0..20)) {
+    fn refutation_incarnation_matches_foca(suspicions in prop::collection::vec(0_u16..9, 0..20)) {
         let mut membership = ours(1, &[2]);
         let me = SwimId { short: node(1).short(), boot: boot(2, 0) };
         let mut foca = stock(me, 1);
         let other = Member::alive(Id(SwimId { short: node(2).short(), boot: boot(2, 0) }));
-        prop_assert!(foca.apply_many(core::iter::once(other), true, Wishes::default()).is_ok());
+        prop_assert!(foca.apply_many(core::iter::once(other), true, Actions::default()).is_ok());
         for incarnation in suspicions {
-            let claim = Claim::Suspect { by: node(2).short() };
-            membership.told(Instant::from_millis(1), node(2).short(), Line { id: me, incarnation, claim }, true);
-            let mut wishes = Wishes::default();
-            let update = Member::new(Id(me), incarnation, State::Suspect);
-            prop_assert!(foca.apply_many(core::iter::once(update), true, &mut wishes).is_ok());
-            let (_, packet) = wishes.sends.first().expect("it says so");
-            let said = Wide.decode_header(&packet[..]).expect("its own bytes").src_incarnation;
-            prop_assert_eq!(membership.incarnation, said);
+            let status = Status::Suspect { by: node(2).short() };
+            membership.on_update(Instant::from_millis(1), node(2).short(), Update { id: me, incarnation, status }, true);
+            let mut actions = Actions::default();
+            let member = Member::new(Id(me), incarnation, State::Suspect);
+            prop_assert!(foca.apply_many(core::iter::once(member), true, &mut actions).is_ok());
+            let (_, packet) = actions.sends.first().expect("foca sends a refutation");
+            let theirs = FixedCodec.decode_header(&packet[..]).expect("its own bytes").src_incarnation;
+            prop_assert_eq!(membership.incarnation, theirs);
         }
     }
 }

@@ -1,9 +1,9 @@
-//! What is let go of, when, and what never comes back.
+//! Tests of garbage collection: which records are dropped, when, and that they never come back.
 
 use super::super::hours::Hours;
 use super::*;
 
-fn flock(n: u8) -> Vec<State> {
+fn cluster(n: u8) -> Vec<State> {
     let mut states: Vec<State> = (1..=n).map(|n| State::new(actor(n, 1))).collect();
     let facts: Vec<Record> = (1..=n).map(|n| states[0].stage_fact(NOW, RecordId::roster(node(n)), b"in")).collect();
     states.iter_mut().for_each(|state| merge_all(state, &facts));
@@ -23,30 +23,32 @@ fn publish(states: &mut [State], wall: Wall) {
 }
 
 #[test]
-fn nothing_is_stamped_in_a_published_hour() {
-    let mut state = flock(1).remove(0);
+fn no_record_is_stamped_in_published_hour() {
+    let mut state = cluster(1).remove(0);
     write(&mut state, NOW, key(1), Some(b"x"));
     let later = Wall(NOW.0 + 2 * HOUR);
     let record = state.publish_hours(later).unwrap();
     let hours: Hours = codec::decode(record.payload().unwrap()).unwrap();
     assert_eq!((hours.below, hours.digests.len()), (1_002, 1));
-    assert_eq!(state.publish_hours(later), None, "nothing new to say");
-    // The wall clock falls back an hour and a half; the promise holds, also after a boot from disk.
+    assert_eq!(state.publish_hours(later), None, "nothing new to publish");
+    // The wall clock jumps back 90 minutes. The hours stay closed, even after a boot from disk.
     let back = Wall(NOW.0 + HOUR / 2);
-    assert!(state.stage_desired(back, &Asker::default(), &[(key(2), None)]).0.hour() >= hours.below);
+    assert!(state.stage_desired(back, &Requester::default(), &[(key(2), None)]).0.hour() >= hours.below);
     assert!(state.stage_fact(back, RecordId::roster(node(9)), b"").hlc().hour() >= hours.below);
     let mut again = State::new(actor(1, 2));
     again.restore(record.clone());
-    assert!(again.stage_desired(back, &Asker::default(), &[(key(2), None)]).0.hour() >= hours.below);
-    // Nor does the bound on how far another's stamp moves us lift it, when we learn it from a peer.
+    assert!(again.stage_desired(back, &Requester::default(), &[(key(2), None)]).0.hour() >= hours.below);
+    // They also stay closed if the publication arrives from a peer, stamped too far ahead for the clock to follow.
     let mut lost = State::new(actor(1, 3));
     let _any = lost.merge(record, Wall(NOW.0 - 9 * HOUR));
-    assert!(lost.stage_desired(Wall(NOW.0 - 9 * HOUR), &Asker::default(), &[(key(2), None)]).0.hour() >= hours.below);
+    assert!(
+        lost.stage_desired(Wall(NOW.0 - 9 * HOUR), &Requester::default(), &[(key(2), None)]).0.hour() >= hours.below
+    );
 }
 
 #[test]
-fn who_was_forgotten_by_a_clock_that_was_ahead_is_admitted_again_at_once() {
-    let (mut states, id) = (flock(2), RecordId::roster(node(3)));
+fn node_forgotten_with_future_stamp_is_readmitted_immediately() {
+    let (mut states, id) = (cluster(2), RecordId::roster(node(3)));
     let forgotten = states[0].stage_forgetting(Wall(NOW.0 + 24 * HOUR), node(3));
     spread(&mut states, &forgotten);
     let admission = states[1].stage_fact(NOW, id.clone(), b"in");
@@ -55,9 +57,9 @@ fn who_was_forgotten_by_a_clock_that_was_ahead_is_admitted_again_at_once() {
 }
 
 #[test]
-fn an_hour_with_a_staged_record_stays_open() {
-    let mut state = flock(1).remove(0);
-    let (hlc, records) = state.stage_desired(NOW, &Asker::default(), &[(key(1), Some(vec![1]))]);
+fn hour_with_staged_record_stays_open() {
+    let mut state = cluster(1).remove(0);
+    let (hlc, records) = state.stage_desired(NOW, &Requester::default(), &[(key(1), Some(vec![1]))]);
     let later = Wall(NOW.0 + 5 * HOUR);
     let hours = |r: &Record| codec::decode::<Hours>(r.payload().unwrap()).unwrap();
     assert_eq!(hours(&state.publish_hours(later).unwrap()).below, hlc.hour());
@@ -66,8 +68,8 @@ fn an_hour_with_a_staged_record_stays_open() {
 }
 
 #[test]
-fn tombstones_go_once_all_agree_and_nothing_comes_back() {
-    let mut states = flock(3);
+fn tombstones_are_collected_once_all_agree_and_records_stay_deleted() {
+    let mut states = cluster(3);
     let alive = write(&mut states[0], NOW, key(1), Some(b"x"));
     let kept = write(&mut states[0], NOW, key(2), Some(b"kept"));
     spread(&mut states, &alive);
@@ -82,7 +84,7 @@ fn tombstones_go_once_all_agree_and_nothing_comes_back() {
     merge_all(&mut states[2], [&gone]);
     publish(&mut states, later);
     let settled: Vec<Record> = states.iter_mut().filter_map(State::settle).collect();
-    assert_eq!(settled, vec![settled[0].clone(); 3], "the fact is nobody's opinion");
+    assert_eq!(settled, vec![settled[0].clone(); 3], "all nodes build the same fact");
     spread(&mut states, &settled[0]);
     spread(&mut states, &partly);
     for state in &mut states {
@@ -97,7 +99,7 @@ fn tombstones_go_once_all_agree_and_nothing_comes_back() {
         assert_eq!((state.root(), state.siblings(&key(1)).len()), (root, 0));
         assert_eq!(state.merge(alive.clone(), later), Merge::Refused(MergeRefusal::Settled));
         assert_eq!(state.merge(kept.clone(), later), Merge::Known);
-        assert!(state.stage_desired(NOW, &Asker::default(), &[(key(3), None)]).0.hour() >= 1_002);
+        assert!(state.stage_desired(NOW, &Requester::default(), &[(key(3), None)]).0.hour() >= 1_002);
     }
     let mut empty = State::new(actor(4, 1));
     empty.begin_first_copy();
@@ -107,8 +109,8 @@ fn tombstones_go_once_all_agree_and_nothing_comes_back() {
 }
 
 #[test]
-fn another_roster_settles_nothing() {
-    let mut states = flock(2);
+fn new_roster_member_blocks_settling_until_removed() {
+    let mut states = cluster(2);
     let later = Wall(NOW.0 + HOUR);
     publish(&mut states, later);
     assert!(states[1].settle().is_some());
@@ -117,12 +119,12 @@ fn another_roster_settles_nothing() {
     assert_eq!(states[1].settle(), None);
     let removed = states[0].stage_fact(later, RecordId::removal(node(3)), b"out");
     spread(&mut states, &removed);
-    assert!(states[1].settle().is_some(), "a removed node has no say");
+    assert!(states[1].settle().is_some(), "a removed node does not block settling");
 }
 
 #[test]
-fn digests_count_only_under_the_roster_they_were_made_for() {
-    let mut states = flock(3);
+fn publication_counts_only_for_node_that_had_its_roster() {
+    let mut states = cluster(3);
     let later = Wall(NOW.0 + HOUR);
     let published: Vec<Record> = states.iter_mut().filter_map(|state| state.publish_hours(later)).collect();
     merge_all(&mut states[0], &published);
@@ -133,19 +135,20 @@ fn digests_count_only_under_the_roster_they_were_made_for() {
     spread(&mut states, &removed);
     let third = states[0].stage_fact(later, RecordId::removal(node(3)), b"out");
     spread(&mut states, &third);
-    // The first had the roster of these publications when they came, and knows all whom their authors knew.
+    // The first node had the roster of these publications when they arrived, so it knows every node that their authors
+    // knew.
     assert!(states[0].settle().is_some());
     merge_all(&mut states[1], &published);
-    assert_eq!(states[1].settle(), None, "the second hears of them only now");
+    assert_eq!(states[1].settle(), None, "the second node got them after the roster changed");
     publish(&mut states[..2], later);
     assert!(states[1].settle().is_some());
 }
 
-/// Each looks at the hours every ten minutes, at a moment of its own. Every 90 seconds somebody joins and somebody else
-/// goes.
+/// Each node publishes and settles every ten minutes, at its own offset. Every 90 seconds one node joins and another is
+/// removed.
 #[test]
-fn hours_settle_where_somebody_always_comes_or_goes() {
-    let mut states = flock(10);
+fn hours_settle_under_constant_churn() {
+    let mut states = cluster(10);
     let guest = |n: u64| Actor { node: NodeId(u128::from(n + 1).to_be_bytes()), generation: Generation(1) };
     for second in (0..12 * 3_600).step_by(30) {
         let wall = Wall(NOW.0 + second * 1_000);
@@ -162,19 +165,19 @@ fn hours_settle_where_somebody_always_comes_or_goes() {
         }
         for n in (0..10).filter(|n| (second + 60 * n) % 600 == 0) {
             let state = &mut states[n as usize];
-            let told = [state.publish_hours(wall), state.settle()];
-            told.iter().flatten().for_each(|record| spread(&mut states, record));
+            let written = [state.publish_hours(wall), state.settle()];
+            written.iter().flatten().for_each(|record| spread(&mut states, record));
         }
     }
     assert!(states[0].settled_below() >= Hlc::from_wall(Wall(NOW.0 + 10 * HOUR)));
 }
 
-/// What is written in one of the hours from [`NOW`] on.
+/// The register that is written in the given hour after [`NOW`].
 fn hourly(hour: u64) -> RecordId {
     RecordId::new(Class::ManyWriters, Kind::SERVICE, &hour.to_be_bytes())
 }
 
-/// The first writes something in each of these hours, of which all of them hear.
+/// Makes the first node write one record in each of these hours, and delivers it to all nodes.
 fn write_hourly(states: &mut [State], hours: impl Iterator<Item = u64>) {
     for hour in hours {
         let record = write(&mut states[0], Wall(NOW.0 + hour * HOUR), hourly(hour), Some(b"x"));
@@ -183,8 +186,8 @@ fn write_hourly(states: &mut [State], hours: impl Iterator<Item = u64>) {
 }
 
 #[test]
-fn long_publications_change_once_a_day_while_somebody_is_away() {
-    let mut states = flock(3);
+fn long_publication_changes_once_a_day_while_node_is_down() {
+    let mut states = cluster(3);
     write_hourly(&mut states[..2], 0..720);
     let later = Wall(NOW.0 + 720 * HOUR);
     let published = states[0].publish_hours(later).unwrap();
@@ -202,8 +205,8 @@ fn long_publications_change_once_a_day_while_somebody_is_away() {
 }
 
 #[test]
-fn hours_settle_up_to_the_day_on_which_somebody_went_once_another_one_is_forgotten() {
-    let mut states = flock(4);
+fn after_forgetting_one_node_hours_settle_up_to_day_another_went_down() {
+    let mut states = cluster(4);
     publish(&mut states, NOW);
     write_hourly(&mut states[..3], 0..480);
     publish(&mut states[..3], Wall(NOW.0 + 480 * HOUR));
@@ -218,8 +221,8 @@ fn hours_settle_up_to_the_day_on_which_somebody_went_once_another_one_is_forgott
 }
 
 #[test]
-fn a_late_write_takes_no_hour_back_that_was_published() {
-    let mut states = flock(2);
+fn late_write_does_not_shorten_publication() {
+    let mut states = cluster(2);
     write_hourly(&mut states, (0..100).step_by(2));
     let later = Wall(NOW.0 + 100 * HOUR);
     let first = states[0].publish_hours(later).unwrap();
@@ -228,7 +231,7 @@ fn a_late_write_takes_no_hour_back_that_was_published() {
     merge_all(&mut states[0], [&late]);
     let second = states[0].publish_hours(later);
     merge_all(&mut states[0], &second);
-    // Of the second the other one has not heard when the next boot publishes.
+    // The peer has not received the second publication when the next boot publishes.
     let mut again = State::new(actor(1, 2));
     contents(&states[0]).into_iter().for_each(|record| again.restore(record));
     again.end_restore();
@@ -239,12 +242,12 @@ fn a_late_write_takes_no_hour_back_that_was_published() {
 }
 
 #[test]
-fn what_comes_late_into_a_long_list_is_published_before_it_settles() {
-    let mut states = flock(4);
+fn late_record_in_long_publication_is_republished_before_settling() {
+    let mut states = cluster(4);
     write_hourly(&mut states[..3], 0..100);
     let later = Wall(NOW.0 + 100 * HOUR);
     publish(&mut states[..3], later);
-    // The fourth was cut off and comes back while the third is down.
+    // The fourth node was partitioned and returns while the third is down.
     let late = write(&mut states[3], Wall(NOW.0 + HOUR), key(1), Some(b"late"));
     spread(&mut states[..2], &late);
     publish(&mut states[..2], Wall(later.0 + HOUR));
@@ -256,8 +259,8 @@ fn what_comes_late_into_a_long_list_is_published_before_it_settles() {
 }
 
 #[test]
-fn nothing_settles_by_a_publication_that_is_out_of_date() {
-    let mut states = flock(2);
+fn outdated_publication_settles_no_hour() {
+    let mut states = cluster(2);
     publish(&mut states, Wall(NOW.0 + 2 * HOUR));
     assert!(states[0].settle().is_some());
     let late = write(&mut State::new(actor(3, 1)), NOW, key(1), Some(b"late"));
@@ -266,12 +269,12 @@ fn nothing_settles_by_a_publication_that_is_out_of_date() {
     let mut again = State::new(actor(1, 2));
     contents(&states[0]).into_iter().for_each(|record| again.restore(record));
     again.end_restore();
-    assert_eq!(again.settle(), None, "nor does the next boot know more");
+    assert_eq!(again.settle(), None, "the next boot does not settle either");
 }
 
 #[test]
-fn who_still_copies_takes_the_place_of_nothing_that_it_has_not_seen() {
-    let mut states = flock(1);
+fn write_during_first_copy_does_not_supersede_unseen_records() {
+    let mut states = cluster(1);
     let held = write(&mut states[0], NOW, key(1), Some(b"held"));
     let mut newcomer = State::new(actor(2, 1));
     newcomer.begin_first_copy();
@@ -281,8 +284,8 @@ fn who_still_copies_takes_the_place_of_nothing_that_it_has_not_seen() {
     assert_eq!(states[0].siblings(&key(1)), [held, written]);
 }
 
-/// Lets so many hours end, has everybody publish and settle them, and collects.
-fn let_hours_end(states: &mut [State], wall: Wall, now: &mut Instant) {
+/// Makes all nodes publish and settle the hours before `wall`, then collects garbage.
+fn settle_and_collect(states: &mut [State], wall: Wall, now: &mut Instant) {
     publish(states, wall);
     let settled = states[0].settle().expect("all agree");
     spread(states, &settled);
@@ -296,8 +299,8 @@ fn let_hours_end(states: &mut [State], wall: Wall, now: &mut Instant) {
 }
 
 #[test]
-fn what_one_writer_ended_is_forgotten_and_stays_ended() {
-    let mut states = flock(3);
+fn one_writer_tombstone_is_collected_and_not_accepted_again() {
+    let mut states = cluster(3);
     let id = RecordId::allocation(node(1), AllocId(7));
     let claim = states[0].stage_actual(NOW, id.clone(), Some(b"claim"));
     let end = states[0].stage_actual(NOW, id.clone(), None);
@@ -305,16 +308,20 @@ fn what_one_writer_ended_is_forgotten_and_stays_ended() {
     spread(&mut states, &end);
     let later = Wall(NOW.0 + 2 * HOUR);
     let mut now = Instant::from_millis(1);
-    let_hours_end(&mut states, Wall(later.0 + HOUR), &mut now);
+    settle_and_collect(&mut states, Wall(later.0 + HOUR), &mut now);
     for state in &mut states {
         assert_eq!(state.siblings(&id), []);
-        assert_eq!(state.merge(end.clone(), later), Merge::Refused(MergeRefusal::Settled), "nobody needs it again");
+        assert_eq!(
+            state.merge(end.clone(), later),
+            Merge::Refused(MergeRefusal::Settled),
+            "no node needs the tombstone"
+        );
     }
 }
 
 #[test]
-fn a_removed_node_leaves_one_fact_behind() {
-    let mut states = flock(3);
+fn removal_voids_admission_and_records_of_node() {
+    let mut states = cluster(3);
     let mut third = State::new(actor(3, 1));
     let records = [
         third.stage_actual(NOW, RecordId::header(node(3)), Some(&header(&[]))),
@@ -334,15 +341,15 @@ fn a_removed_node_leaves_one_fact_behind() {
             assert_eq!(state.merge(late.clone(), NOW), Merge::Refused(MergeRefusal::Voided));
         }
     }
-    // Whoever hears of the removal first and of the node later ends up the same.
+    // A node that receives the removal before the removed node's records reaches the same state.
     let mut other = State::new(actor(9, 1));
     merge_all(&mut other, contents(&states[0]).iter().chain(&records).chain([&admission]));
     assert_eq!(other.root(), states[0].root());
 }
 
 #[test]
-fn a_forgotten_node_is_admitted_again_by_a_later_admission_only() {
-    let mut states = flock(3);
+fn forgotten_node_is_readmitted_only_by_later_admission() {
+    let mut states = cluster(3);
     let mut third = State::new(actor(3, 1));
     let head = third.stage_actual(NOW, RecordId::header(node(3)), Some(&header(&[])));
     spread(&mut states, &head);
@@ -361,8 +368,8 @@ fn a_forgotten_node_is_admitted_again_by_a_later_admission_only() {
 }
 
 #[test]
-fn the_key_of_a_forgotten_node_is_remembered_for_a_year() {
-    let mut states = flock(2);
+fn tombstone_of_forgotten_node_is_kept_for_a_year() {
+    let mut states = cluster(2);
     let admission = states[0].siblings(&RecordId::roster(node(3))).first().cloned();
     assert_eq!(admission, None);
     let entry = states[0].stage_fact(NOW, RecordId::roster(node(3)), b"in");
@@ -370,24 +377,24 @@ fn the_key_of_a_forgotten_node_is_remembered_for_a_year() {
     let gone = states[0].stage_forgetting(NOW, node(3));
     spread(&mut states, &gone);
     let (mut now, year) = (Instant::from_millis(1), 365 * 24 * HOUR);
-    let_hours_end(&mut states, Wall(NOW.0 + year / 2), &mut now);
+    settle_and_collect(&mut states, Wall(NOW.0 + year / 2), &mut now);
     assert!(states[0].forgotten(node(3)).is_some());
-    let_hours_end(&mut states, Wall(NOW.0 + year + 2 * HOUR), &mut now);
+    settle_and_collect(&mut states, Wall(NOW.0 + year + 2 * HOUR), &mut now);
     for state in &mut states {
         assert_eq!(state.siblings(&RecordId::roster(node(3))), []);
-        // Its old admission brings it back no more: it needs a token.
+        // The old admission no longer readmits the node. It needs a join token.
         assert_eq!(state.merge(entry.clone(), NOW), Merge::Refused(MergeRefusal::Settled));
     }
 }
 
 #[test]
-fn hours_that_settled_without_a_node_leave_it_behind() {
-    let mut states = flock(3);
+fn node_is_left_behind_by_hours_that_settled_without_it() {
+    let mut states = cluster(3);
     let disk: Vec<Record> = contents(&states[2]);
     let late = write(&mut states[0], Wall(NOW.0 + 2 * HOUR), key(1), Some(b"x"));
     spread(&mut states, &late);
     let mut now = Instant::from_millis(1);
-    let_hours_end(&mut states, Wall(NOW.0 + 5 * HOUR), &mut now);
+    settle_and_collect(&mut states, Wall(NOW.0 + 5 * HOUR), &mut now);
     let fact = states[0].value(&settled_id()).unwrap().clone();
     assert!(states.iter().all(|state| !state.is_left_behind_by(&fact)));
     let boot = |disk: &[Record], generation| {
@@ -396,13 +403,14 @@ fn hours_that_settled_without_a_node_leave_it_behind() {
         state.end_restore();
         state
     };
-    // The same disk is not behind, one from before those hours is, and a newcomer that copies is not.
+    // A current disk is not left behind, a disk from before those hours is, and a node in its first copy is not.
     assert!(!boot(&contents(&states[2]), 2).is_left_behind_by(&fact));
     let mut old = boot(&disk, 2);
     assert!(old.is_left_behind_by(&fact));
     old.begin_first_copy();
     assert!(!old.is_left_behind_by(&fact));
-    // Even one that closes its hours before it hears of those is found out: by what others hold of it, and by itself.
+    // If a stale node publishes before it hears of the settled hours, its earlier publication reveals it to itself and
+    // to its peers.
     let mut hasty = boot(&disk, 2);
     let hours = hasty.publish_hours(Wall(NOW.0 + 9 * HOUR)).unwrap();
     merge_all(&mut hasty, [&hours]);
@@ -411,7 +419,7 @@ fn hours_that_settled_without_a_node_leave_it_behind() {
     assert!(hasty.is_left_behind_by(&before));
     merge_all(&mut states[0], [&hours]);
     assert_eq!(states[0].take_proofs(), [before]);
-    // A boot that remembers gives no such proof.
+    // A boot that remembers its publication causes no proof.
     let mut whole = boot(&contents(&states[1]), 2);
     let hours = whole.publish_hours(Wall(NOW.0 + 9 * HOUR)).unwrap();
     merge_all(&mut states[1], [&hours]);
@@ -419,7 +427,7 @@ fn hours_that_settled_without_a_node_leave_it_behind() {
 }
 
 #[test]
-fn a_full_copy_has_no_say_about_hours_that_were_settled_before() {
+fn full_copy_drops_unconfirmed_writes_only_in_newly_settled_hours() {
     let mut state = State::new(actor(1, 1));
     let early = write(&mut state, NOW, key(1), Some(b"x"));
     let theirs = write(&mut State::new(actor(2, 1)), NOW, key(4), Some(b"x"));
@@ -429,19 +437,19 @@ fn a_full_copy_has_no_say_about_hours_that_were_settled_before() {
     let open = write(&mut state, Wall(later.0 + 2 * HOUR), key(3), Some(b"x"));
     state.begin_first_copy();
     merge_all(&mut state, [&hours::settled_record(1_003)]);
-    assert_eq!(state.clone().keep_confirmed(&BTreeSet::from([late.hash()]), false), Collected::default());
-    // Unless all that is here came with a copy that broke off.
-    assert_eq!(state.clone().keep_confirmed(&BTreeSet::from([late.hash()]), true).ids, [key(1), key(4)]);
-    let dropped = state.keep_confirmed(&BTreeSet::new(), false);
+    assert_eq!(state.clone().drop_unconfirmed(&BTreeSet::from([late.hash()]), false), Collected::default());
+    // After an interrupted copy, unconfirmed records of all settled hours are dropped.
+    assert_eq!(state.clone().drop_unconfirmed(&BTreeSet::from([late.hash()]), true).ids, [key(1), key(4)]);
+    let dropped = state.drop_unconfirmed(&BTreeSet::new(), false);
     assert_eq!((dropped.ids, dropped.persist), (vec![key(2)], vec![PersistOp::Delete { slot: late.slot() }]));
     assert_eq!((state.siblings(&key(1)), state.siblings(&key(3))), (&[early][..], &[open][..]));
 }
 
 #[test]
-fn nobody_is_forgotten_by_less_than_a_majority() {
-    let mut states = flock(4);
+fn forgetting_a_node_needs_a_majority() {
+    let mut states = cluster(4);
     let term = Duration::from_secs(3_600);
-    let away = codec::encode(&Away { nodes: vec![(node(4), 3_600)] });
+    let away = codec::encode(&AwayReport { nodes: vec![(node(4), 3_600)] });
     for (n, wanted) in [(0, vec![]), (1, vec![]), (2, vec![node(4)])] {
         let record = states[n].stage_actual(NOW, away::away_id(node(n as u8 + 1)), Some(&away));
         spread(&mut states, &record);
@@ -450,12 +458,12 @@ fn nobody_is_forgotten_by_less_than_a_majority() {
 }
 
 #[test]
-fn a_context_names_only_whom_somebody_may_still_have_to_be_told_of() {
-    let mut states = flock(3);
+fn causal_context_omits_authors_of_settled_hours() {
+    let mut states = cluster(3);
     let mut now = Instant::from_millis(1);
     let mut wall = NOW;
     for boot in 2_u8..60 {
-        // Each time another boot of another node writes the same register.
+        // A different node and boot writes the same register each time.
         let writer = usize::from(boot % 3);
         let me = states[writer].me();
         states[writer] = states[writer].held_by(Actor { generation: Generation(u64::from(boot)), ..me });
@@ -465,6 +473,6 @@ fn a_context_names_only_whom_somebody_may_still_have_to_be_told_of() {
         assert!(seen.len() <= 2, "{} authors after {boot} boots", seen.len());
         assert!(states.iter().all(|state| state.siblings(&key(1)).len() == 1 && state.root() == states[0].root()));
         wall = Wall(wall.0 + 2 * HOUR);
-        let_hours_end(&mut states, wall, &mut now);
+        settle_and_collect(&mut states, wall, &mut now);
     }
 }

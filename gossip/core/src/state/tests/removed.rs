@@ -1,4 +1,4 @@
-//! Removal for good: it stands over any other removal, and voids whatever the node wrote, in any order of arrival.
+//! A permanent removal beats any other removal and voids the node's records, in any order of arrival.
 
 use super::*;
 use crate::model::{Removal, RemovalKind};
@@ -10,7 +10,7 @@ fn removal(author: u8, kind: RemovalKind, at: u64) -> Record {
 
 proptest! {
     #[test]
-    fn any_order_leads_to_the_same_state_without_the_removed_node(order in Just((0..6_usize).collect::<Vec<_>>()).prop_shuffle()) {
+    fn revocation_wins_and_voids_records_in_any_order(order in Just((0..6_usize).collect::<Vec<_>>()).prop_shuffle()) {
         let mut theirs = State::new(actor(3, 5));
         let alloc = RecordId::allocation(node(3), AllocId(1));
         let records = [
@@ -34,13 +34,13 @@ proptest! {
             }
         }
         prop_assert_eq!(contents(&state), vec![records[0].clone()]);
-        prop_assert_eq!(on_disk.into_values().collect::<Vec<_>>(), vec![records[0].clone()], "nothing stays on disk");
+        prop_assert_eq!(on_disk.into_values().collect::<Vec<_>>(), vec![records[0].clone()], "only the revocation is on disk");
         check_derived(&state);
     }
 }
 
 #[test]
-fn an_admission_that_a_removal_overtook_keeps_no_hour_open() {
+fn staged_admission_of_removed_node_keeps_no_hour_open() {
     let mut state = State::new(actor(1, 1));
     let admission = state.stage_fact(NOW, RecordId::roster(node(3)), b"in");
     merge_all(&mut state, &[removal(2, RemovalKind::Revoked, 10)]);
@@ -50,7 +50,7 @@ fn an_admission_that_a_removal_overtook_keeps_no_hour_open() {
 }
 
 #[test]
-fn who_is_removed_keeps_what_it_wrote_until_it_has_stopped_it() {
+fn removed_node_keeps_its_own_records() {
     let mut mine = State::new(actor(3, 5));
     let alloc = RecordId::allocation(node(3), AllocId(1));
     let claim = mine.stage_actual(NOW, alloc.clone(), Some(b"a claim"));
@@ -58,9 +58,9 @@ fn who_is_removed_keeps_what_it_wrote_until_it_has_stopped_it() {
     assert!(mine.value(&alloc).is_some());
 }
 
-/// Between its registers lie those of others, and kinds that this build does not know.
+/// Registers of other nodes, and kinds that this build does not know, lie between the node's registers.
 #[test]
-fn all_that_a_node_wrote_is_found() {
+fn written_by_finds_all_records_of_node() {
     let mut state = State::new(actor(9, 1));
     let admission = state.stage_fact(NOW, RecordId::roster(node(5)), b"in");
     merge_all(&mut state, &[admission]);

@@ -7,7 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use super::record::record;
 use super::tail::{Behind, Tail};
-use crate::model::{Allocation, DeviceHold, Further, Held, PortHolder, Refusal, Relieved, Resources};
+use crate::model::{
+    Allocation, DeviceHold, ExtraReservation, ExtraResources, PortHolder, RebalanceSource, Refusal, Resources,
+};
 
 record!(Allocation {
     fields { replica, revision, epoch, reservation, ports, ready_once, phase, ready, endpoint, restarts, since, detail }
@@ -17,7 +19,9 @@ record!(Allocation {
     }
     from_tails {
         relieves: held.0.as_ref().and_then(|held| held.relieves.0).map(Box::new),
-        held: held.0.and_then(|held| Held { further: held.further, devices: held.devices.into_owned() }.boxed()),
+        held: held.0.and_then(|held| {
+            ExtraReservation { further: held.further, devices: held.devices.into_owned() }.boxed()
+        }),
         learnt: learnt.0,
     }
     extensions {
@@ -27,17 +31,19 @@ record!(Allocation {
 
 #[derive(PartialEq, Default, Serialize, Deserialize)]
 struct HeldTail<'a> {
-    further: Further,
+    further: ExtraResources,
     devices: Cow<'a, [DeviceHold]>,
     #[serde(default)]
-    relieves: Tail<Option<Relieved>>,
+    relieves: Tail<Option<RebalanceSource>>,
 }
 
 impl<'a> HeldTail<'a> {
     fn of(allocation: &'a Allocation) -> Option<Self> {
         let relieves = Tail(allocation.relieves.as_deref().copied());
         match allocation.held.as_deref() {
-            Some(Held { further, devices }) => Some(Self { further: *further, devices: devices.into(), relieves }),
+            Some(ExtraReservation { further, devices }) => {
+                Some(Self { further: *further, devices: devices.into(), relieves })
+            }
             None => relieves.0.is_some().then(|| Self { relieves, ..Self::default() }),
         }
     }

@@ -4,9 +4,10 @@
 //! ee ee ef   count   (tag, length, bytes)...   tags ascend
 //! ```
 //!
-//! A field with its default value has no entry, and a section without entries is omitted. So a new field changes no existing
-//! payload and no revision. A reader skips unknown tags; [`WireVersion::grasp`](crate::wire::WireVersion::grasp) notices them
-//! because the value then encodes to fewer bytes than the payload has.
+//! A field with its default value has no entry, and a section without entries is omitted. So a new field changes no
+//! existing payload and no revision. A reader skips unknown tags.
+//! [`WireVersion::coverage`](crate::wire::WireVersion::coverage) notices them, because the value then encodes to fewer
+//! bytes than the payload has.
 
 use alloc::vec::Vec;
 
@@ -16,8 +17,8 @@ use serde::{Serialize, Serializer};
 
 use crate::wire::codec::{self, DecodeError};
 
-/// Padding before [`START`]. Each absent tail consumes one byte to find that it is absent, and a reader looks for at most two
-/// tails beyond the last one that is present. No tail begins with this byte or with `START`.
+/// Padding before [`START`]. Each absent tail consumes one byte to find that it is absent, and a reader looks for at
+/// most two tails beyond the last one that is present. No tail begins with this byte or with `START`.
 const PADDING: u8 = 0xee;
 /// The last byte before the entries.
 const START: u8 = 0xef;
@@ -46,7 +47,7 @@ impl Section {
         }
     }
 
-    /// Reads the section that follows the tails; it is empty if the payload ends there or continues with something else.
+    /// Reads the section after the tails. It is empty if the payload ends there or continues with something else.
     pub(super) fn read<'de, A: SeqAccess<'de>>(seq: &mut A) -> Result<Self, A::Error> {
         for _ in MARKER {
             // Reading one byte fails only at the end of the payload.

@@ -1,7 +1,7 @@
 //! Format version 1: the bytes of the records whose layout is not simply their fields in order.
 //!
-//! The [`model`](crate::model) has flat structs. This module implements `Serialize` and `Deserialize` for them, and no other
-//! code knows where a field lies. A payload has three parts:
+//! The [`model`](crate::model) has flat structs. This module implements `Serialize` and `Deserialize` for them, and no
+//! other code knows the position of a field. A payload has three parts:
 //!
 //! 1. The fields that every payload has, in a fixed order.
 //! 2. [`tail`]s: nested groups of fields, each omitted while it has its default. They are frozen.

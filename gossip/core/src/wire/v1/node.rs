@@ -10,7 +10,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use super::record::record;
 use super::tail::{Behind, Optional, Tail};
 use crate::model::{
-    DeviceGroup, Epoch, Flaps, Further, HostAddresses, NodeHeader, Removal, SubnetClaim, Supply, Token, TokenId,
+    DeviceGroup, Epoch, ExtraCapacity, ExtraResources, Flaps, HostAddresses, NodeHeader, Removal, SubnetClaim, Token,
+    TokenId,
 };
 use crate::time::Wall;
 
@@ -22,7 +23,7 @@ record!(NodeHeader {
             Behind(Later { flaps: header.flaps, addresses: Tail(Cow::Borrowed(&header.host_addresses)) }),
     }
     from_tails {
-        supply: Supply { further: supply.0.further, devices: supply.0.devices.into_owned() },
+        supply: ExtraCapacity { further: supply.0.further, devices: supply.0.devices.into_owned() },
         rebalancing_since: supply.0.presence.0.came,
         second_address: supply.0.presence.0.second_address.0,
         flaps: later.0.flaps,
@@ -35,7 +36,7 @@ record!(NodeHeader {
 
 #[derive(PartialEq, Default, Serialize, Deserialize)]
 struct SupplyTail<'a> {
-    further: Further,
+    further: ExtraResources,
     devices: Cow<'a, [DeviceGroup]>,
     #[serde(default)]
     presence: Tail<Presence>,
@@ -50,7 +51,7 @@ struct Presence {
 
 impl<'a> SupplyTail<'a> {
     fn of(header: &'a NodeHeader) -> Self {
-        let Supply { further, devices } = &header.supply;
+        let ExtraCapacity { further, devices } = &header.supply;
         let presence = Presence { came: header.rebalancing_since, second_address: Tail(header.second_address) };
         Self { further: *further, devices: devices.into(), presence: Tail(presence) }
     }

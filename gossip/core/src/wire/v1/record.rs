@@ -15,8 +15,8 @@ pub(super) fn next<'de, A: SeqAccess<'de>, T: Deserialize<'de>>(seq: &mut A) -> 
 /// - `from_tails`: the fields of the struct that lie in these tails.
 /// - `extensions`: `tag => field`, with ascending tags. A tag is never reused.
 ///
-/// Encoding borrows every field and decoding moves it. JSON has the fields, tails and extensions under their names. A struct
-/// with tails or extensions must be the last value of its payload.
+/// Encoding borrows every field and decoding moves it. JSON has the fields, tails and extensions under their names. A
+/// struct with tails or extensions must be the last value of its payload.
 macro_rules! record {
     ($record:ident {
         fields { $($field:ident),* $(,)? }

@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 use super::record::record;
 use super::tail::{Behind, Tail};
 use crate::model::{
-    Affinity, Dependency, DeviceRequest, Further, HostIps, Naming, Placing, PortRange, Preemptible, ServiceSpec, Skew,
-    Strategy, Toleration,
+    Affinity, Dependency, DeviceRequest, DnsPolicy, ExtraResources, HostIps, PlacementRules, PortRange, Preemptible,
+    ServiceSpec, Skew, Strategy, Toleration,
 };
 
 record!(ServiceSpec {
@@ -20,7 +20,7 @@ record!(ServiceSpec {
         later: Behind<Later<'_>> = Behind(Later::of(spec)),
     }
     from_tails {
-        placing: Placing {
+        placing: PlacementRules {
             further: placing.0.further,
             devices: placing.0.devices.into_owned(),
             strategy: placing.0.strategy,
@@ -50,7 +50,7 @@ record!(ServiceSpec {
 
 #[derive(PartialEq, Default, Serialize, Deserialize)]
 struct PlacingTail<'a> {
-    further: Further,
+    further: ExtraResources,
     devices: Cow<'a, [DeviceRequest]>,
     strategy: Strategy,
     spread: Cow<'a, [String]>,
@@ -95,7 +95,7 @@ struct Besides<'a> {
 
 impl<'a> PlacingTail<'a> {
     fn of(spec: &'a ServiceSpec) -> Self {
-        let Placing {
+        let PlacementRules {
             further,
             devices,
             strategy,
@@ -131,7 +131,7 @@ impl<'a> PlacingTail<'a> {
 
 #[derive(PartialEq, Default, Serialize, Deserialize)]
 struct Later<'a> {
-    naming: Naming,
+    naming: DnsPolicy,
     #[serde(default)]
     starting: Tail<Starting<'a>>,
     #[serde(default)]

@@ -11,7 +11,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::wire::codec;
 
-/// A group behind the byte 2. Its last field may be another tail.
+/// A group of fields preceded by the byte 2. Its last field may be another tail.
 #[derive(PartialEq, Default)]
 pub(super) struct Tail<T>(pub(super) T);
 
@@ -48,25 +48,25 @@ impl<'de, T: Deserialize<'de> + Default + PartialEq> Visitor<'de> for End<T> {
     type Value = Tail<T>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the end, or fields that came later")
+        f.write_str("the end of the payload, or a tail")
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<Self::Value, A::Error> {
-        // One byte can fail to be read for one reason only: there is none.
+        // Reading one byte fails only at the end of the payload.
         match seq.next_element::<u8>() {
             Err(_) | Ok(None) => Ok(Tail::default()),
             Ok(Some(PRESENT)) => {
-                let found = seq.next_element::<T>()?.ok_or_else(|| A::Error::custom("a tail of nothing"))?;
-                // One value has one form: hashes are taken over bytes.
+                let found = seq.next_element::<T>()?.ok_or_else(|| A::Error::custom("a tail has no value"))?;
+                // Each value must have exactly one encoding, because hashes are computed over bytes.
                 if found == T::default() { Err(A::Error::custom("an empty tail")) } else { Ok(Tail(found)) }
             }
-            // What a later version appended, which is not for this one to read.
+            // A later version appended these bytes. Ignore them.
             Ok(Some(_)) => Ok(Tail::default()),
         }
     }
 }
 
-/// A group behind the bytes 3 and 4. It follows a chain of [`Tail`]s, however many of those are present.
+/// A group of fields preceded by the bytes 3 and 4. It follows a chain of [`Tail`]s, however many of those are present.
 #[derive(PartialEq, Default)]
 pub(super) struct Behind<T>(pub(super) T);
 
@@ -103,7 +103,7 @@ impl<'de, T: Deserialize<'de> + Default> Visitor<'de> for BehindTails<T> {
     type Value = Behind<T>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the end, or what stands behind the tails")
+        f.write_str("the end of the payload, or a group after the tails")
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<Self::Value, A::Error> {
@@ -116,7 +116,7 @@ impl<'de, T: Deserialize<'de> + Default> Visitor<'de> for BehindTails<T> {
         if !is_there {
             return Ok(Behind::default());
         }
-        seq.next_element::<T>()?.map(Behind).ok_or_else(|| A::Error::custom("nothing behind the tails"))
+        seq.next_element::<T>()?.map(Behind).ok_or_else(|| A::Error::custom("the group after the tails has no value"))
     }
 }
 

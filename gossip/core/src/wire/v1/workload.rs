@@ -8,8 +8,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::model::{ContainerOption, Exec, Image, Workload};
 
-/// A user and container options have variants of their own. A version that does not know them cannot read the specification
-/// and runs nothing of it. If it skipped them, it would run the workload as root.
+/// Workloads with a user or with container options have their own variants. A build that does not know them cannot read
+/// the specification and does not run it. If it skipped these fields instead, it would run the workload as root.
 #[derive(Serialize, Deserialize)]
 #[serde(rename = "Workload")]
 enum Layout<'a> {

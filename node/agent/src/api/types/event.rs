@@ -8,31 +8,31 @@ use serde::{Deserialize, Serialize};
 /// One row of `GET /v1/events`, and one `data:` line of its stream.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct EventRow {
-    /// When, by the node's wall clock (milliseconds since 1970).
+    /// The time of the event by the node's wall clock, in milliseconds since 1970.
     pub at: u64,
     /// `info`, `warn` or `error`.
     pub level: String,
     /// `member`, `desired`, `claim`, `allocation`, `refusal`, `trust` or `node`.
     pub kind: String,
-    /// The name of the node it is about, or its id while its name is unknown.
+    /// The node that the event is about: its name, or its id while the name is unknown.
     pub node: Option<String>,
     /// `stack/service`.
     pub service: Option<String>,
     /// `stack/service.slot`.
     pub replica: Option<String>,
-    /// Of a member's change, what it is now: `alive`, `suspect`, `down` or `left`.
+    /// The member's new state, for a membership event: `alive`, `suspect`, `down` or `left`.
     #[schemars(with = "Option<String>")]
     pub state: Option<MemberState>,
     /// The new phase of an allocation, if `reason` is `phase-changed`.
     pub phase: Option<String>,
     /// The stable code of what happened, such as `claimed`. Older agents send one only for kind `member`.
     pub reason: Option<String>,
-    /// In words.
+    /// The event as text for people.
     pub text: String,
 }
 
 impl EventRow {
-    /// The row of an event about a node of this name.
+    /// Builds the row of an event. `node` is the name of the node that the event is about.
     #[must_use]
     pub fn new(event: &Event, node: Option<String>) -> Self {
         let level = match event.reason.level() {

@@ -14,15 +14,15 @@ pub struct ImageRow {
     pub current: bool,
     /// Its compressed size. Images that share a layer each count it.
     pub bytes: u64,
-    /// The processor that it is for; null for an index.
+    /// The CPU architecture; null for an index.
     pub architecture: Option<String>,
     /// When it was pushed, in milliseconds since 1970; 0 if no live node knows.
     pub pushed_ms: u64,
     /// The live nodes whose stores have it.
     pub nodes: Vec<String>,
-    /// The services whose revision in force names it.
+    /// The services whose current revision names it.
     pub services: Vec<String>,
-    /// True if a revision names it that runs, or that a rollback can return to.
+    /// True if a running revision names it, or a revision that a rollback can return to.
     pub in_use: bool,
 }
 
@@ -50,7 +50,7 @@ pub struct LocalImageBody {
     pub name: String,
     /// The id that the engine gives it.
     pub id: String,
-    /// The processor that it is for, such as `amd64`; empty for an image that only carries files.
+    /// The CPU architecture, such as `amd64`; empty for an image that only carries files.
     pub architecture: String,
     /// The digests of its uncompressed layers, the lowest first.
     pub diff_ids: Vec<String>,

@@ -5,7 +5,7 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// A password or an access token. No answer holds one.
+/// A password or an access token. Responses never contain one.
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
 pub struct Password(pub String);
 

@@ -8,41 +8,42 @@ use dunlin_gossip::model::AllocId;
 use super::engine::{self, Engine};
 use super::guard::Guards;
 
-/// How often an engine that answers is asked for what earlier agents left.
+/// How often to try listing containers while the engine is available.
 const ADOPT_TRIES: u32 = 3;
 
-/// The last container of each allocation. If the engine is there and does not say by then, those that ran when the last
-/// agent ended count as running, and nothing runs under a lease any more.
+/// Returns the last container of each allocation. If the engine is present but lists nothing by `until`, those that ran
+/// when the last agent exited count as running. Without a list, all leased containers are killed.
 pub(in crate::driver) async fn find_containers(
     engine: &Engine,
     guards: &Guards,
     until: tokio::time::Instant,
-) -> Vec<engine::Found> {
+) -> Vec<engine::ContainerInfo> {
     let listed = async {
         while engine.is_silent() {
-            engine.look(engine::PING).await;
+            engine.ping(engine::PING_TIMEOUT).await;
         }
         for _ in 0..ADOPT_TRIES {
             match engine.list(None).await {
                 Ok(found) => return Ok(found),
                 Err(StartFailure::NoDriver) => break,
-                Err(failure) => tracing::warn!(?failure, "the containers of an earlier agent are not told"),
+                Err(failure) => tracing::warn!(?failure, "cannot list the containers of an earlier agent"),
             }
         }
         Err(engine.client().is_ok())
     };
     let is_there = match tokio::time::timeout_at(until, listed).await {
         Ok(Ok(found)) => {
-            // By allocation and attempt: the last one stays.
-            let last: BTreeMap<AllocId, engine::Found> = found.into_iter().map(|found| (found.alloc, found)).collect();
+            // The list is sorted by allocation and attempt, so the last attempt wins.
+            let last: BTreeMap<AllocId, engine::ContainerInfo> =
+                found.into_iter().map(|found| (found.alloc, found)).collect();
             return last.into_values().collect();
         }
         Ok(Err(is_there)) => is_there,
         Err(_) => true,
     };
-    // What is not adopted now is nobody's, and removed once the engine answers. Containers outlive engines: the core
-    // will hold these for gone, and another node may start them at once.
-    guards.end_all().await;
+    // Containers that are not adopted now are removed once the engine answers. They may be running even without an
+    // engine, but the core considers them gone and another node may start them at once. So kill the leased ones.
+    guards.kill_all().await;
     if !is_there {
         return Vec::new();
     }

@@ -1,7 +1,7 @@
-//! Data that is on its way to this node: no replica starts on half of a restore.
+//! Tracks data that is being restored to this node, so that no replica starts on a partial restore.
 //!
-//! A volume or folder is *arriving* once somebody calls this node its home, or a start finds it missing. A file in
-//! `DATA/arriving` says so across restarts of the agent. The first start that finds the data at rest ends that state.
+//! A volume or folder is *arriving* once a user makes this node its home, or a start finds it missing. A marker file in
+//! `DATA/arriving` keeps that state across agent restarts. The first start that finds the data at rest clears it.
 
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
@@ -17,13 +17,13 @@ use super::report::{self, Activity};
 
 impl Engine {
     fn arrival(&self, name: &VolumeName) -> PathBuf {
-        self.place.arriving().join(format!("{:016x}", hash64(name.0.as_bytes())))
+        self.dirs.arriving().join(format!("{:016x}", hash64(name.0.as_bytes())))
     }
 
-    /// Notes whether a volume or folder is arriving.
+    /// Records whether a volume or folder is arriving.
     pub(in crate::driver) async fn set_arriving(&self, name: &VolumeName, is_arriving: bool) {
         let noted: io::Result<()> = match is_arriving {
-            true => fs::create_dir_all(self.place.arriving()).await.and(fs::write(self.arrival(name), &name.0).await),
+            true => fs::create_dir_all(self.dirs.arriving()).await.and(fs::write(self.arrival(name), &name.0).await),
             false => fs::remove_file(self.arrival(name)).await,
         };
         if let Some(error) = noted.err().filter(|error| error.kind() != ErrorKind::NotFound) {
@@ -51,7 +51,7 @@ impl Engine {
             };
             return Err(StartFailure::Other(format!(
                 "{} is still being written to{by}: wait for that, or run `dunlin volume home --now` for it",
-                name.described()
+                name.describe()
             )));
         }
         Ok(())

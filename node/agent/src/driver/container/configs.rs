@@ -1,8 +1,8 @@
-//! Configs and secrets: the files that containers get with their specifications.
+//! Configs and secrets: files that a container gets from its spec.
 //!
-//! They lie in the directory of their allocation, which is its agent's alone, and are mounted from there one by one. An archive for
-//! the engine to unpack would not reach a container that is read-only, would be hidden by memory that is mounted above it, and would
-//! stay in a volume that is.
+//! They are written to the allocation's private directory and bind-mounted one by one. Uploading an archive through the
+//! engine would not work: it fails for a read-only container, is hidden by a tmpfs mounted above it, and persists in a
+//! volume mounted above it.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind, Write as _};
@@ -14,15 +14,15 @@ use dunlin_core::contract::{StartFailure, StartSpec};
 use dunlin_gossip::model::ContainerFile;
 
 use super::engine::Engine;
-use super::resolv::{in_place, share};
+use super::resolv::{bind_file, set_selinux_label};
 use crate::driver::process::runner::blocking;
 
-/// Others than its owner and group may read a file.
+/// The permission bit that lets all users read a file.
 const READ_BY_ALL: u32 = 0o004;
 
 impl Engine {
-    /// Writes the files of a container, and has them mounted.
-    pub(in crate::driver) async fn give(
+    /// Writes a container's configs and secrets, and adds their mounts to the create request.
+    pub(in crate::driver) async fn mount_configs(
         &self,
         spec: &StartSpec,
         body: &mut ContainerCreateBody,
@@ -31,10 +31,10 @@ impl Engine {
         if files.is_empty() {
             return Ok(());
         }
-        let (place, alloc, attempt) = (self.place.clone(), spec.alloc, spec.attempt);
+        let (dirs, alloc, attempt) = (self.dirs.clone(), spec.alloc, spec.attempt);
         let write = move || {
-            place.make(alloc, attempt)?;
-            let folder = place.work(alloc);
+            dirs.make(alloc, attempt)?;
+            let folder = dirs.work(alloc);
             let mount = |(number, file): (usize, &ContainerFile)| write(&folder.join(number.to_string()), file);
             files.iter().enumerate().map(mount).collect::<io::Result<Vec<Mount>>>()
         };
@@ -47,7 +47,7 @@ impl Engine {
     }
 }
 
-/// Writes one, in place of that of the attempt before.
+/// Writes one file, replacing the previous attempt's, and returns its mount.
 fn write(path: &Path, file: &ContainerFile) -> io::Result<Mount> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
@@ -55,9 +55,9 @@ fn write(path: &Path, file: &ContainerFile) -> io::Result<Mount> {
     }
     let mut new = File::options().write(true).create_new(true).mode(0o600).open(path)?;
     new.write_all(file.content.0.as_bytes())?;
-    share(path)?;
+    set_selinux_label(path)?;
     match chown(path, Some(file.uid), Some(file.gid)) {
-        // Only root can give files away. Whose one is matters little where all may read it.
+        // Only root can change a file's owner. The owner hardly matters if all users may read the file.
         Err(_) if file.mode & READ_BY_ALL != 0 => {}
         Err(error) => {
             let text = format!("only an agent that is root can give a file to user {}: {error}", file.uid);
@@ -66,7 +66,7 @@ fn write(path: &Path, file: &ContainerFile) -> io::Result<Mount> {
         Ok(()) => {}
     }
     new.set_permissions(Permissions::from_mode(file.mode))?;
-    Ok(in_place(path, &file.target))
+    Ok(bind_file(path, &file.target))
 }
 
 #[cfg(test)]
@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_is_written_anew_for_each_attempt_with_the_rights_that_it_is_to_have() {
+    fn file_is_rewritten_for_each_attempt_with_its_mode() {
         let dir = tempfile::tempdir().unwrap();
         let own = fs::metadata(dir.path()).unwrap();
         let path = dir.path().join("0");

@@ -1,8 +1,8 @@
-//! This node's copies of travelling files that containers may write to: `DATA/files/STACK/SERVICE/NAME`.
+//! This node's copies of shipped files that containers may write to: `DATA/files/STACK/SERVICE/NAME`.
 //!
-//! Beside each copy, `NAME,delivered` lists the hashes of what dunlin wrote there. A copy with another hash was changed by
-//! a container, and is neither replaced nor removed. Allocations mount hard links, so the number of links tells whether
-//! a copy is in use.
+//! Beside each copy, `NAME,delivered` lists the hashes of what dunlin wrote there. A copy with another hash was changed
+//! by a container, and is neither replaced nor removed. Allocations mount hard links, so the number of links tells
+//! whether a copy is in use.
 
 use std::fs;
 use std::io::{self, ErrorKind, Write as _};
@@ -16,7 +16,7 @@ use dunlin_gossip::limits::MAX_SPEC;
 use dunlin_gossip::model::{FileTree, ServiceKey, ServiceName, StackName};
 
 use super::shipments::write_tree;
-use crate::driver::files::{Place, make_private};
+use crate::driver::files::{AllocDirs, make_private};
 use crate::storage::disk::read_at_most;
 
 const DELIVERED: &str = "delivered";
@@ -30,13 +30,13 @@ pub(in crate::driver) fn lock() -> MutexGuard<'static, ()> {
 
 /// Brings the copy of the file that a service mounts at `target` up to date, and links it to `to`.
 pub(in crate::driver) fn link(
-    place: &Place,
+    dirs: &AllocDirs,
     (service, target): (&ServiceKey, &str),
     file: &FileTree,
     to: &Path,
 ) -> io::Result<()> {
-    let _alone = lock();
-    let folder = place.copies().join(service.stack.as_str()).join(service.service.as_str());
+    let _lock = lock();
+    let folder = dirs.copies().join(service.stack.as_str()).join(service.service.as_str());
     make_private(&folder)?;
     let copy = folder.join(copy_name(target));
     let new = hash64(file.as_file().unwrap_or_default());
@@ -50,10 +50,10 @@ pub(in crate::driver) fn link(
 }
 
 /// The copies of a stack that containers have changed.
-pub(in crate::driver) fn changed(place: &Place, stack: &StackName) -> Vec<ChangedCopy> {
-    let _alone = lock();
+pub(in crate::driver) fn changed(dirs: &AllocDirs, stack: &StackName) -> Vec<ChangedCopy> {
+    let _lock = lock();
     let mut changed = Vec::new();
-    for folder in entries(&place.copies().join(stack.as_str())) {
+    for folder in entries(&dirs.copies().join(stack.as_str())) {
         let Some(service) = folder.file_name().and_then(|name| ServiceName::new(name.to_str()?).ok()) else { continue };
         let copies = copies_in(&folder).filter(|copy| state(copy) == State::Changed);
         changed.extend(copies.map(|copy| ChangedCopy { service: service.clone(), path: copy.display().to_string() }));
@@ -62,9 +62,9 @@ pub(in crate::driver) fn changed(place: &Place, stack: &StackName) -> Vec<Change
 }
 
 /// Removes the unchanged copies that no allocation uses.
-pub(in crate::driver) fn sweep(place: &Place) -> io::Result<()> {
-    let _alone = lock();
-    for folder in entries(&place.copies()).flat_map(|stack| entries(&stack)) {
+pub(in crate::driver) fn sweep(dirs: &AllocDirs) -> io::Result<()> {
+    let _lock = lock();
+    for folder in entries(&dirs.copies()).flat_map(|stack| entries(&stack)) {
         for copy in copies_in(&folder) {
             let is_unused = fs::metadata(&copy).is_ok_and(|copy| copy.nlink() == 1);
             if is_unused && matches!(state(&copy), State::Delivered(_)) {
@@ -106,7 +106,7 @@ fn replace(copy: &Path, file: &FileTree, hashes: &[u64]) -> io::Result<()> {
     fs::rename(staged, copy)
 }
 
-/// A file of bookkeeping for a copy. No [`copy_name`] has a comma.
+/// The path of a bookkeeping file for a copy. No [`copy_name`] has a comma.
 fn beside(copy: &Path, what: &str) -> PathBuf {
     PathBuf::from(format!("{},{what}", copy.display()))
 }

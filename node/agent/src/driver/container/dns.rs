@@ -12,7 +12,7 @@ use dunlin_gossip::model::ContainerOption;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::engine::{AGAIN, Engine, call, status};
+use super::engine::{Engine, RETRY_PAUSE, call, status};
 use crate::dns::resolvers::{PORT, ResolvConf};
 
 /// The resolver settings among a container's options.
@@ -45,7 +45,7 @@ impl<'a> DnsSettings<'a> {
         }
         // Docker reads a dot as "no search domain".
         conf.search.extend(self.search.iter().filter(|domain| *domain != ".").cloned());
-        // Of two options with one name glibc takes the last and musl the first.
+        // If an option appears twice, glibc takes the last and musl the first.
         let name = |option: &str| option.split(':').next().map(str::to_owned);
         conf.options.retain(|default| self.options.iter().all(|own| name(own) != name(default)));
         conf.options.extend_from_slice(self.options);
@@ -105,7 +105,7 @@ impl Engine {
                     Err(_) => {}
                 }
             }
-            sleep(AGAIN).await;
+            sleep(RETRY_PAUSE).await;
         }
     }
 }

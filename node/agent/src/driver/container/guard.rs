@@ -1,8 +1,8 @@
-//! The guards of containers that may run only under a lease, as their agent sees them.
+//! The agent's side of the guards of leased containers.
 //!
-//! A guard is a process of its own ([`crate::keeper::guard`]) that kills the container at the end of the lease, whatever agent and
-//! engine do then. It watches before the engine is asked to start the container, so there is no moment at which that runs and
-//! nobody would end it. A running container without a guard is ended by whoever finds it so.
+//! A guard is a separate process ([`crate::keeper::guard`]) that kills the container when the lease expires, regardless
+//! of the agent and the engine. It starts before the container, so the container never runs unguarded. An agent that
+//! finds a leased container without a guard kills it.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -24,16 +24,16 @@ use crate::driver::process::link::{Link, try_lock};
 use crate::driver::process::runner::blocking;
 use crate::host::clock;
 use crate::keeper::guard::{GUARD, GuardSpec};
-use crate::keeper::proto::{Ask, Say, Status};
+use crate::keeper::proto::{Reply, Request, Status};
 use crate::keeper::{reap, record};
 
-/// A guard answers within this, or there is none.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// How long a guard has to reply before it counts as absent.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The guards of one node.
 #[derive(Debug)]
 pub(in crate::driver) struct Guards {
-    /// Has a directory for each guard, called as its container's id.
+    /// Holds one directory per guard, named after the container's id.
     root: PathBuf,
     /// The program that has the `keep` subcommand.
     keeper: PathBuf,
@@ -41,16 +41,16 @@ pub(in crate::driver) struct Guards {
     engine: String,
 }
 
-/// What a container may run under, and who sees to that.
+/// A container's lease, and the connection to the guard that enforces it.
 #[derive(Debug)]
 pub(in crate::driver) struct Lease {
     until: Instant,
-    /// None before the start, and once it is gone.
+    /// None before the guard has started and after it is gone.
     guard: Option<Link>,
 }
 
-/// Why a container may not run here under a lease.
-pub(in crate::driver) fn out_of_reach() -> StartFailure {
+/// The failure for a leased container that this agent would be unable to kill.
+pub(in crate::driver) fn cannot_guard() -> StartFailure {
     let text = "partition: majority needs an agent that can kill what its container engine runs: let it run as root, on the \
                 engine's own host";
     StartFailure::Other(text.to_owned())
@@ -61,7 +61,7 @@ impl Guards {
         let root = std::path::absolute(data_dir)?.join("guards");
         make_private(&root)?;
         for dir in fs::read_dir(&root)?.flatten().map(|entry| entry.path()) {
-            // What a guard left that was killed, perhaps its container too. The others take theirs along.
+            // A guard removes its directory on exit. So this one was killed, and its container may still be running.
             if let Ok(Some(_lock)) = try_lock(&dir) {
                 reap::kill_container(&container(&dir));
                 let _next_time = fs::remove_dir_all(&dir);
@@ -70,10 +70,10 @@ impl Guards {
         Ok(Self { root, keeper, engine })
     }
 
-    /// Sets a guard over a container that was not started yet. Once this is back it watches.
-    pub(in crate::driver) async fn set(&self, container: &str, lease: &mut Lease) -> Result<(), StartFailure> {
-        if !self.is_in_reach().await {
-            return Err(out_of_reach());
+    /// Starts a guard for a container that has not started yet. The guard is active when this returns.
+    pub(in crate::driver) async fn start(&self, container: &str, lease: &mut Lease) -> Result<(), StartFailure> {
+        if !self.can_signal_engine().await {
+            return Err(cannot_guard());
         }
         let (dir, keeper) = (self.root.join(container), self.keeper.display());
         let (made, spec) = (dir.clone(), GuardSpec::new(container.to_owned(), lease.until.as_nanos()));
@@ -85,47 +85,47 @@ impl Guards {
         });
         let failure = match prepared.await.and_then(|lock| process::spawn(&self.keeper, "--guard", &dir, lock)) {
             Err(error) => format!("its guard {keeper} could not be started: {}: {error}", dir.display()),
-            Ok(mut guard) => match timeout(PATIENCE, guard.next()).await {
-                Ok(Some(Say::Status(_))) => {
+            Ok(mut guard) => match timeout(REPLY_TIMEOUT, guard.next()).await {
+                Ok(Some(Reply::Status(_))) => {
                     lease.guard = Some(guard);
                     return Ok(());
                 }
-                Ok(Some(Say::Failed(text))) => text,
-                Ok(Some(Say::Exited(_)) | None) => format!("its guard {keeper} ended at once: see {}", dir.display()),
-                Err(_) => format!("its guard {keeper} did not answer within {PATIENCE:?}"),
+                Ok(Some(Reply::Failed(text))) => text,
+                Ok(Some(Reply::Exited(_)) | None) => format!("its guard {keeper} ended at once: see {}", dir.display()),
+                Err(_) => format!("its guard {keeper} did not answer within {REPLY_TIMEOUT:?}"),
             },
         };
         Err(StartFailure::Other(failure))
     }
 
-    /// The lease of a container that runs, if its guard lives and has it in sight.
+    /// Connects to a running container's guard and returns the lease. None unless the guard is alive and sees it.
     pub(in crate::driver) async fn find(&self, container: &str) -> Option<Lease> {
         let mut guard = Link::connect(&self.root.join(container)).await.ok()?;
-        match timeout(PATIENCE, guard.next()).await.ok()?? {
-            Say::Status(Status { pid: 1.., lease: Some(until), .. }) => {
+        match timeout(REPLY_TIMEOUT, guard.next()).await.ok()?? {
+            Reply::Status(Status { pid: 1.., lease: Some(until), .. }) => {
                 Some(Lease { until: Instant::from_nanos(until), guard: Some(guard) })
             }
-            Say::Status(_) | Say::Exited(_) | Say::Failed(_) => None,
+            Reply::Status(_) | Reply::Exited(_) | Reply::Failed(_) => None,
         }
     }
 
-    /// Ends every container that has a guard, because the engine does not tell which of them run. Comes back once none does, at the
-    /// latest when the last lease that an earlier agent can have passed on is over.
-    pub(in crate::driver) async fn end_all(&self) {
+    /// Kills all guarded containers, for when the engine cannot list them. Returns once none runs, or at the latest
+    /// when any lease that an earlier agent could have granted has expired.
+    pub(in crate::driver) async fn kill_all(&self) {
         let root = self.root.clone();
         let dirs = blocking(move || Ok(fs::read_dir(root)?.flatten().map(|entry| entry.path()).collect::<Vec<_>>()));
-        let ended = join_all(dirs.await.unwrap_or_default().into_iter().map(end));
+        let ended = join_all(dirs.await.unwrap_or_default().into_iter().map(kill_guarded));
         let _in_time = timeout(HELD + KILL, ended).await;
     }
 
-    /// False if whoever serves the engine's socket cannot be seen or signalled from here: no more can its containers.
-    async fn is_in_reach(&self) -> bool {
+    /// False if the agent cannot see or signal the process behind the engine's socket, and so neither its containers.
+    async fn can_signal_engine(&self) -> bool {
         let socket = UnixStream::connect(self.engine.trim_start_matches("unix://")).await;
         match socket.and_then(|socket| socket.peer_cred()).ok().and_then(|owner| owner.pid()) {
-            // In another pid namespace.
+            // The engine is in another pid namespace.
             Some(0) => false,
             Some(pid) => kill(Pid::from_raw(pid), None) != Err(Errno::EPERM),
-            // It does not answer: the start will tell.
+            // The engine does not answer, which the start itself will report.
             None => true,
         }
     }
@@ -136,30 +136,30 @@ impl Lease {
         Self { until, guard: None }
     }
 
-    /// It ends then, and no earlier than it would.
+    /// Extends the lease to `until`. It is never shortened.
     pub(in crate::driver) async fn extend(&mut self, until: Instant) {
         self.until = self.until.max(until);
         if let Some(guard) = &mut self.guard {
-            // One that cannot be reached kills at the end that it knows.
-            let _reached = guard.ask(Ask::Extend { until: self.until.as_nanos() }).await;
+            // An unreachable guard kills the container at the last expiry time that it received.
+            let _reached = guard.send(Request::Extend { until: self.until.as_nanos() }).await;
         }
     }
 
-    /// Waits until its guard has killed what there is.
-    pub(in crate::driver) async fn run_out(&self) {
+    /// Waits until the lease has expired and the guard has had time to kill the container.
+    pub(in crate::driver) async fn wait_for_expiry(&self) {
         sleep(self.until.since(clock::now()) + KILL).await;
     }
 
-    /// The container has ended for good: so does its guard.
-    pub(in crate::driver) async fn over(&mut self) {
+    /// Stops the guard after its container has exited for good.
+    pub(in crate::driver) async fn release(&mut self) {
         let Some(mut guard) = self.guard.take() else { return };
         let ended = async {
-            if guard.ask(Ask::Kill).await.is_ok() {
+            if guard.send(Request::Kill).await.is_ok() {
                 while guard.next().await.is_some() {}
             }
         };
-        // One that does not hear ends by itself after its lease.
-        let _heard = timeout(PATIENCE, ended).await;
+        // A guard that misses the request exits by itself after the lease expires.
+        let _heard = timeout(REPLY_TIMEOUT, ended).await;
     }
 }
 
@@ -168,20 +168,20 @@ fn container(dir: &Path) -> String {
     dir.file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
 
-/// Has a guard kill its container, and all that the engine may start of it later. Comes back once nothing of it runs.
-async fn end(dir: PathBuf) {
+/// Makes a guard kill its container, even if the engine starts it later. Returns once no process of it runs.
+async fn kill_guarded(dir: PathBuf) {
     if let Ok(mut guard) = Link::connect(&dir).await
-        && guard.ask(Ask::Stop { signal: Signal::SIGKILL as i32, grace_ms: 0 }).await.is_ok()
+        && guard.send(Request::Stop { signal: Signal::SIGKILL as i32, grace_ms: 0 }).await.is_ok()
     {
-        // Its first word is from before it was asked.
-        while !matches!(guard.next().await, None | Some(Say::Status(Status { stopping: true, pid: 0, .. }))) {}
+        // Skip the first status, which the guard sent before it got the request.
+        while !matches!(guard.next().await, None | Some(Reply::Status(Status { stopping: true, pid: 0, .. }))) {}
     }
-    // It may have been killed itself.
+    // The guard itself may have been killed.
     kill_now(&container(&dir)).await;
 }
 
-/// Comes back once the guard of a lease is gone. May be dropped at any await.
-pub(in crate::driver) async fn gone(lease: &mut Option<Lease>) {
+/// Waits until the guard of a lease is gone. Cancel-safe.
+pub(in crate::driver) async fn wait_until_gone(lease: &mut Option<Lease>) {
     let Some(Lease { guard: Some(guard), .. }) = lease else { return std::future::pending().await };
     while guard.next().await.is_some() {}
     *lease = None;
@@ -190,7 +190,7 @@ pub(in crate::driver) async fn gone(lease: &mut Option<Lease>) {
 /// Kills a container as its guard would.
 pub(in crate::driver) async fn kill_now(container: &str) {
     let container = container.to_owned();
-    // The engine is asked as well.
+    // The result does not matter, because the container is also killed through the engine.
     let _whether_it_ran = blocking(move || Ok(reap::kill_container(&container))).await;
 }
 
@@ -202,15 +202,15 @@ mod tests {
     use tokio::net::UnixListener;
 
     use super::*;
-    use crate::keeper::proto::Word;
+    use crate::keeper::proto::Message;
     use crate::keeper::record::CONTROL;
 
-    /// A guard that says this when it is told to end its container.
-    async fn told(listener: &UnixListener, pid: u32) -> UnixStream {
-        let status = |stopping| Say::Status(Status { stopping, pid, start: 1, lease: Some(u64::MAX) }).to_frame();
+    /// A mock guard that expects a stop request, and reports `pid` as the container's process.
+    async fn mock_guard(listener: &UnixListener, pid: u32) -> UnixStream {
+        let status = |stopping| Reply::Status(Status { stopping, pid, start: 1, lease: Some(u64::MAX) }).to_frame();
         let mut agent = listener.accept().await.unwrap().0;
         agent.write_all(&status(false)).await.unwrap();
-        let expected = Ask::Stop { signal: 9, grace_ms: 0 }.to_frame();
+        let expected = Request::Stop { signal: 9, grace_ms: 0 }.to_frame();
         let mut asked = vec![0; expected.len()];
         agent.read_exact(&mut asked).await.unwrap();
         assert_eq!(asked, expected);
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn without_an_engine_all_that_has_a_guard_has_ended_before_it_is_told() {
+    async fn kill_all_waits_only_for_running_containers() {
         let dir = tempfile::tempdir().unwrap();
         let guards = Guards::new(dir.path(), PathBuf::new(), String::new()).unwrap();
         let listen = |name: &str| {
@@ -229,16 +229,16 @@ mod tests {
         let (running, waiting) = (listen("a"), listen("b"));
         let has_ended = Cell::new(false);
         let agent = async {
-            guards.end_all().await;
+            guards.kill_all().await;
             assert!(has_ended.get());
         };
         let of_running = async {
-            let agent = told(&running, 7).await;
+            let agent = mock_guard(&running, 7).await;
             tokio::task::yield_now().await;
             has_ended.set(true);
             drop(agent);
         };
-        // Nothing was started yet: this one stays, and nobody waits for that.
-        let ((), (), _stays) = tokio::join!(agent, of_running, told(&waiting, 0));
+        // The second container has not started. Its guard stays connected, and `kill_all` does not wait for it.
+        let ((), (), _stays) = tokio::join!(agent, of_running, mock_guard(&waiting, 0));
     }
 }

@@ -6,8 +6,8 @@ use bollard::models::ExecConfig;
 use dunlin_gossip::model::{ContainerOption, Hook};
 use tokio::time::timeout;
 
-use super::engine::{Engine, call, unanswered};
-use super::exec::SILENT;
+use super::engine::{Engine, call, describe_error};
+use super::exec::ENGINE_UNAVAILABLE;
 use crate::driver::probe;
 
 /// The `post_start` hooks among a container's options.
@@ -33,8 +33,8 @@ impl Engine {
     pub(in crate::driver) async fn run_post_start(&self, id: &str, hooks: &[Hook]) -> Result<(), String> {
         for (number, hook) in hooks.iter().enumerate() {
             if let Err(why) = self.run_hook(id, hook).await {
-                // A container that has ended takes its hook with it. Its own exit is then the event to report.
-                let has_ended = matches!(self.ended(id).await, Ok(Some(_)));
+                // A hook fails when its container exits. The container's exit is then the event to report.
+                let has_ended = matches!(self.exit_status(id).await, Ok(Some(_)));
                 return if has_ended { Ok(()) } else { Err(format!("post_start[{number}]: {why}")) };
             }
         }
@@ -56,7 +56,7 @@ impl Engine {
     }
 
     async fn run_hook(&self, id: &str, hook: &Hook) -> Result<(), String> {
-        let docker = self.client().map_err(|_| SILENT)?;
+        let docker = self.client().map_err(|_| ENGINE_UNAVAILABLE)?;
         let config = ExecConfig {
             attach_stdout: Some(true),
             attach_stderr: Some(true),
@@ -67,7 +67,7 @@ impl Engine {
             env: Some(hook.environment.iter().map(|(name, value)| format!("{name}={}", value.0)).collect()),
             ..ExecConfig::default()
         };
-        let exec = call(docker.create_exec(id, config)).await.map_err(|error| unanswered(&error))?;
+        let exec = call(docker.create_exec(id, config)).await.map_err(|error| describe_error(&error))?;
         self.run(&exec.id, "the command").await.map_err(|why| probe::one_line(&why))
     }
 }

@@ -1,4 +1,4 @@
-//! The container driver: one `task` for each allocation, the `engine` client, and what a container is given at its start.
+//! The container driver: one `task` per allocation, the `engine` client, and the modules that prepare a start.
 
 pub(super) mod adopt;
 pub(super) mod arrivals;

@@ -1,5 +1,5 @@
-//! Puts containers into the service network: one Docker network for each subnet of this host, and the core's address for
-//! each container.
+//! Puts containers into the service network. Each subnet of this host gets a Docker network, and each container gets
+//! the address that the core assigned.
 //!
 //! A Docker network is created when a container needs it, so it does not matter that somebody prunes an empty one.
 
@@ -28,7 +28,7 @@ pub(in crate::driver) use attach::Interfaces;
 pub(crate) use cleanup::remove_docker_networks;
 
 use super::bridge::BRIDGE_OPTION;
-use super::engine::{Engine, call, status, unanswered};
+use super::engine::{Engine, call, describe_error, status};
 use super::volumes::sees_host;
 use crate::driver::Drivers;
 use crate::host;
@@ -37,26 +37,26 @@ use crate::network::{AppliedMap, Footprint, MTU};
 /// The label whose value is the name of the tunnel device that a Docker network belongs to.
 const TUNNEL_LABEL: &str = "dunlin.tunnel";
 const NODE_LABEL: &str = "dunlin.node";
-/// The option without which engines from version 28 on drop what comes through the tunnel. Version 27 refuses it.
+/// Without this option, engines from version 28 on drop packets from the tunnel. Version 27 rejects it.
 const GATEWAY_MODE: (&str, &str) = ("com.docker.network.bridge.gateway_mode_ipv4", "nat-unprotected");
 const FIRST_WITH_GATEWAY_MODE: u32 = 28;
-/// How long a container waits for the rules about its address. They take milliseconds unless the firewall fails.
-const RULES_PATIENCE: Duration = Duration::from_secs(20);
+/// How long a container waits for the firewall rules for its address. They take milliseconds unless the firewall fails.
+const RULES_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long the agent's start waits for the engine to describe itself.
-const CHECK_PATIENCE: Duration = Duration::from_secs(1);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 /// For this long a network counts as checked, so that many starts at once do not queue for the engine's answers.
-const CHECK_LASTS: Duration = Duration::from_secs(1);
+const CHECK_CACHE_TIME: Duration = Duration::from_secs(1);
 
-/// Why a container engine cannot have the service network.
+/// Why a container engine cannot use the service network.
 #[derive(Debug, thiserror::Error)]
 pub enum EngineObstacle {
-    /// Its bridges or its files are not the agent's.
+    /// The engine's bridges or files are not visible to the agent.
     #[error("the container engine runs on another host, or in other namespaces than the agent")]
     Remote,
-    /// Its bridges are in a namespace of its own.
+    /// The engine's bridges are in its own namespace.
     #[error("the container engine is rootless")]
     Rootless,
-    /// Its networks have other options and other rules.
+    /// Podman's networks have different options and rules.
     #[error("the container engine is Podman")]
     Podman,
 }
@@ -72,10 +72,10 @@ pub(crate) struct NetworkLink {
 /// The engine's state for the service network.
 #[derive(Debug, Default)]
 pub(in crate::driver) struct Networks {
-    /// Empty on a node that takes no part.
+    /// Empty on a node that is not in the service network.
     link: OnceLock<NetworkLink>,
-    /// The subnet whose network was checked last, and when. Whoever creates or removes a network holds the lock:
-    /// engines before version 25 create two networks of one name.
+    /// The subnet whose network was checked last, and when. The lock is held while a network is created or removed,
+    /// because engines before version 25 can create two networks with one name.
     checked: Mutex<Option<(Ipv4Net, Instant)>>,
 }
 
@@ -84,7 +84,7 @@ impl Drivers {
     pub(crate) async fn check_engine_for_network(&self) -> Result<(), EngineObstacle> {
         let engine = &self.shared.engine;
         let if_slow = if engine.is_bridge_elsewhere() { Err(EngineObstacle::Remote) } else { Ok(()) };
-        timeout(CHECK_PATIENCE, engine.check_for_network()).await.unwrap_or(if_slow)
+        timeout(CHECK_TIMEOUT, engine.check_for_network()).await.unwrap_or(if_slow)
     }
 
     /// Lets containers into the network. The agent calls it once, before the first command.
@@ -100,7 +100,7 @@ impl NetworkLink {
     /// Waits for an applied map that meets a condition.
     async fn wait_for(&self, is_met: impl Fn(&NetworkMap) -> bool) -> Result<Arc<NetworkMap>, String> {
         let mut applied = self.applied.clone();
-        let found = timeout(RULES_PATIENCE, applied.wait_for(|map| map.as_deref().is_some_and(&is_met))).await;
+        let found = timeout(RULES_TIMEOUT, applied.wait_for(|map| map.as_deref().is_some_and(&is_met))).await;
         let map = found.ok().and_then(|found| found.ok()?.clone());
         map.ok_or_else(|| "the host has no firewall rules for its address; `dunlin status` says why".to_owned())
     }
@@ -164,10 +164,10 @@ impl Engine {
         let link = self.link()?;
         let name = link.footprint.docker_network(subnet);
         let mut checked = self.networks.checked.lock().await;
-        if checked.is_some_and(|(last, at)| last == subnet && at.elapsed() < CHECK_LASTS) {
+        if checked.is_some_and(|(last, at)| last == subnet && at.elapsed() < CHECK_CACHE_TIME) {
             return Ok(name);
         }
-        let refused = |error: Error| format!("cannot create network {name}: {}", unanswered(&error));
+        let refused = |error: Error| format!("cannot create network {name}: {}", describe_error(&error));
         let (found, version) =
             tokio::join!(call(docker.inspect_network(&name, None::<InspectNetworkOptions>)), call(docker.version()));
         let needs_mode = needs_gateway_mode(&version.map_err(refused)?.version.unwrap_or_default());

@@ -1,4 +1,4 @@
-//! What a specification says of its container, in the words of the engine's API, as Docker Compose has it.
+//! Converts a spec's container options to the engine's API, with Docker Compose's semantics.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -10,13 +10,13 @@ use bollard::models::{
 use dunlin_gossip::model::{BlockIo, ContainerOption, CpuScheduling, EngineDevices, HostDevice, StackName, Ulimit};
 
 use super::logging;
-use super::resolv::in_place;
+use super::resolv::bind_file;
 use super::volumes;
 
-/// The security option that is no field of its own: the files of the kernel that engines hide.
-const BARE_KERNEL: &str = "systempaths=unconfined";
+/// The security option that unmasks kernel files. The API expresses it as empty lists of masked and read-only paths.
+const UNMASK_SYSTEM_PATHS: &str = "systempaths=unconfined";
 
-/// Says it to the engine, beside what the node has decided. `engine` is the engine's address.
+/// Adds the options to a create request that already has the node's settings. `engine` is the engine's address.
 pub(in crate::driver) fn set(
     options: &[ContainerOption],
     stack: &StackName,
@@ -53,7 +53,7 @@ fn set_one(
         O::GroupAdd(groups) => host.group_add = Some(groups),
         O::SecurityOpt(options) => set_security(options, host),
         O::ExtraHosts(lines) => host.extra_hosts = Some(lines),
-        // GPUs that the node chose may be there.
+        // Keep the GPUs that the node has assigned.
         O::Devices(devices) => host.devices.get_or_insert_default().extend(devices.into_iter().map(device)),
         O::Cpuset(processors) => host.cpuset_cpus = Some(processors),
         O::OomScoreAdj(score) => host.oom_score_adj = Some(score.into()),
@@ -63,11 +63,11 @@ fn set_one(
         O::HostIpc => host.ipc_mode = Some("host".to_owned()),
         O::Mounts(mounts) => volumes::set(mounts, stack, host),
         O::Subpaths(subpaths) => volumes::set_subpaths(subpaths, host),
-        O::Annotations(said) => host.annotations = Some(said.into_iter().collect()),
-        O::Logging(said) => host.log_config = Some(logging::config(said)),
+        O::Annotations(settings) => host.annotations = Some(settings.into_iter().collect()),
+        O::Logging(settings) => host.log_config = Some(logging::config(settings)),
         O::HostNetwork => set_network_without_ports("host", body, host),
         O::NoNetwork => set_network_without_ports("none", body, host),
-        // A start that finds no image reads it.
+        // The pull code reads this option.
         O::NeverPull => {}
         O::Runtime(name) => host.runtime = Some(name),
         O::MemorySwap(bytes) => host.memory_swap = Some(bytes),
@@ -88,7 +88,7 @@ fn set_one(
         O::EngineDevices(all) => host.device_requests.get_or_insert_default().extend(all.into_iter().map(request)),
         O::EngineSocket => host.mounts.get_or_insert_default().push(socket(engine)),
         O::IpcMode(mode) => host.ipc_mode = Some(mode),
-        // The modules `given`, `shipments`, `dns`, `hooks` and `peers` apply these.
+        // The modules `configs`, `shipments`, `dns`, `hooks` and `peers` apply these.
         O::Configs(_) | O::Secrets(_) | O::Shipments(_) => {}
         O::DnsServers(_) | O::DnsSearch(_) | O::DnsOptions(_) => {}
         O::PostStart(_) | O::PreStop(_) => {}
@@ -106,8 +106,8 @@ fn unset_variables(mut names: Vec<String>, body: &mut ContainerCreateBody) {
 }
 
 fn set_security(mut options: Vec<String>, host: &mut HostConfig) {
-    if options.iter().any(|option| option == BARE_KERNEL) {
-        options.retain(|option| option != BARE_KERNEL);
+    if options.iter().any(|option| option == UNMASK_SYSTEM_PATHS) {
+        options.retain(|option| option != UNMASK_SYSTEM_PATHS);
         (host.masked_paths, host.readonly_paths) = (Some(Vec::new()), Some(Vec::new()));
     }
     host.security_opt.get_or_insert_default().extend(options);
@@ -162,7 +162,7 @@ fn request(EngineDevices { driver, count, ids, capabilities, options }: EngineDe
 /// The engine's socket at the path where clients look for it.
 fn socket(engine: &str) -> Mount {
     let path = Path::new(engine.trim_start_matches("unix://"));
-    Mount { read_only: Some(false), ..in_place(path, "/var/run/docker.sock") }
+    Mount { read_only: Some(false), ..bind_file(path, "/var/run/docker.sock") }
 }
 
 fn ulimit((name, Ulimit { soft, hard }): (String, Ulimit)) -> ResourcesUlimits {
@@ -183,12 +183,12 @@ mod tests {
         StackName::new("shop").unwrap()
     }
 
-    /// What every engine can show is in the driver's own tests.
+    /// The `docker_driver` tests cover the options that work with every engine.
     #[test]
-    fn what_not_every_engine_may_do_is_asked_for() {
+    fn privileged_options_reach_host_config() {
         let options = [
             ContainerOption::Privileged,
-            ContainerOption::SecurityOpt(vec!["label=disable".to_owned(), BARE_KERNEL.to_owned()]),
+            ContainerOption::SecurityOpt(vec!["label=disable".to_owned(), UNMASK_SYSTEM_PATHS.to_owned()]),
             ContainerOption::Cpuset("0-3".to_owned()),
             ContainerOption::HostPid,
             ContainerOption::HostIpc,
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn devices_stand_beside_those_that_the_node_chose() {
+    fn devices_are_added_to_those_assigned_by_node() {
         let render = DeviceMapping { path_on_host: Some("/dev/dri/renderD128".to_owned()), ..DeviceMapping::default() };
         let host = HostConfig { devices: Some(vec![render.clone()]), ..HostConfig::default() };
         let mut body = ContainerCreateBody { host_config: Some(host), ..ContainerCreateBody::default() };

@@ -59,6 +59,6 @@ impl Engine {
     /// The id of the allocation's newest container that has been started.
     async fn last_started(&self, alloc: AllocId) -> Result<Option<String>, StartFailure> {
         let found = self.list(Some(alloc)).await?;
-        Ok(found.into_iter().rfind(|found| found.state != State::Made).map(|found| found.id))
+        Ok(found.into_iter().rfind(|found| found.state != State::Created).map(|found| found.id))
     }
 }

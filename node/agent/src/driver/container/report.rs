@@ -1,4 +1,4 @@
-//! What this node has of the volumes and paths that a deploy mounts, and which containers write to them.
+//! Reports which of a deploy's volumes and paths exist on this node, and which containers write to them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -25,7 +25,7 @@ const OURS: &str = "dunlin.alloc";
 
 type Findings = BTreeMap<VolumeName, Option<Finding>>;
 
-/// Who writes to a volume or folder right now.
+/// The current writer of a volume or folder, if any.
 #[derive(Debug)]
 pub(in crate::driver) enum Activity {
     AtRest,
@@ -38,7 +38,7 @@ pub(in crate::driver) enum Activity {
 }
 
 impl Drivers {
-    /// Answers an inquiry. What the engine does not tell is left out.
+    /// Answers an inquiry. Facts that the engine does not provide are left out.
     pub async fn report(&self, inquiry: &Inquiry) -> Report {
         let engine = Arc::clone(&self.shared.engine);
         let stack = match &inquiry.occasion {
@@ -57,7 +57,7 @@ impl Drivers {
         let mut containers: Vec<Container> =
             running.iter().filter_map(|summary| foreign(summary, project, &inquiry.names)).collect();
         containers.sort_by(|a, b| a.name.cmp(&b.name));
-        let changed = blocking(move || Ok(stack.map(|stack| copies::changed(&engine.place, &stack)))).await;
+        let changed = blocking(move || Ok(stack.map(|stack| copies::changed(&engine.dirs, &stack)))).await;
         Report { findings, containers, changed: changed.ok().flatten().unwrap_or_default() }
     }
 }
@@ -76,7 +76,7 @@ pub(in crate::driver) async fn activity(docker: &Docker, name: &VolumeName) -> A
     if found.into_values().flatten().any(|found| found.is_changing) { Activity::Changing } else { Activity::AtRest }
 }
 
-/// What this node has of each name. With `watch`, also whether it is changing.
+/// Looks up each volume or folder on this node. With `watch`, also checks whether it is changing.
 async fn findings(docker: &Docker, names: &BTreeSet<VolumeName>, watch: bool) -> Findings {
     let Ok(info) = call(docker.info()).await else { return Findings::new() };
     let (folders, named): (Vec<VolumeName>, Vec<VolumeName>) = names.iter().cloned().partition(VolumeName::is_folder);
@@ -90,7 +90,7 @@ async fn findings(docker: &Docker, names: &BTreeSet<VolumeName>, watch: bool) ->
 async fn paths(names: Vec<VolumeName>, watch: bool) -> Findings {
     let look = move |name: VolumeName| {
         let path = PathBuf::from(&name.0);
-        let found = disk::look(&path).ok()?;
+        let found = disk::inspect(&path).ok()?;
         Some((name, found.map(|(found, _)| Finding { is_changing: watch && disk::is_changing(&path), ..found })))
     };
     blocking(move || Ok(names.into_iter().filter_map(look).collect())).await.unwrap_or_default()
@@ -127,8 +127,8 @@ async fn running(docker: &Docker) -> Vec<ContainerSummary> {
 fn foreign(summary: &ContainerSummary, project: Option<&str>, names: &BTreeSet<VolumeName>) -> Option<Container> {
     let is_of_project = project.is_some() && label(summary, PROJECT) == project;
     let writes: BTreeSet<VolumeName> = names.iter().filter(|name| writes(summary, name)).cloned().collect();
-    let is_told = label(summary, OURS).is_none() && (is_of_project || !writes.is_empty());
-    is_told.then(|| Container { name: container_name(summary), is_of_project, writes })
+    let is_reported = label(summary, OURS).is_none() && (is_of_project || !writes.is_empty());
+    is_reported.then(|| Container { name: container_name(summary), is_of_project, writes })
 }
 
 /// True if a container mounts a volume, or a folder or a path inside it, for writing.

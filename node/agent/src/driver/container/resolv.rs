@@ -1,7 +1,7 @@
-//! What containers ask for names: a `resolv.conf` of this node's in place of their engine's, written again once another server is found,
-//! whichever agent started them.
+//! Mounts this node's `resolv.conf` into containers in place of the engine's. The file is rewritten when another name
+//! server is found, also for containers that an earlier agent started.
 //!
-//! Never: a container that does not start for want of this. Where the engine cannot have the file, it is told the servers themselves.
+//! This never prevents a start. If the engine cannot mount the file, it gets the servers as container settings.
 
 use std::ffi::CStr;
 use std::fs::{self, File};
@@ -23,14 +23,14 @@ use crate::dns::resolvers::{self, ResolvConf};
 use crate::driver::process::runner::blocking;
 use crate::keeper::mounts;
 
-/// The label that engines give to what is mounted with `z`. They offer that only in the form in which they make up what is missing.
-const SHARED: &CStr = c"system_u:object_r:container_file_t:s0";
+/// The SELinux label of mounts with `z`. Engines offer `z` only in the mount syntax that creates missing sources.
+const SELINUX_LABEL: &CStr = c"system_u:object_r:container_file_t:s0";
 /// A copy of the file as this node last wrote it. A container that has changed its file since keeps its own version.
 const LAST_WRITTEN: &str = "resolv.conf.written";
 
 impl Engine {
-    /// Has the engine make a container that asks whom it shall.
-    pub(in crate::driver) async fn create(
+    /// Creates a container with the right name servers.
+    pub(in crate::driver) async fn create_with_dns(
         &self,
         docker: &Docker,
         name: &str,
@@ -46,16 +46,17 @@ impl Engine {
         if own.iter().any(|option| matches!(option, ContainerOption::NetworkOf(_))) {
             return create(body).await;
         }
-        // On the host's network the server cannot tell a container by its address.
+        // On the host's network, the DNS server cannot identify a container by its address.
         let asks_this_node = !own.contains(&ContainerOption::NoNetwork)
             && (settings.servers.is_empty() || !spec.workload.is_on_host_network());
         settings.pass_to_engine(body.host_config.get_or_insert_default());
         let is_attached = self.resolvers.is_attached(spec.alloc);
         if is_attached && !own.contains(&ContainerOption::HostUts) {
-            // Kafka and Hadoop advertise their host name. Other hosts cannot resolve the engine's default, the container's id.
+            // Kafka and Hadoop advertise their host name, and other hosts cannot resolve the default (the container
+            // id).
             body.hostname.get_or_insert_with(|| spec.alloc.to_string());
         }
-        let names = self.resolvers.of_container(spec.alloc, &spec.replica.service.stack, own);
+        let names = self.resolvers.conf_for_container(spec.alloc, &spec.replica.service.stack, own);
         if let Some(names) = names.filter(|_| asks_this_node) {
             let names = settings.apply(names);
             if is_attached {
@@ -68,15 +69,16 @@ impl Engine {
                     let host = mounting.host_config.get_or_insert_default();
                     // Writable, as the engine's own file is: VPN clients put their resolver there.
                     let read_only = Some(own.contains(&ContainerOption::ReadOnly));
-                    host.mounts.get_or_insert_default().push(Mount { read_only, ..in_place(&file, RESOLV_CONF) });
+                    host.mounts.get_or_insert_default().push(Mount { read_only, ..bind_file(&file, RESOLV_CONF) });
                     let made = create(mounting).await;
-                    // It sees other files than this agent, or its author mounts one there.
+                    // These errors mean that the engine cannot see the agent's files, or the Compose file has such a
+                    // mount.
                     if !made.as_ref().is_err_and(|error| matches!(status(error), Some(400 | 500))) {
                         return made;
                     }
                 }
                 Err(error) => {
-                    tracing::warn!(alloc = %spec.alloc, %error, "it will not be told of other name servers");
+                    tracing::warn!(alloc = %spec.alloc, %error, "cannot write resolv.conf; no name server updates");
                 }
             }
             let host = body.host_config.get_or_insert_default();
@@ -86,32 +88,33 @@ impl Engine {
         create(body).await
     }
 
-    /// In the directory of its attempt, as a process has it.
+    /// Writes the `resolv.conf` into the attempt's directory, as for a process, and returns its path.
     async fn write(&self, spec: &StartSpec, text: String) -> io::Result<PathBuf> {
-        let (place, alloc, attempt) = (self.place.clone(), spec.alloc, spec.attempt);
+        let (dirs, alloc, attempt) = (self.dirs.clone(), spec.alloc, spec.attempt);
         let write = move || {
-            let dir = place.make(alloc, attempt)?;
+            let dir = dirs.make(alloc, attempt)?;
             write_and_remember(&dir, &text)?;
-            let file = dir.join(mounts::OWN);
-            share(&file)?;
+            let file = dir.join(mounts::RESOLV_FILE);
+            set_selinux_label(&file)?;
             Ok(file)
         };
         blocking(write).await
     }
 
-    /// Tells a container that runs of a name server that was found since its start. If another node's is silent now, it still is the
-    /// best that there is.
-    pub(in crate::driver) async fn tell_servers(
+    /// Updates a running container's `resolv.conf` with name servers that were found since its start. If no other
+    /// node's server is known now, the file keeps the last one, as there is no better choice.
+    pub(in crate::driver) async fn update_resolv_conf(
         &self,
         alloc: AllocId,
         attempt: u32,
         stack: &StackName,
         options: &[ContainerOption],
     ) {
-        let names = self.resolvers.of_container(alloc, stack, options).filter(|_| !self.resolvers.is_map_pending());
+        let names =
+            self.resolvers.conf_for_container(alloc, stack, options).filter(|_| !self.resolvers.is_map_pending());
         let names = names.map(|names| DnsSettings::of(options).apply(names));
-        let (Some(names), dir) = (names, self.place.attempt(alloc, attempt)) else { return };
-        let write = move || match dir.join(mounts::OWN).exists()
+        let (Some(names), dir) = (names, self.dirs.attempt(alloc, attempt)) else { return };
+        let write = move || match dir.join(mounts::RESOLV_FILE).exists()
             && !is_changed_by_container(&dir)?
             && is_better(&dir, &names)
         {
@@ -119,14 +122,14 @@ impl Engine {
             false => Ok(()),
         };
         if let Err(error) = blocking(write).await {
-            tracing::warn!(%alloc, %error, "it is not told of another name server");
+            tracing::warn!(%alloc, %error, "cannot update the name servers in resolv.conf");
         }
     }
 
-    /// Removes the files of an allocation whose containers have ended.
+    /// Removes the files of an allocation whose containers have exited.
     pub(in crate::driver) async fn forget(&self, alloc: AllocId) {
-        let place = self.place.clone();
-        if let Err(error) = blocking(move || place.forget(alloc).and_then(|()| super::copies::sweep(&place))).await {
+        let dirs = self.dirs.clone();
+        if let Err(error) = blocking(move || dirs.forget(alloc).and_then(|()| super::copies::sweep(&dirs))).await {
             tracing::warn!(%alloc, %error, "its files could not be removed");
         }
     }
@@ -137,11 +140,11 @@ fn write_and_remember(dir: &Path, text: &str) -> io::Result<()> {
     fs::write(dir.join(LAST_WRITTEN), text)
 }
 
-/// True if `names` has a second server, or another first one than the container has: that one may be gone with its network.
+/// True if `names` has a second server or a different first one. The container's first may be gone with its network.
 fn is_better(dir: &Path, names: &ResolvConf) -> bool {
     let first = |text: &str| resolvers::servers(text).first().copied();
     let has_moved = |written: String| first(&written) != first(&names.to_string());
-    names.servers.len() > 1 || fs::read_to_string(dir.join(mounts::OWN)).is_ok_and(has_moved)
+    names.servers.len() > 1 || fs::read_to_string(dir.join(mounts::RESOLV_FILE)).is_ok_and(has_moved)
 }
 
 fn is_changed_by_container(dir: &Path) -> io::Result<bool> {
@@ -149,13 +152,13 @@ fn is_changed_by_container(dir: &Path) -> io::Result<bool> {
     let Ok(written) = fs::read(dir.join(LAST_WRITTEN)) else { return Ok(false) };
     // The file is padded with blanks, and the container decides how long it is.
     let mut current = Vec::new();
-    File::open(dir.join(mounts::OWN))?.take(written.len() as u64 + 4_096).read_to_end(&mut current)?;
+    File::open(dir.join(mounts::RESOLV_FILE))?.take(written.len() as u64 + 4_096).read_to_end(&mut current)?;
     Ok(current.trim_ascii_end() != written.trim_ascii_end())
 }
 
-/// A file of this agent at a place of a container, whatever is there. Unlike the older form of a mount it is refused if the engine
-/// has no such file.
-pub(in crate::driver) fn in_place(file: &Path, target: &str) -> Mount {
+/// A read-only bind mount of one of the agent's files. Unlike the older `Binds` syntax, it fails if the engine cannot
+/// see the file.
+pub(in crate::driver) fn bind_file(file: &Path, target: &str) -> Mount {
     Mount {
         typ: Some(MountType::BIND),
         source: Some(file.display().to_string()),
@@ -165,14 +168,14 @@ pub(in crate::driver) fn in_place(file: &Path, target: &str) -> Mount {
     }
 }
 
-/// Has SELinux, where there is one, let containers read the file.
-pub(in crate::driver) fn share(file: &Path) -> io::Result<()> {
+/// Sets the SELinux label that lets containers read the file, if the host has SELinux.
+pub(in crate::driver) fn set_selinux_label(file: &Path) -> io::Result<()> {
     if !Path::new("/sys/fs/selinux/enforce").exists() {
         return Ok(());
     }
-    let (file, label) = (File::open(file)?, SHARED.to_bytes_with_nul());
+    let (file, label) = (File::open(file)?, SELINUX_LABEL.to_bytes_with_nul());
     let (name, value) = (c"security.selinux".as_ptr(), label.as_ptr().cast());
-    // SAFETY: the file is open, the name ends in a zero, and the value is as long as said.
+    // SAFETY: the file is open, the name ends in a zero byte, and the value has the given length.
     Errno::result(unsafe { libc::fsetxattr(file.as_raw_fd(), name, value, label.len(), 0) })?;
     Ok(())
 }

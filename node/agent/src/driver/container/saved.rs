@@ -13,7 +13,7 @@ use dunlin_gossip::model::{AllocId, ContainerOption, StackName};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::engine::{Engine, Found, State};
+use super::engine::{ContainerInfo, Engine, State};
 use super::network::Interfaces;
 use crate::driver::files::make_private;
 use crate::driver::process::runner::blocking;
@@ -23,7 +23,7 @@ const OPTIONS: &str = "options.json";
 const ADDRESS: &str = "address.json";
 const RUNNING: &str = "running.json";
 
-/// A container that ran when an agent last saw it.
+/// A container that was running when an agent last saw it.
 #[derive(Serialize, Deserialize)]
 pub(in crate::driver) struct Running {
     pub(in crate::driver) attempt: u32,
@@ -43,7 +43,7 @@ pub(in crate::driver) fn needed_later(spec: &StartSpec) -> Vec<ContainerOption> 
 impl Engine {
     /// Saves [`needed_later`]. Most containers have no such option, and get no file.
     pub(in crate::driver) async fn save_options(&self, spec: &StartSpec) -> Result<(), StartFailure> {
-        let (options, dir) = (needed_later(spec), self.place.work(spec.alloc));
+        let (options, dir) = (needed_later(spec), self.dirs.work(spec.alloc));
         if options.is_empty() {
             return Ok(());
         }
@@ -53,7 +53,7 @@ impl Engine {
 
     /// Loads the options that an earlier agent saved.
     pub(in crate::driver) async fn load_options(&self, alloc: AllocId) -> Vec<ContainerOption> {
-        let dir = self.place.work(alloc);
+        let dir = self.dirs.work(alloc);
         blocking(move || read(&dir, OPTIONS)).await.unwrap_or_else(|error| {
             if error.kind() != ErrorKind::NotFound {
                 tracing::warn!(%alloc, %error, "cannot read the saved options: 'dns' and 'pre_stop' do not apply");
@@ -65,7 +65,7 @@ impl Engine {
     /// Records the container that runs for an allocation, or that none does. The record is valid for this boot of the
     /// host and this data directory only, so it need not survive a power cut.
     pub(in crate::driver) async fn save_running(&self, alloc: AllocId, running: Option<Running>) {
-        let (dir, data) = (self.place.work(alloc), self.place.data().to_owned());
+        let (dir, data) = (self.dirs.work(alloc), self.dirs.data().to_owned());
         let save = move || match running {
             Some(running) => write(&dir, RUNNING, &(record::boot_id()?, data, running)),
             None => fs::remove_file(dir.join(RUNNING)),
@@ -77,25 +77,25 @@ impl Engine {
 
     /// Records the address of an attempt's container in the service network, for an agent that finds the engine silent.
     pub(in crate::driver) async fn save_address(&self, alloc: AllocId, attempt: u32, address: Ipv4Addr) {
-        let dir = self.place.work(alloc);
+        let dir = self.dirs.work(alloc);
         if let Err(error) = blocking(move || write(&dir, ADDRESS, &(attempt, address))).await {
             tracing::warn!(%alloc, %error, "cannot record its container's address");
         }
     }
 
-    /// The containers that ran when an earlier agent ended.
-    pub(in crate::driver) async fn load_running(&self) -> Vec<Found> {
-        let place = self.place.clone();
+    /// Loads the containers that were running when the previous agent exited.
+    pub(in crate::driver) async fn load_running(&self) -> Vec<ContainerInfo> {
+        let dirs = self.dirs.clone();
         let load = move || {
             let this_boot = record::boot_id()?;
             let found = |alloc: AllocId| {
-                let (boot, data, running): (String, String, Running) = read(&place.work(alloc), RUNNING).ok()?;
+                let (boot, data, running): (String, String, Running) = read(&dirs.work(alloc), RUNNING).ok()?;
                 let Running { attempt, id, stack, may_be_done } = running;
-                let is_current = boot == this_boot && data == place.data();
+                let is_current = boot == this_boot && data == dirs.data();
                 let state = State::Running;
-                let address: Option<(u32, Ipv4Addr)> = read(&place.work(alloc), ADDRESS).ok();
+                let address: Option<(u32, Ipv4Addr)> = read(&dirs.work(alloc), ADDRESS).ok();
                 let interfaces = Interfaces::at(address.filter(|(of, _)| *of == attempt).map(|(_, address)| address));
-                is_current.then_some(Found {
+                is_current.then_some(ContainerInfo {
                     alloc,
                     attempt,
                     id,
@@ -108,7 +108,7 @@ impl Engine {
                     interfaces,
                 })
             };
-            Ok(place.allocs().filter_map(found).collect())
+            Ok(dirs.allocs().filter_map(found).collect())
         };
         blocking(load).await.unwrap_or_default()
     }

@@ -1,7 +1,7 @@
-//! Unpacks the files and folders that travel with a specification, and points the container's mounts at them.
+//! Unpacks the files and folders that are shipped with a spec, and points the container's mounts at them.
 //!
-//! A read-only mount gets a copy of its own in the allocation's directory. A writable file gets the service's copy on this
-//! node ([`copies`]). A seed fills the folder of the host once.
+//! A read-only mount gets its own copy in the allocation's directory. A writable file gets the service's copy on this
+//! node ([`copies`]). A seed fills a host folder once.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind, Read, Write as _};
@@ -17,21 +17,21 @@ use dunlin_store::{Digest, Store};
 
 use super::copies;
 use super::engine::Engine;
-use super::resolv::share;
-use crate::driver::files::{Place, make_private};
+use super::resolv::set_selinux_label;
+use crate::driver::files::{AllocDirs, make_private};
 use crate::driver::process::runner::blocking;
 use crate::storage::disk;
 
 impl Engine {
-    /// Writes the shipments of a start, and returns the start with its mounts pointing at them.
+    /// Writes a spec's shipments, and returns the spec with its mounts pointing at them.
     pub(in crate::driver) async fn unpack(&self, spec: &StartSpec) -> Result<StartSpec, StartFailure> {
-        let (place, mut spec) = (self.place.clone(), spec.clone());
+        let (dirs, mut spec) = (self.dirs.clone(), spec.clone());
         if spec.workload.shipments().is_empty() {
             return Ok(spec);
         }
         let (store, stored) = (self.image_store().ok(), files_of(&spec.workload).collect::<Vec<_>>());
         let disk = store.as_ref().map(|store| store.disk.clone());
-        let unpacked = blocking(move || unpack(&place, disk.as_ref(), &mut spec).map(|()| spec)).await;
+        let unpacked = blocking(move || unpack(&dirs, disk.as_ref(), &mut spec).map(|()| spec)).await;
         if let Some(store) = store.filter(|_| unpacked.is_err()) {
             // The next start then fetches them again.
             for digest in stored.into_iter().filter_map(|files| Digest::parse(&files.digest)) {
@@ -42,15 +42,15 @@ impl Engine {
     }
 }
 
-fn unpack(place: &Place, store: Option<&Store>, spec: &mut StartSpec) -> io::Result<()> {
+fn unpack(dirs: &AllocDirs, store: Option<&Store>, spec: &mut StartSpec) -> io::Result<()> {
     let shipments = spec.workload.shipments().to_vec();
     let is_unused = |folder: &str| spec.data.iter().all(|used| used.0 != folder);
     for seed in shipments.iter().filter(|shipment| shipment.purpose == Purpose::Seed && is_unused(&shipment.source)) {
         let named = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", seed.source));
-        plant(Path::new(&seed.source), &seed.tree).map_err(named)?;
+        seed_folder(Path::new(&seed.source), &seed.tree).map_err(named)?;
     }
-    place.make(spec.alloc, spec.attempt)?;
-    let folder = place.work(spec.alloc).join("shipments");
+    dirs.make(spec.alloc, spec.attempt)?;
+    let folder = dirs.work(spec.alloc).join("shipments");
     remove_tree(&folder)?;
     make_private(&folder)?;
     for (number, mount) in spec.workload.mounts_mut().iter_mut().enumerate() {
@@ -61,7 +61,7 @@ fn unpack(place: &Place, store: Option<&Store>, spec: &mut StartSpec) -> io::Res
         let own = folder.join(number.to_string());
         match (tree.as_stored(), tree.as_file().filter(|_| !mount.read_only)) {
             (Some(reference), _) => write_stored(store, reference, &own)?,
-            (None, Some(_)) => copies::link(place, (&spec.replica.service, &mount.target), tree, &own)?,
+            (None, Some(_)) => copies::link(dirs, (&spec.replica.service, &mount.target), tree, &own)?,
             (None, None) => write_tree(&own, tree)?,
         }
         // The copy has its SELinux label already, and must not be created as a folder if the engine does not see it.
@@ -70,9 +70,9 @@ fn unpack(place: &Place, store: Option<&Store>, spec: &mut StartSpec) -> io::Res
     Ok(())
 }
 
-/// Fills a folder that is missing or empty. It appears whole or not at all, so that a crash leaves no half of it.
-fn plant(folder: &Path, tree: &FileTree) -> io::Result<()> {
-    let _alone = copies::lock();
+/// Seeds a folder that is missing or empty. It is staged and renamed, so that a crash leaves no partial content.
+fn seed_folder(folder: &Path, tree: &FileTree) -> io::Result<()> {
+    let _lock = copies::lock();
     if folder.try_exists()? && !disk::is_empty(folder) {
         return Ok(());
     }
@@ -92,7 +92,7 @@ fn plant(folder: &Path, tree: &FileTree) -> io::Result<()> {
     tree.0.iter().filter(is_missing).try_for_each(|entry| write_entry(&folder.join(&entry.path), entry))
 }
 
-/// Writes a tree to a path at which nothing is.
+/// Writes a tree to a path that does not exist yet.
 pub(in crate::driver) fn write_tree(root: &Path, tree: &FileTree) -> io::Result<()> {
     for entry in &tree.0 {
         if !Path::new(&entry.path).components().all(|part| matches!(part, Component::Normal(_))) {
@@ -103,7 +103,7 @@ pub(in crate::driver) fn write_tree(root: &Path, tree: &FileTree) -> io::Result<
     Ok(())
 }
 
-/// Writes a file or folder from the image store to a path at which nothing is. Each start writes it anew, so nothing is synced.
+/// Writes a file or folder from the image store to a new path. Each start rewrites it, so nothing is synced.
 fn write_stored(store: Option<&Store>, reference: &str, root: &Path) -> io::Result<()> {
     let digest = StoredImage::parse(reference).and_then(|files| Digest::parse(&files.digest));
     let (store, digest) = store.zip(digest).ok_or_else(|| io::Error::other(format!("no store has {reference}")))?;
@@ -138,15 +138,15 @@ fn write_entry(path: &Path, entry: &TreeEntry) -> io::Result<()> {
 }
 
 fn set_owner_and_mode(path: &Path, (uid, gid): (u32, u32), mode: u32) -> io::Result<()> {
-    // Only root can give files away. The files of any other agent belong to its own user.
+    // Only root can change a file's owner. Under any other agent, the files keep the agent's user.
     let _kept_by_the_agent = lchown(path, Some(uid), Some(gid));
     let kind = fs::symlink_metadata(path)?.file_type();
     if kind.is_symlink() {
         return Ok(());
     }
-    // An agent that is not root has to fill a folder, and to remove it.
+    // An agent that is not root needs these permissions to fill and to remove a folder.
     let mode = if kind.is_dir() { mode | 0o700 } else { mode };
-    share(path)?;
+    set_selinux_label(path)?;
     fs::set_permissions(path, Permissions::from_mode(mode & 0o777))
 }
 

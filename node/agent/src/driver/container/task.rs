@@ -1,9 +1,9 @@
-//! One allocation of the docker driver: a task that starts, watches and stops its container.
+//! The task of one container allocation, which starts, watches and stops its container.
 //!
-//! The engine is the memory: labels say whose a container is, its state says how it ended. The container of the last
-//! attempt stays until the allocation is forgotten, that of the one before until the next start, for their output.
+//! The engine holds the state: labels show who owns a container, and its status shows how it exited. Containers are
+//! kept for their output: the last attempt's until the allocation is forgotten, the previous one until the next start.
 //!
-//! What may run only under a lease has a guard ([`guard`]) from before its start to its end, and without one it is ended.
+//! A leased container has a guard ([`guard`]) from before its start until its exit. Without one it is killed.
 
 mod live;
 mod output;
@@ -21,23 +21,23 @@ use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use live::Live;
 pub(in crate::driver) use output::send;
 
-use super::engine::{AGAIN, CALL, Engine, Found, NotStarted, State};
+use super::engine::{CALL_TIMEOUT, ContainerInfo, CreateError, Engine, RETRY_PAUSE, State};
 use super::guard::{self, Guards, Lease};
 use super::hooks;
 use super::saved;
-use crate::driver::Order;
+use crate::driver::TaskCommand;
 use crate::keeper::record;
 
-/// Between two kills of a container that does not end.
-const KILL_AGAIN: Duration = Duration::from_secs(5);
-/// An engine tells within this that what it has just started is over again.
-const END_TOLD: Duration = Duration::from_secs(2);
-/// As good as for ever.
+/// The interval at which SIGKILL is repeated until a container exits.
+const KILL_INTERVAL: Duration = Duration::from_secs(5);
+/// How long the engine may take to report that a container has exited.
+const EXIT_REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Effectively unlimited.
 const YEAR: Duration = Duration::from_secs(31_536_000);
 
-/// The task.
+/// The state of one container allocation's task.
 #[derive(Debug)]
-pub(in crate::driver) struct Container {
+pub(in crate::driver) struct ContainerTask {
     engine: Arc<Engine>,
     guards: Arc<Guards>,
     events: mpsc::Sender<DriverEvent>,
@@ -45,62 +45,62 @@ pub(in crate::driver) struct Container {
     live: Option<Live>,
     last: Option<(u32, Exit)>,
     forget: bool,
-    /// Another node's name server: what runs is told when there is one.
-    elsewhere: watch::Receiver<Option<IpAddr>>,
+    /// Another node's name server. When it changes, the container's `resolv.conf` is updated.
+    name_servers: watch::Receiver<Option<IpAddr>>,
 }
 
 enum Wake {
-    Ended(Exit),
-    Order(Order),
-    Late,
-    /// Its guard is gone.
+    Exited(Exit),
+    Command(TaskCommand),
+    Overdue,
+    /// The container's guard is gone.
     Unguarded,
-    /// There is another name server.
-    Elsewhere,
+    /// The name servers have changed.
+    NameServerChanged,
 }
 
-type Orders = mpsc::UnboundedReceiver<Order>;
+type Inbox = mpsc::UnboundedReceiver<TaskCommand>;
 
-impl Container {
+impl ContainerTask {
     pub(in crate::driver) fn new(
         engine: Arc<Engine>,
         guards: Arc<Guards>,
         events: mpsc::Sender<DriverEvent>,
         alloc: AllocId,
     ) -> Self {
-        let elsewhere = engine.resolvers.hear_of_elsewhere();
-        Self { engine, guards, events, alloc, live: None, last: None, forget: false, elsewhere }
+        let name_servers = engine.resolvers.watch_servers();
+        Self { engine, guards, events, alloc, live: None, last: None, forget: false, name_servers }
     }
 
-    /// Takes over a container that an earlier agent started; says how it ended, if it did and the engine tells by then.
-    pub(in crate::driver) async fn adopt(mut self, found: Found, until: Instant) -> (Self, Adopted) {
+    /// Adopts a container of an earlier agent. Includes its exit status if the engine reports one by `until`.
+    pub(in crate::driver) async fn adopt(mut self, found: ContainerInfo, until: Instant) -> (Self, Adopted) {
         let (alloc, attempt, network_address) = (found.alloc, found.attempt, found.interfaces.address());
-        // It may have been told to end as the host went down: in good order is not done.
+        // A host shutdown may have stopped it, so code 0 from an earlier boot does not mean that it completed.
         let is_older = !found.boot.is_empty() && record::boot_id().is_ok_and(|boot| boot != found.boot);
         let exit = match found.state {
             State::Running => None,
-            State::Made | State::Ended => match timeout_at(until, self.engine.ended(&found.id)).await {
+            State::Created | State::Exited => match timeout_at(until, self.engine.exit_status(&found.id)).await {
                 Ok(Ok(Some(exit))) if is_older && exit.is_success() => Some(Exit::Lost),
                 Ok(Ok(exit)) => exit,
-                // How it ended is heard later. Of what was never started engines would say then that it ended well.
-                Ok(Err(_)) | Err(_) => (found.state == State::Made || is_older).then_some(Exit::Lost),
+                // The task gets the exit status later. But for a container that never started, that would be a false 0.
+                Ok(Err(_)) | Err(_) => (found.state == State::Created || is_older).then_some(Exit::Lost),
             },
         };
         match exit {
             Some(exit) => self.last = Some((attempt, exit)),
             None => {
-                self.live = Some(self.take(found).await);
+                self.live = Some(self.track(found).await);
                 self.save_running().await;
             }
         }
         (self, Adopted { alloc, attempt, instance: None, exit, network_address })
     }
 
-    /// Takes over a container that runs.
-    async fn take(&self, found: Found) -> Live {
+    /// Starts tracking a running container.
+    async fn track(&self, found: ContainerInfo) -> Live {
         let lease = if found.is_leased { self.guards.find(&found.id).await } else { None };
         let is_unguarded = found.is_leased && lease.is_none();
-        let Found { attempt, id, stack, may_be_done, interfaces, .. } = found;
+        let ContainerInfo { attempt, id, stack, may_be_done, interfaces, .. } = found;
         if interfaces.needs_routes() {
             let (engine, id) = (Arc::clone(&self.engine), id.clone());
             tokio::spawn(async move { engine.restore_routes(&id).await });
@@ -109,69 +109,69 @@ impl Container {
         let _dns = self.engine.register_dns_client(&id, &options, self.engine.expect_dns_client(&options));
         let mut live = Live { attempt, id, stack, stop: None, lease, may_be_done, options, _dns };
         if is_unguarded {
-            live.end_unguarded().await;
+            live.kill_unguarded().await;
         }
         live
     }
 
-    /// As an exec allocation's task does: until it is forgotten, or the drivers are dropped.
-    pub(in crate::driver) async fn run(mut self, mut orders: Orders, retire: impl Fn(AllocId, &Orders) -> bool + Send) {
+    /// Runs until the allocation is forgotten or the drivers are dropped.
+    pub(in crate::driver) async fn run(mut self, mut commands: Inbox, retire: impl Fn(AllocId, &Inbox) -> bool + Send) {
         loop {
             if self.forget && self.live.is_none() {
                 self.remove_all().await;
-                if retire(self.alloc, &orders) {
+                if retire(self.alloc, &commands) {
                     return;
                 }
                 (self.forget, self.last) = (false, None);
             }
             let wake = match &mut self.live {
-                None => match orders.recv().await {
-                    Some(order) => Wake::Order(order),
+                None => match commands.recv().await {
+                    Some(command) => Wake::Command(command),
                     None => return,
                 },
                 Some(live) => {
-                    let (due, may_restart) = (live.due(), live.may_restart());
+                    let (deadline, may_restart) = (live.deadline(), live.may_restart());
                     tokio::select! {
                         biased;
-                        exit = self.engine.final_end(&live.id, may_restart) => Wake::Ended(exit),
-                        order = orders.recv() => match order {
-                            Some(order) => Wake::Order(order),
+                        exit = self.engine.wait_for_final_exit(&live.id, may_restart) => Wake::Exited(exit),
+                        command = commands.recv() => match command {
+                            Some(command) => Wake::Command(command),
                             None => return,
                         },
-                        () = guard::gone(&mut live.lease) => Wake::Unguarded,
-                        Ok(()) = self.elsewhere.changed() => Wake::Elsewhere,
-                        () = sleep_until(due) => Wake::Late,
+                        () = guard::wait_until_gone(&mut live.lease) => Wake::Unguarded,
+                        Ok(()) = self.name_servers.changed() => Wake::NameServerChanged,
+                        () = sleep_until(deadline) => Wake::Overdue,
                     }
                 }
             };
             match wake {
-                Wake::Ended(exit) => self.ended(exit).await,
-                Wake::Order(Order::Start(spec)) => self.start(*spec, &mut orders).await,
-                Wake::Order(Order::Stop(policy)) => self.stop(&policy).await,
-                Wake::Order(Order::Extend(until)) => {
+                Wake::Exited(exit) => self.on_exit(exit).await,
+                Wake::Command(TaskCommand::Start(spec)) => self.start(*spec, &mut commands).await,
+                Wake::Command(TaskCommand::Stop(policy)) => self.stop(&policy).await,
+                Wake::Command(TaskCommand::Extend(until)) => {
                     if let Some(Live { lease: Some(lease), .. }) = &mut self.live {
                         lease.extend(until).await;
                     }
                 }
-                Wake::Order(Order::Forget) => self.forget(),
-                Wake::Late => self.late(),
+                Wake::Command(TaskCommand::Forget) => self.forget(),
+                Wake::Overdue => self.on_overdue(),
                 Wake::Unguarded => {
                     if let Some(live) = &mut self.live {
-                        live.end_unguarded().await;
+                        live.kill_unguarded().await;
                     }
                 }
-                Wake::Elsewhere => {
+                Wake::NameServerChanged => {
                     if let Some(Live { attempt, id, stack: Some(stack), options, _dns, .. }) = &mut self.live {
                         // The container may have a new address, by which the DNS server must know it.
                         *_dns = self.engine.register_dns_client(id, options, self.engine.expect_dns_client(options));
-                        self.engine.tell_servers(self.alloc, *attempt, stack, options).await;
+                        self.engine.update_resolv_conf(self.alloc, *attempt, stack, options).await;
                     }
                 }
             }
         }
     }
 
-    /// Records what runs now. A container under a lease is left out: no agent may adopt it without its engine.
+    /// Records the running container on disk. A leased one is left out: no agent may adopt it without the engine.
     async fn save_running(&self) {
         let running = self.live.as_ref().filter(|live| live.lease.is_none() && live.stop.is_none()).map(|live| {
             let Live { attempt, id, stack, may_be_done, .. } = live;
@@ -180,12 +180,12 @@ impl Container {
         self.engine.save_running(self.alloc, running).await;
     }
 
-    async fn tell(&self, event: DriverEvent) {
-        // Without a listener the agent is ending; the next one asks the engine.
+    async fn emit(&self, event: DriverEvent) {
+        // Sending fails only while the agent is shutting down. The next agent asks the engine.
         let _ending = self.events.send(event).await;
     }
 
-    async fn start(&mut self, spec: StartSpec, orders: &mut Orders) {
+    async fn start(&mut self, spec: StartSpec, commands: &mut Inbox) {
         let (alloc, attempt) = (self.alloc, spec.attempt);
         self.forget = false;
         let event = match (&self.live, self.last) {
@@ -196,8 +196,8 @@ impl Container {
             }
             (None, Some((last, exit))) if last == attempt => DriverEvent::Exited { alloc, attempt, exit },
             (None, _) => {
-                let launched = self.launch_past_previous(&spec, orders).await;
-                self.engine.launched(alloc, matches!(launched, Ok(Some(_)))).await;
+                let launched = self.launch_with_retry(&spec, commands).await;
+                self.engine.finish_start(alloc, matches!(launched, Ok(Some(_)))).await;
                 match launched {
                     Ok(Some(live)) => {
                         self.live = Some(live);
@@ -208,7 +208,7 @@ impl Container {
                         self.last = Some((attempt, Exit::Lost));
                         DriverEvent::Exited { alloc, attempt, exit: Exit::Lost }
                     }
-                    // The engine went away since the last look for it: the replica is not at fault.
+                    // The engine has gone away since the last ping, so the replica is not at fault.
                     Err(StartFailure::Other(_)) if self.engine.is_gone().await => {
                         DriverEvent::StartFailed { alloc, attempt, failure: StartFailure::NoDriver }
                     }
@@ -216,36 +216,39 @@ impl Container {
                 }
             }
         };
-        self.tell(event).await;
+        self.emit(event).await;
     }
 
-    /// What runs then; none if the start was called off before anything did.
-    async fn launch(&mut self, spec: &StartSpec, orders: &mut Orders) -> Result<Option<Live>, StartFailure> {
-        if let Some(running) = self.clear(spec.attempt).await? {
-            return Ok(Some(self.take(running).await));
+    /// Creates and starts a container. Returns none if the start was cancelled.
+    async fn launch(&mut self, spec: &StartSpec, commands: &mut Inbox) -> Result<Option<Live>, StartFailure> {
+        if let Some(running) = self.remove_previous(spec.attempt).await? {
+            return Ok(Some(self.track(running).await));
         }
         let mut lease = spec.lease.map(Lease::new);
         let engine = Arc::clone(&self.engine);
-        match self.attend(engine.wait_for_rules(spec), spec.attempt, &mut lease, orders).await {
+        match self.await_or_cancel(engine.wait_for_rules(spec), spec.attempt, &mut lease, commands).await {
             Some(applied) => applied?,
             None => return Ok(None),
         }
-        match self.attend(engine.fetch_files(&spec.workload), spec.attempt, &mut lease, orders).await {
+        match self.await_or_cancel(engine.fetch_files(&spec.workload), spec.attempt, &mut lease, commands).await {
             Some(fetched) => fetched?,
             None => return Ok(None),
         }
-        let id = match self.engine.make(spec).await {
+        let id = match self.engine.create_container(spec).await {
             Ok(id) => id,
-            Err(NotStarted::Failed(failure)) => return Err(failure),
-            Err(NotStarted::NoImage) => {
+            Err(CreateError::Failed(failure)) => return Err(failure),
+            Err(CreateError::NoImage) => {
                 let Workload::Docker(image) = &spec.workload else { return Err(StartFailure::NoDriver) };
-                match self.attend(engine.pull(&image.image, image.may_pull()), spec.attempt, &mut lease, orders).await {
+                match self
+                    .await_or_cancel(engine.pull(&image.image, image.may_pull()), spec.attempt, &mut lease, commands)
+                    .await
+                {
                     Some(pulled) => pulled?,
                     None => return Ok(None),
                 }
-                self.engine.make(spec).await.map_err(|why| match why {
-                    NotStarted::Failed(failure) => failure,
-                    NotStarted::NoImage => StartFailure::Other(format!(
+                self.engine.create_container(spec).await.map_err(|why| match why {
+                    CreateError::Failed(failure) => failure,
+                    CreateError::NoImage => StartFailure::Other(format!(
                         "image {} was pulled and is not there: does it exist for this platform?",
                         image.image
                     )),
@@ -254,123 +257,124 @@ impl Container {
         };
         let options = saved::needed_later(spec);
         let expected = self.engine.expect_dns_client(&options);
-        let mut begun = self.begin(&id, spec, &mut lease, orders).await;
+        let mut started = self.start_container(&id, spec, &mut lease, commands).await;
         let _dns = self.engine.register_dns_client(&id, &options, expected);
-        if matches!(begun, Ok(true)) {
-            begun = self.post_start(&id, spec, &mut lease, orders).await;
+        if matches!(started, Ok(true)) {
+            started = self.post_start(&id, spec, &mut lease, commands).await;
         }
-        if matches!(begun, Ok(true)) {
+        if matches!(started, Ok(true)) {
             let stack = Some(spec.replica.service.stack.clone());
             let (attempt, may_be_done) = (spec.attempt, spec.may_be_done);
             return Ok(Some(Live { attempt, id, stack, stop: None, lease, may_be_done, options, _dns }));
         }
         let is_gone = self.engine.remove(&id).await;
         match &mut lease {
-            Some(lease) if is_gone => lease.over().await,
-            // The engine may start it yet. Its guard stays, and nobody else hears before the end of the lease that nothing runs.
-            Some(lease) => lease.run_out().await,
+            Some(lease) if is_gone => lease.release().await,
+            // The engine may still start it. So keep the guard, and report nothing until the lease has expired.
+            Some(lease) => lease.wait_for_expiry().await,
             None => {}
         }
-        begun.map(|_called_off| None)
+        started.map(|_called_off| None)
     }
 
-    /// Starts what was made, under a lease only once its guard watches. False if it shall not run any more.
-    async fn begin(
+    /// Starts a created container, a leased one only after its guard is running. Returns false if cancelled.
+    async fn start_container(
         &mut self,
         id: &str,
         spec: &StartSpec,
         lease: &mut Option<Lease>,
-        orders: &mut Orders,
+        commands: &mut Inbox,
     ) -> Result<bool, StartFailure> {
         let engine = Arc::clone(&self.engine);
-        // While the engine made the container, its claim may have lost or its lease may have been extended.
-        if self.attend(std::future::ready(()), spec.attempt, lease, orders).await.is_none() {
+        // While the engine created the container, its claim may have been lost or its lease extended.
+        if self.await_or_cancel(std::future::ready(()), spec.attempt, lease, commands).await.is_none() {
             return Ok(false);
         }
         if lease.is_none() {
-            return engine.begin(id, spec).await.map(|()| true);
+            return engine.start_container(id, spec).await.map(|()| true);
         }
         if let Some(held) = lease {
-            self.guards.set(id, held).await?;
+            self.guards.start(id, held).await?;
         }
-        match self.attend(engine.begin(id, spec), spec.attempt, lease, orders).await {
-            Some(begun) => begun?,
+        match self.await_or_cancel(engine.start_container(id, spec), spec.attempt, lease, commands).await {
+            Some(started) => started?,
             None => return Ok(false),
         }
-        // What has ended by now is out of sight, too.
-        let is_known = self.guards.find(id).await.is_some() || timeout(END_TOLD, engine.end(id)).await.is_ok();
-        if is_known { Ok(true) } else { Err(guard::out_of_reach()) }
+        // The guard cannot see a container that has already exited, which is no error.
+        let is_known = self.guards.find(id).await.is_some()
+            || timeout(EXIT_REPORT_TIMEOUT, engine.wait_for_exit(id)).await.is_ok();
+        if is_known { Ok(true) } else { Err(guard::cannot_guard()) }
     }
 
-    /// Runs the `post_start` hooks. If one fails, or the start is called off (false), the container is stopped in order.
+    /// Runs the `post_start` hooks. Stops the container gracefully if one fails or the start is cancelled (false).
     async fn post_start(
         &mut self,
         id: &str,
         spec: &StartSpec,
         lease: &mut Option<Lease>,
-        orders: &mut Orders,
+        commands: &mut Inbox,
     ) -> Result<bool, StartFailure> {
         let (engine, hooks) = (Arc::clone(&self.engine), hooks::post_start(spec.workload.options()));
         if hooks.is_empty() {
             return Ok(true);
         }
-        let outcome = match self.attend(engine.run_post_start(id, hooks), spec.attempt, lease, orders).await {
+        let outcome = match self.await_or_cancel(engine.run_post_start(id, hooks), spec.attempt, lease, commands).await
+        {
             Some(Ok(())) => return Ok(true),
             Some(Err(why)) => Err(StartFailure::Other(why)),
             None => Ok(false),
         };
         if engine.signal(id, &spec.stop.signal).await {
             // The caller removes the container, which kills it if it still runs.
-            let _ended = timeout(spec.stop.grace.min(YEAR), engine.end(id)).await;
+            let _ended = timeout(spec.stop.grace.min(YEAR), engine.wait_for_exit(id)).await;
         }
         outcome
     }
 
-    /// Waits for the engine, for minutes if need be, without being deaf to a stop or a longer lease meanwhile; what was said before
-    /// comes first. None if it shall not run any more.
-    async fn attend<T>(
+    /// Awaits `work`, which may take minutes, while handling stops and lease extensions. Queued commands are handled
+    /// first. Returns none if the start was cancelled.
+    async fn await_or_cancel<T>(
         &mut self,
         work: impl Future<Output = T>,
         attempt: u32,
         lease: &mut Option<Lease>,
-        orders: &mut Orders,
+        commands: &mut Inbox,
     ) -> Option<T> {
         let mut work = std::pin::pin!(work);
         loop {
-            let order = tokio::select! {
+            let command = tokio::select! {
                 biased;
-                order = orders.recv() => order,
+                command = commands.recv() => command,
                 done = &mut work => return Some(done),
             };
-            match order {
-                Some(Order::Start(again)) if again.attempt == attempt => {}
-                Some(Order::Extend(until)) => {
+            match command {
+                Some(TaskCommand::Start(again)) if again.attempt == attempt => {}
+                Some(TaskCommand::Extend(until)) => {
                     if let Some(lease) = lease {
                         lease.extend(until).await;
                     }
                 }
-                Some(Order::Start(other)) => {
+                Some(TaskCommand::Start(other)) => {
                     let failure = StartFailure::Other(format!("run {attempt} of this allocation has not ended yet"));
-                    self.tell(DriverEvent::StartFailed { alloc: self.alloc, attempt: other.attempt, failure }).await;
+                    self.emit(DriverEvent::StartFailed { alloc: self.alloc, attempt: other.attempt, failure }).await;
                 }
-                Some(Order::Forget) => {
+                Some(TaskCommand::Forget) => {
                     self.forget = true;
                     return None;
                 }
-                Some(Order::Stop(_)) | None => return None,
+                Some(TaskCommand::Stop(_)) | None => return None,
             }
         }
     }
 
-    /// Makes way for an attempt: of this allocation nothing runs then, and only the newest container that ended stays.
-    /// What may run here unknown to this task was not seen at the agent's start, since the engine was away: if it is
-    /// this very attempt, it is the answer.
-    async fn clear(&self, attempt: u32) -> Result<Option<Found>, StartFailure> {
+    /// Stops and removes the allocation's earlier containers, except the newest exited one. Adoption misses a running
+    /// container if the engine is down at that time. If such a container is this very attempt, it is returned.
+    async fn remove_previous(&self, attempt: u32) -> Result<Option<ContainerInfo>, StartFailure> {
         let mut found = self.engine.list(Some(self.alloc)).await?;
         if let Some(newest) = found.pop_if(|newest| newest.attempt == attempt && newest.state == State::Running) {
             return Ok(Some(newest));
         }
-        let _kept = found.pop_if(|newest| newest.attempt < attempt && newest.state == State::Ended);
+        let _kept = found.pop_if(|newest| newest.attempt < attempt && newest.state == State::Exited);
         for old in found {
             if !self.engine.stop_and_remove(&old).await {
                 let text = format!("run {} of this allocation could not be removed", old.attempt);
@@ -383,36 +387,36 @@ impl Container {
     async fn stop(&mut self, policy: &StopPolicy) {
         let Some(live) = self.live.as_mut() else {
             let (attempt, exit) = self.last.unwrap_or((0, Exit::Lost));
-            self.tell(DriverEvent::Exited { alloc: self.alloc, attempt, exit }).await;
+            self.emit(DriverEvent::Exited { alloc: self.alloc, attempt, exit }).await;
             return;
         };
         let hooks = hooks::pre_stop(&live.options).to_vec();
         if !hooks.is_empty() && live.stop.is_none() && !policy.grace.is_zero() {
-            return live.end_after_hooks(&self.engine, hooks, policy);
+            return live.stop_after_hooks(&self.engine, hooks, policy);
         }
         let by = Instant::now() + policy.grace.min(YEAR);
         let kill_at = live.stop.as_ref().map_or(by, |before| before.kill_at.min(by));
-        live.end_by(&self.engine, &policy.signal, kill_at);
+        live.stop_with(&self.engine, &policy.signal, kill_at);
     }
 
-    /// What was told to stop has had its time.
-    fn late(&mut self) {
+    /// Kills a container whose grace period is over.
+    fn on_overdue(&mut self) {
         if let Some(live) = self.live.as_mut().filter(|live| live.stop.is_some()) {
-            live.end_by(&self.engine, "SIGKILL", Instant::now() + KILL_AGAIN);
+            live.stop_with(&self.engine, "SIGKILL", Instant::now() + KILL_INTERVAL);
         }
     }
 
     fn forget(&mut self) {
         self.forget = true;
         if let Some(live) = self.live.as_mut() {
-            live.end_by(&self.engine, "SIGKILL", Instant::now() + KILL_AGAIN);
+            live.stop_with(&self.engine, "SIGKILL", Instant::now() + KILL_INTERVAL);
         }
     }
 
-    async fn ended(&mut self, exit: Exit) {
+    async fn on_exit(&mut self, exit: Exit) {
         let Some(mut live) = self.live.take() else { return };
         let exit = match exit.is_success() && live.may_be_done && live.stop.is_none() {
-            true => self.sure(&live.id).await,
+            true => self.verify_success(&live.id).await,
             false if exit.is_kill() && live.stop.is_none() && self.is_out_of_memory(&live.id).await => {
                 Exit::OutOfMemory
             }
@@ -420,33 +424,33 @@ impl Container {
         };
         self.last = Some((live.attempt, exit));
         self.save_running().await;
-        self.tell(DriverEvent::Exited { alloc: self.alloc, attempt: live.attempt, exit }).await;
+        self.emit(DriverEvent::Exited { alloc: self.alloc, attempt: live.attempt, exit }).await;
         if let Some(lease) = &mut live.lease {
-            lease.over().await;
+            lease.release().await;
         }
     }
 
-    /// True if the engine says in time that the kernel killed a container for lack of memory.
+    /// True if the engine reports in time that the kernel killed a container for lack of memory.
     async fn is_out_of_memory(&self, id: &str) -> bool {
-        matches!(timeout(END_TOLD, self.engine.ended(id)).await, Ok(Ok(Some(Exit::OutOfMemory))))
+        matches!(timeout(EXIT_REPORT_TIMEOUT, self.engine.exit_status(id)).await, Ok(Ok(Some(Exit::OutOfMemory))))
     }
 
-    /// How a container ended that has code 0 though nobody here told it to end. Its engine may have, as it went down:
-    /// then that is away for a while, and another one when it is back. What nobody knows by then is rather done twice
-    /// than never.
-    async fn sure(&self, id: &str) -> Exit {
-        let told = async {
+    /// Verifies an exit with code 0 that this agent did not request. An engine shutdown may have caused it; the engine
+    /// is then away for a while and returns with a new run id. If that is unclear at the timeout, the exit counts as
+    /// lost: running a job twice is better than never.
+    async fn verify_success(&self, id: &str) -> Exit {
+        let confirmed = async {
             loop {
-                if let Ok(ended) = self.engine.ended(id).await {
+                if let Ok(ended) = self.engine.exit_status(id).await {
                     break ended.unwrap_or(Exit::Code(0));
                 }
-                sleep(AGAIN).await;
+                sleep(RETRY_PAUSE).await;
             }
         };
-        timeout(CALL, told).await.unwrap_or(Exit::Lost)
+        timeout(CALL_TIMEOUT, confirmed).await.unwrap_or(Exit::Lost)
     }
 
-    /// Its files first, secrets among them: an agent that ends here would not hear of them again once no container is left.
+    /// Removes the files and then the containers. In the other order, a crash in between would leave secrets behind.
     async fn remove_all(&self) {
         output::save(&self.engine, self.alloc).await;
         self.engine.forget(self.alloc).await;
@@ -457,7 +461,7 @@ impl Container {
                 }
             }
             Err(failure) => {
-                tracing::warn!(alloc = %self.alloc, ?failure, "its containers stay until the engine answers")
+                tracing::warn!(alloc = %self.alloc, ?failure, "cannot remove its containers until the engine answers")
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Volumes in the words of the engine's API: what a container has at paths of its own, and the end of one's data.
+//! Converts a container's mounts to the engine's API, checks them before a start, and removes volumes.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,8 +7,8 @@ use std::sync::{MutexGuard, PoisonError};
 use bollard::Docker;
 use bollard::errors::Error;
 use bollard::models::{
-    HostConfig, Mount as Asked, MountBindOptions, MountTmpfsOptions, MountType, MountVolumeOptions,
-    MountVolumeOptionsDriverConfig, SystemInfo, Volume as Found,
+    HostConfig, Mount as ApiMount, MountBindOptions, MountTmpfsOptions, MountType, MountVolumeOptions,
+    MountVolumeOptionsDriverConfig, SystemInfo, Volume as ApiVolume,
 };
 use bollard::query_parameters::RemoveVolumeOptions;
 use dunlin_core::contract::{StartFailure, StartSpec};
@@ -16,86 +16,86 @@ use dunlin_gossip::model::{
     AllocId, ContainerOption, HostPath, Mount, MountSource, StackName, Volume, VolumeName, Workload,
 };
 
-use super::engine::{Engine, call, reference, status, unanswered};
+use super::engine::{Engine, call, describe_error, status, with_default_tag};
 
-/// The driver of volumes for which none is named: the engine itself.
-const OWN: &str = "local";
-/// A value with fewer bytes than this may be a part of any other word. A guess.
-const SHORT: usize = 8;
+/// The engine's built-in volume driver, which is the default.
+const LOCAL_DRIVER: &str = "local";
+/// A secret shorter than this may be part of an unrelated word. A guess.
+const SHORT_VALUE_LEN: usize = 8;
 /// The first version of the API with subpaths. An older engine would ignore them and mount the whole volume.
 const SUBPATH_API: (usize, usize) = (1, 45);
 
-/// Volumes that were not there before starts which are under way, and the allocations of these.
-pub(in crate::driver) type Fresh = BTreeMap<String, BTreeSet<AllocId>>;
+/// Volumes that starts in progress are creating, each with the allocations that use it.
+pub(in crate::driver) type NewVolumes = BTreeMap<String, BTreeSet<AllocId>>;
 
-/// Says it to the engine.
+/// Adds the mounts to a container's host configuration.
 pub(in crate::driver) fn set(mounts: Vec<Mount>, stack: &StackName, host: &mut HostConfig) {
     for Mount { target, read_only, source } in mounts {
-        let asked = match source {
+        let wanted = match source {
             MountSource::Host(path) if path.create || !path.relabel.is_empty() => {
-                host.binds.get_or_insert_default().push(line(&path, &target, read_only));
+                host.binds.get_or_insert_default().push(bind_spec(&path, &target, read_only));
                 continue;
             }
-            MountSource::Host(HostPath { path, propagation, .. }) => Asked {
+            MountSource::Host(HostPath { path, propagation, .. }) => ApiMount {
                 typ: Some(MountType::BIND),
                 source: Some(path),
                 bind_options: Some(MountBindOptions {
                     propagation: propagation.parse().ok().filter(|_| !propagation.is_empty()),
                     ..MountBindOptions::default()
                 }),
-                ..Asked::default()
+                ..ApiMount::default()
             },
-            MountSource::Volume(volume) => Asked {
+            MountSource::Volume(volume) => ApiMount {
                 typ: Some(MountType::VOLUME),
-                source: volume.name.as_ref().map(|name| VolumeName::meant(name, stack).0),
-                volume_options: Some(of_volume(volume)),
-                ..Asked::default()
+                source: volume.name.as_ref().map(|name| VolumeName::resolve(name, stack).0),
+                volume_options: Some(volume_options(volume)),
+                ..ApiMount::default()
             },
-            MountSource::Memory { bytes, mode } => Asked {
+            MountSource::Memory { bytes, mode } => ApiMount {
                 typ: Some(MountType::TMPFS),
                 tmpfs_options: Some(MountTmpfsOptions {
                     size_bytes: i64::try_from(bytes).ok().filter(|bytes| *bytes > 0),
                     mode: (mode > 0).then(|| mode.into()),
                     ..MountTmpfsOptions::default()
                 }),
-                ..Asked::default()
+                ..ApiMount::default()
             },
         };
-        let asked = Asked { target: Some(target), read_only: Some(read_only), ..asked };
-        host.mounts.get_or_insert_default().push(asked);
+        let wanted = ApiMount { target: Some(target), read_only: Some(read_only), ..wanted };
+        host.mounts.get_or_insert_default().push(wanted);
     }
 }
 
-/// The older form: only in it engines make a folder that is missing, and give a label.
-fn line(path: &HostPath, target: &str, read_only: bool) -> String {
+/// Formats a mount in the older `Binds` syntax. Only there do engines create a missing folder or relabel one.
+fn bind_spec(path: &HostPath, target: &str, read_only: bool) -> String {
     let access = if read_only { "ro" } else { "rw" };
     let words = [access, &path.relabel, &path.propagation].into_iter().filter(|word| !word.is_empty());
     format!("{}:{target}:{}", path.path, words.collect::<Vec<_>>().join(","))
 }
 
-fn of_volume(volume: Volume) -> MountVolumeOptions {
+fn volume_options(volume: Volume) -> MountVolumeOptions {
     let Volume { no_copy, driver, options, labels, .. } = volume;
-    let is_said = driver.is_some() || !options.is_empty();
+    let is_configured = driver.is_some() || !options.is_empty();
     let driver = MountVolumeOptionsDriverConfig { name: driver, options: Some(options.into_iter().collect()) };
     MountVolumeOptions {
         no_copy: Some(no_copy),
         labels: Some(labels.into_iter().collect()),
-        driver_config: is_said.then_some(driver),
+        driver_config: is_configured.then_some(driver),
         ..MountVolumeOptions::default()
     }
 }
 
-/// An engine's words without what files say to drivers of volumes, such as the password of a file server.
-pub(in crate::driver) fn without_options(said: String, mounts: &[Mount]) -> String {
+/// Redacts volume driver options, such as a file server's password, from an engine's error message.
+pub(in crate::driver) fn redact_options(text: String, mounts: &[Mount]) -> String {
     let mut hidden = Vec::new();
     for mount in mounts {
         let MountSource::Volume(volume) = &mount.source else { continue };
         for (key, value) in &volume.options {
             match key.as_str() {
-                // Where the data is: whoever looks for the fault needs it.
+                // These show where the data is, which is needed for troubleshooting.
                 "type" | "device" => {}
-                // Engines leave flags out and resolve names, so that it is never said as a whole. Of a password with a comma
-                // that is there twice.
+                // Engines drop flags and resolve names, so the value never appears as a whole. A comma inside a
+                // password is written twice.
                 "o" => {
                     let parts = value.replace(",,", "\0");
                     let parts = parts.split(',').filter(|part| part.contains('='));
@@ -106,28 +106,28 @@ pub(in crate::driver) fn without_options(said: String, mounts: &[Mount]) -> Stri
         }
     }
     hidden.retain(|value| !value.is_empty());
-    // What is a part of another would leave the rest of that.
+    // Longest first: redacting a substring of another value would leave the rest of that value visible.
     hidden.sort_by_key(|value| Reverse(value.len()));
-    hidden.iter().fold(said, |said, value| hide(&said, value))
+    hidden.iter().fold(text, |text, value| redact(&text, value))
 }
 
-/// A text without a value; without a short one as a whole word only: `1` is no part of `10.0.0.1`.
-fn hide(said: &str, value: &str) -> String {
+/// Replaces a value in a text by `***`. A short value matches only as a whole word: `1` does not match in `10.0.0.1`.
+fn redact(text: &str, value: &str) -> String {
     let is_one = |before: &str, after: &str| {
         before.trim_end_matches('.').ends_with(char::is_alphanumeric)
             && after.trim_start_matches('.').starts_with(char::is_alphanumeric)
     };
-    let (mut told, mut rest) = (String::new(), said);
+    let (mut redacted, mut rest) = (String::new(), text);
     while let Some((before, after)) = rest.split_once(value) {
-        told.push_str(before);
-        let is_part = value.len() < SHORT && (is_one(&told, value) || is_one(value, after));
-        told.push_str(if is_part { value } else { "***" });
+        redacted.push_str(before);
+        let is_part = value.len() < SHORT_VALUE_LEN && (is_one(&redacted, value) || is_one(value, after));
+        redacted.push_str(if is_part { value } else { "***" });
         rest = after;
     }
-    told + rest
+    redacted + rest
 }
 
-fn lacking(what: &str) -> String {
+fn missing_message(what: &str) -> String {
     format!("its host has no {what}, which is to be mounted")
 }
 
@@ -145,23 +145,23 @@ pub(in crate::driver) fn set_subpaths(mut subpaths: BTreeMap<String, String>, ho
     }
 }
 
-/// True if a volume was made otherwise than a file says by now, as far as its engine knows.
-fn is_other(found: &Found, volume: &Volume) -> bool {
-    if reference(&found.driver) != reference(volume.driver.as_deref().unwrap_or(OWN)) {
+/// True if an existing volume's driver or options differ from the Compose file's, as far as the engine knows.
+fn differs(found: &ApiVolume, volume: &Volume) -> bool {
+    if with_default_tag(&found.driver) != with_default_tag(volume.driver.as_deref().unwrap_or(LOCAL_DRIVER)) {
         return true;
     }
-    // Of what a plugin has for all hosts only the engine that had it made knows the options.
-    if found.driver != OWN && found.options.is_empty() {
+    // For a plugin's cluster-wide volume, only the engine that created it knows the options.
+    if found.driver != LOCAL_DRIVER && found.options.is_empty() {
         return false;
     }
-    // Podman adds what it read out of `o`, in capitals.
+    // Podman adds the values that it parsed from `o`, with upper-case keys.
     let is_added = |key: &String| key.bytes().all(|b| b.is_ascii_uppercase()) && !volume.options.contains_key(key);
     let options: BTreeMap<_, _> = found.options.iter().filter(|(key, _)| !is_added(key)).collect();
-    let said: BTreeMap<_, _> = volume.options.iter().collect();
-    options != said
+    let wanted: BTreeMap<_, _> = volume.options.iter().collect();
+    options != wanted
 }
 
-/// True if this host has no such path, and this agent can know.
+/// True if the host lacks this path. False if the agent cannot tell, because it does not see the host's files.
 async fn is_missing(docker: &Docker, path: &str) -> bool {
     if !is_absent(path).await {
         return false;
@@ -172,7 +172,7 @@ async fn is_missing(docker: &Docker, path: &str) -> bool {
     }
 }
 
-/// False if this agent does not find its engine's own folder, as in a container: its paths are not the host's.
+/// True if the agent sees the engine's root folder. An agent in a container does not: its paths are not the host's.
 pub(in crate::driver) async fn sees_host(info: &SystemInfo) -> bool {
     match &info.docker_root_dir {
         Some(folder) => !is_absent(folder).await,
@@ -185,12 +185,12 @@ async fn is_absent(path: &str) -> bool {
 }
 
 impl Engine {
-    fn fresh(&self) -> MutexGuard<'_, Fresh> {
-        // Each volume is right by itself.
-        self.fresh.lock().unwrap_or_else(PoisonError::into_inner)
+    fn new_volumes(&self) -> MutexGuard<'_, NewVolumes> {
+        // A poisoned lock is safe to use: each entry is valid by itself.
+        self.new_volumes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Checks what a start mounts, and writes the files that travel with it. Returns the start as the engine gets it.
+    /// Checks a start's mounts and writes its shipped files. Returns the spec with the mounts that the engine gets.
     pub(in crate::driver) async fn prepare_mounts(
         &self,
         docker: &Docker,
@@ -198,7 +198,7 @@ impl Engine {
     ) -> Result<StartSpec, StartFailure> {
         for folder in spec.data.iter().filter(|name| name.is_folder()) {
             if is_missing(docker, &folder.0).await {
-                return Err(StartFailure::Other(self.lost(folder).await));
+                return Err(StartFailure::Other(self.mark_missing(folder).await));
             }
         }
         let version = docker.client_version();
@@ -207,31 +207,31 @@ impl Engine {
         }
         self.await_arrivals(docker, spec).await?;
         let spec = self.unpack(spec).await?;
-        self.provided(docker, &spec).await?;
+        self.check_mounts(docker, &spec).await?;
         Ok(spec)
     }
 
-    /// Notes that data is missing, so that a restore is awaited. Returns what to tell.
-    async fn lost(&self, name: &VolumeName) -> String {
+    /// Marks missing data as arriving, so that starts wait for a restore. Returns the failure message.
+    async fn mark_missing(&self, name: &VolumeName) -> String {
         self.set_arriving(name, true).await;
         format!(
             "its host has no {}, whose data is said to be there: bring it back, or give it up by \
              `dunlin volume rm {name} --forget`",
-            name.described()
+            name.describe()
         )
     }
 
-    /// Refuses what an engine would make up, though somebody else has to provide it, or has used it: data that is elsewhere would
-    /// seem lost. And a volume that was made otherwise than the file says by now, which an engine would take as it is.
-    async fn provided(&self, docker: &Docker, spec: &StartSpec) -> Result<(), StartFailure> {
+    /// Rejects mounts that the engine would silently get wrong. It would create a missing source that is external or
+    /// has held data, so the data would seem lost. And it would reuse a volume whose options differ from the file's.
+    async fn check_mounts(&self, docker: &Docker, spec: &StartSpec) -> Result<(), StartFailure> {
         for mount in spec.workload.mounts() {
             let wrong = match &mount.source {
                 MountSource::Host(path) if !path.create && !path.relabel.is_empty() => {
-                    is_missing(docker, &path.path).await.then(|| lacking(&path.path))
+                    is_missing(docker, &path.path).await.then(|| missing_message(&path.path))
                 }
                 MountSource::Volume(volume @ Volume { name: Some(name), .. }) => {
-                    let name = VolumeName::meant(name, &spec.replica.service.stack);
-                    self.look_at(docker, name, volume, spec).await
+                    let name = VolumeName::resolve(name, &spec.replica.service.stack);
+                    self.check_volume(docker, name, volume, spec).await
                 }
                 MountSource::Host(_) | MountSource::Volume(_) | MountSource::Memory { .. } => None,
             };
@@ -242,42 +242,48 @@ impl Engine {
         Ok(())
     }
 
-    /// What is wrong with a volume that an allocation is to start with.
-    async fn look_at(&self, docker: &Docker, name: VolumeName, volume: &Volume, spec: &StartSpec) -> Option<String> {
-        let is_own = volume.driver.as_deref().is_none_or(|driver| driver == OWN);
-        // The data of one with a device is there, and not in the engine's folder.
+    /// Checks a volume that an allocation mounts, and returns the problem, if any.
+    async fn check_volume(
+        &self,
+        docker: &Docker,
+        name: VolumeName,
+        volume: &Volume,
+        spec: &StartSpec,
+    ) -> Option<String> {
+        let is_own = volume.driver.as_deref().is_none_or(|driver| driver == LOCAL_DRIVER);
+        // A volume with a device keeps its data there, not in the engine's folder.
         let has_data = is_own && !volume.options.contains_key("device") && spec.data.contains(&name);
         match call(docker.inspect_volume(&name.0)).await {
             Ok(found) => {
-                if let Some(starts) = self.fresh().get_mut(&name.0) {
+                if let Some(starts) = self.new_volumes().get_mut(&name.0) {
                     starts.insert(spec.alloc);
                 }
-                (!volume.external && is_other(&found, volume)).then(|| {
+                (!volume.external && differs(&found, volume)).then(|| {
                     format!(
                         "volume {name} was made with another driver or driver_opts on its host: say those in the file, \
                          or end it and its data by `dunlin volume rm {name}`, or `docker volume rm` if it has no home"
                     )
                 })
             }
-            // There is one, of which the engine says more than can be read here.
+            // The volume exists, but the client library cannot parse its description.
             Err(Error::JsonDataError { .. }) => None,
-            Err(error) if status(&error) != Some(404) => has_data.then(|| unanswered(&error)),
-            Err(_) if volume.external => Some(lacking(&format!("volume {name}"))),
-            Err(_) if has_data => Some(self.lost(&name).await),
+            Err(error) if status(&error) != Some(404) => has_data.then(|| describe_error(&error)),
+            Err(_) if volume.external => Some(missing_message(&format!("volume {name}"))),
+            Err(_) if has_data => Some(self.mark_missing(&name).await),
             Err(_) => {
-                // Other drivers may end data with it that was there before, on a server.
+                // Track only local volumes for cleanup. Removing another driver's may delete older data on a server.
                 if is_own {
-                    self.fresh().entry(name.0).or_default().insert(spec.alloc);
+                    self.new_volumes().entry(name.0).or_default().insert(spec.alloc);
                 }
                 None
             }
         }
     }
 
-    /// An allocation does not start for now. The volumes that it made, if anybody did: no other start has them.
-    pub(in crate::driver) fn let_go(&self, alloc: AllocId) -> Vec<String> {
+    /// Drops an allocation's hold on new volumes. Returns the volumes that no other start holds.
+    pub(in crate::driver) fn release_new_volumes(&self, alloc: AllocId) -> Vec<String> {
         let mut vacant = Vec::new();
-        self.fresh().retain(|name, starts| {
+        self.new_volumes().retain(|name, starts| {
             let was_last = starts.remove(&alloc) && starts.is_empty();
             if was_last {
                 vacant.push(name.clone());
@@ -287,23 +293,23 @@ impl Engine {
         vacant
     }
 
-    /// A start is over. Volumes with which nothing has run go again: their home is given up as well, and nobody would find them.
-    pub(in crate::driver) async fn launched(&self, alloc: AllocId, runs: bool) {
+    /// Finishes a start. If it failed, removes its new volumes: their home is released too, so they would be orphaned.
+    pub(in crate::driver) async fn finish_start(&self, alloc: AllocId, runs: bool) {
         if runs {
-            self.fresh().retain(|_, starts| !starts.contains(&alloc));
+            self.new_volumes().retain(|_, starts| !starts.contains(&alloc));
         }
-        for volume in self.let_go(alloc) {
+        for volume in self.release_new_volumes(alloc) {
             if let Err(why) = self.remove_volume(&volume).await {
-                tracing::warn!(volume, why, "a volume with which nothing has started is left here");
+                tracing::warn!(volume, why, "cannot remove the volume of a failed start");
             }
         }
     }
 
-    /// Removes a volume with its data; one that is not there is gone as well.
+    /// Removes a volume with its data. Succeeds if the volume does not exist.
     pub(in crate::driver) async fn remove_volume(&self, name: &str) -> Result<(), String> {
         let docker = self.client().map_err(|_| "no container engine answers there".to_owned())?;
         match call(docker.remove_volume(name, None::<RemoveVolumeOptions>)).await {
-            Err(error) if status(&error) != Some(404) => Err(unanswered(&error)),
+            Err(error) if status(&error) != Some(404) => Err(describe_error(&error)),
             _ => Ok(()),
         }
     }
@@ -340,44 +346,51 @@ mod tests {
     }
 
     #[test]
-    fn what_drivers_are_told_is_not_repeated() {
+    fn volume_options_are_redacted_from_engine_errors() {
         let mount = |volume| Mount { target: "/a".to_owned(), read_only: false, source: MountSource::Volume(volume) };
         let other = Volume { options: [("key".to_owned(), "abc".to_owned())].into(), ..Volume::default() };
         let mounts = [share("rw,user=a,password=x"), share("rw,addr=nas,password=x,,y"), other].map(mount);
-        // As Docker 20.10 says it.
-        let said = "failed to mount local volume: mount //nas/data:/v, data: addr=10.0.0.9,password=x,,y: abc";
-        let told = "failed to mount local volume: mount //nas/data:/v, data: addr=10.0.0.9,***: ***";
-        assert_eq!(without_options(said.to_owned(), &mounts), told);
+        // The error text of Docker 20.10.
+        let text = "failed to mount local volume: mount //nas/data:/v, data: addr=10.0.0.9,password=x,,y: abc";
+        let redacted = "failed to mount local volume: mount //nas/data:/v, data: addr=10.0.0.9,***: ***";
+        assert_eq!(redact_options(text.to_owned(), &mounts), redacted);
     }
 
     #[test]
-    fn what_is_hidden_leaves_other_words_whole() {
-        let said = "create x1: replicas=1: dial 10.0.0.1:9: only 1.";
-        assert_eq!(hide(said, "1"), "create x1: replicas=***: dial 10.0.0.1:9: only ***.");
-        assert_eq!(hide(r#"said "no\nhunter2hunter2""#, "hunter2hunter2"), r#"said "no\n***""#, "a long one always");
+    fn short_value_is_redacted_only_as_whole_word() {
+        let text = "create x1: replicas=1: dial 10.0.0.1:9: only 1.";
+        assert_eq!(redact(text, "1"), "create x1: replicas=***: dial 10.0.0.1:9: only ***.");
+        assert_eq!(
+            redact(r#"said "no\nhunter2hunter2""#, "hunter2hunter2"),
+            r#"said "no\n***""#,
+            "long values always match"
+        );
     }
 
     #[test]
-    fn a_volume_is_another_if_it_was_made_otherwise() {
-        let asked = share("uid=7");
-        let mut found =
-            Found { driver: OWN.to_owned(), options: asked.options.clone().into_iter().collect(), ..Found::default() };
+    fn volume_with_other_driver_or_options_differs() {
+        let wanted = share("uid=7");
+        let mut found = ApiVolume {
+            driver: LOCAL_DRIVER.to_owned(),
+            options: wanted.options.clone().into_iter().collect(),
+            ..ApiVolume::default()
+        };
         found.options.insert("UID".to_owned(), "7".to_owned());
-        assert!(!is_other(&found, &asked));
-        assert!(is_other(&found, &share("uid=8")) && is_other(&found, &Volume::default()));
-        let plugin = |driver: &str| Volume { driver: Some(driver.to_owned()), ..asked.clone() };
-        assert!(is_other(&found, &plugin("vieux/sshfs")));
+        assert!(!differs(&found, &wanted));
+        assert!(differs(&found, &share("uid=8")) && differs(&found, &Volume::default()));
+        let plugin = |driver: &str| Volume { driver: Some(driver.to_owned()), ..wanted.clone() };
+        assert!(differs(&found, &plugin("vieux/sshfs")));
         found.driver = "vieux/sshfs:latest".to_owned();
-        assert!(!is_other(&found, &plugin("vieux/sshfs")) && is_other(&found, &asked));
-        assert!(is_other(&found, &Volume { options: BTreeMap::new(), ..plugin("vieux/sshfs") }));
-        // As an engine tells it that has not made it.
+        assert!(!differs(&found, &plugin("vieux/sshfs")) && differs(&found, &wanted));
+        assert!(differs(&found, &Volume { options: BTreeMap::new(), ..plugin("vieux/sshfs") }));
+        // An engine that did not create the volume reports no options.
         found.options.clear();
-        assert!(!is_other(&found, &plugin("vieux/sshfs")));
-        found.driver = OWN.to_owned();
-        assert!(is_other(&found, &asked));
+        assert!(!differs(&found, &plugin("vieux/sshfs")));
+        found.driver = LOCAL_DRIVER.to_owned();
+        assert!(differs(&found, &wanted));
     }
 
-    /// An engine with its own files in this folder.
+    /// A mock engine whose root directory is `folder`.
     fn engine(dir: &Path, folder: &str) -> Docker {
         let socket = dir.join("engine.sock");
         let listener = UnixListener::bind(&socket).unwrap();
@@ -392,16 +405,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_does_not_see_the_engine_s_files_misses_none() {
+    async fn path_is_missing_only_if_agent_sees_host_files() {
         for (folder, is_seen) in [("/", true), ("/nonexistent/docker", false)] {
             let dir = tempfile::tempdir().unwrap();
             assert_eq!(is_missing(&engine(dir.path(), folder), "/nonexistent/srv").await, is_seen, "{folder}");
         }
     }
 
-    /// What every engine can show is in the driver's own tests.
+    /// The `docker_driver` tests cover the mounts that work with every engine.
     #[test]
-    fn labels_and_folders_that_are_missing_are_asked_for() {
+    fn relabel_and_create_use_binds_syntax() {
         let stack = StackName::new("shop").unwrap();
         let path = |create, relabel: &str| {
             let (path, relabel) = ("/srv".to_owned(), relabel.to_owned());

@@ -11,16 +11,16 @@ use std::{fs, io};
 
 use dunlin_gossip::model::AllocId;
 
-use super::{Found, Place, entries, make_private};
+use super::{AllocDirs, ProcessAttempt, entries, make_private};
 
 /// Holds the directories. It is beside the allocations, so that both are on one file system.
 const REPLICAS: &str = "replicas";
 /// Replaces the `/` of `stack/service.slot` in file names. No name contains it.
 const SEPARATOR: &str = "+";
-/// Ends the name of a directory that is being deleted. No replica's name ends so.
+/// The suffix of a directory that is being deleted. No replica's name has it.
 const DISCARDED: &str = "~";
 
-impl Place {
+impl AllocDirs {
     /// The working directory of an allocation of this replica, `stack/service.slot`.
     pub(in crate::driver) fn directory(&self, alloc: AllocId, replica: &str) -> PathBuf {
         match self.has_private_directory(alloc) {
@@ -29,19 +29,22 @@ impl Place {
         }
     }
 
-    /// Makes the directory of a process's attempt, and links the allocation to its replica's directory.
+    /// Creates the directory of a process's attempt, and links the allocation to its replica's directory.
     pub(in crate::driver) fn make_linked(&self, alloc: AllocId, attempt: u32, replica: &str) -> io::Result<PathBuf> {
-        let _alone = self.change();
+        let _lock = self.lock_changes();
         if !self.has_private_directory(alloc) {
             self.link(alloc, replica)?;
         }
         self.make_attempt(alloc, attempt)
     }
 
-    /// Hands a `work` directory that an older release made over to the replica, so that it outlasts the next update. The
-    /// running process keeps its current directory, and the old path still leads there.
-    pub(in crate::driver) fn adopt_directory(&self, Found { alloc, spec, .. }: &Found) -> io::Result<()> {
-        let _alone = self.change();
+    /// Moves a `work` directory of an older release to the replica, so that it survives the next update. The running
+    /// process keeps its current directory, and the old path still leads there.
+    pub(in crate::driver) fn adopt_directory(
+        &self,
+        ProcessAttempt { alloc, spec, .. }: &ProcessAttempt,
+    ) -> io::Result<()> {
+        let _lock = self.lock_changes();
         if self.has_private_directory(*alloc) {
             let directory = self.replica_directory(&spec.replica);
             if directory.exists() {
@@ -68,7 +71,7 @@ impl Place {
     pub(in crate::driver) fn remove_directories(&self, replicas: &[String]) -> io::Result<()> {
         let mut results = Vec::new();
         if !replicas.is_empty() {
-            let _alone = self.change();
+            let _lock = self.lock_changes();
             for replica in self.idle_directories().iter().filter(|idle| replicas.contains(idle)) {
                 results.push(self.discard(replica));
             }
@@ -90,7 +93,7 @@ impl Place {
     fn link(&self, alloc: AllocId, replica: &str) -> io::Result<()> {
         make_private(&self.replica_directory(replica))?;
         make_private(&self.alloc(alloc))?;
-        // Relative, so that a moved or copied data directory stays whole.
+        // Relative, so that the link still works in a moved or copied data directory.
         let target = PathBuf::from("..").join(REPLICAS).join(file_name(replica));
         match symlink(target, self.work(alloc)) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
@@ -104,7 +107,7 @@ impl Place {
         self.allocs().filter_map(target).collect()
     }
 
-    /// True if `work` is a real directory, as older releases made it.
+    /// True if `work` is a real directory, which is the layout of older releases.
     fn has_private_directory(&self, alloc: AllocId) -> bool {
         self.work(alloc).symlink_metadata().is_ok_and(|metadata| metadata.is_dir())
     }
@@ -131,20 +134,20 @@ mod tests {
     #[test]
     fn directory_is_removed_only_while_no_allocation_links_to_it() {
         let data = tempfile::tempdir().unwrap();
-        let place = Place::new(data.path(), ClusterId([1; 16]), NodeId([2; 16])).unwrap();
+        let dirs = AllocDirs::new(data.path(), ClusterId([1; 16]), NodeId([2; 16])).unwrap();
         let (old, new, replica) = (AllocId(1), AllocId(2), "shop/web.1");
-        place.make_linked(old, 1, replica).unwrap();
-        fs::write(place.work(old).join("file"), "kept").unwrap();
-        assert!(place.idle_directories().is_empty());
-        place.forget(old).unwrap();
-        let idle = place.idle_directories();
+        dirs.make_linked(old, 1, replica).unwrap();
+        fs::write(dirs.work(old).join("file"), "kept").unwrap();
+        assert!(dirs.idle_directories().is_empty());
+        dirs.forget(old).unwrap();
+        let idle = dirs.idle_directories();
         assert_eq!(idle, [replica]);
 
-        place.make_linked(new, 1, replica).unwrap();
-        place.remove_directories(&idle).unwrap();
-        assert_eq!(fs::read_to_string(place.directory(new, replica).join("file")).unwrap(), "kept");
-        place.forget(new).unwrap();
-        place.remove_directories(&idle).unwrap();
-        assert_eq!(entries(&place.replicas()).count(), 0);
+        dirs.make_linked(new, 1, replica).unwrap();
+        dirs.remove_directories(&idle).unwrap();
+        assert_eq!(fs::read_to_string(dirs.directory(new, replica).join("file")).unwrap(), "kept");
+        dirs.forget(new).unwrap();
+        dirs.remove_directories(&idle).unwrap();
+        assert_eq!(entries(&dirs.replicas()).count(), 0);
     }
 }

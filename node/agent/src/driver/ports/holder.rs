@@ -6,9 +6,9 @@ use dunlin_core::contract::{StartFailure, StartSpec};
 use dunlin_gossip::model::{PortHolder, Protocol, PublishedPort};
 
 use super::super::container::engine::Engine;
-use super::{overlaps, required, sockets};
+use super::{overlaps, required_addresses, sockets};
 
-/// Adds the holder to a failure that says a port is taken, as far as the engine and `/proc` tell.
+/// Adds the holder to a `PortTaken` failure, if the engine or `/proc` shows one.
 pub(in crate::driver) async fn name_holder(engine: &Engine, spec: &StartSpec, failure: StartFailure) -> StartFailure {
     let StartFailure::PortTaken(number, None) = failure else { return failure };
     for port in spec.ports.iter().filter(|port| port.outer == number) {
@@ -20,7 +20,7 @@ pub(in crate::driver) async fn name_holder(engine: &Engine, spec: &StartSpec, fa
 }
 
 async fn find(engine: &Engine, spec: &StartSpec, port: &PublishedPort) -> Option<PortHolder> {
-    let (addresses, protocol, number) = (required(spec, port), port.protocol, port.outer);
+    let (addresses, protocol, number) = (required_addresses(spec, port), port.protocol, port.outer);
     // The engine comes first: the socket of a container's port belongs to one of the engine's own processes.
     if let Some(holder) = engine.find_publisher(spec, port, &addresses).await {
         return Some(holder);
@@ -31,11 +31,11 @@ async fn find(engine: &Engine, spec: &StartSpec, port: &PublishedPort) -> Option
     Some(if is_dns { PortHolder::OwnDns } else { PortHolder::Process { name, pid } })
 }
 
-/// The address of the socket that is in the way, and the id and name of its process.
+/// The address of the conflicting socket, and the id and name of its process.
 fn find_process(protocol: Protocol, number: u16, addresses: &[IpAddr]) -> Option<(IpAddr, u32, String)> {
     let sockets = sockets::holding(protocol, number);
     let in_the_way = addresses.iter().find_map(|ip| sockets.iter().find(|socket| overlaps(socket.ip, *ip)));
-    // A socket on `::` takes IPv4 too, unless its program said otherwise.
+    // A socket on `::` takes IPv4 too, unless it is set to IPv6 only.
     let socket = in_the_way.or_else(|| sockets.iter().find(|socket| socket.ip.is_unspecified()))?;
     let (pid, name) = socket.find_process()?;
     Some((socket.ip, pid, name))

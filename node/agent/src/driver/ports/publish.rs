@@ -1,7 +1,7 @@
 //! Chooses the addresses at which a container's port is published.
 //!
-//! Docker publishes on all addresses. A node does the same, except that it opens no public address besides its own
-//! unless the file or `--publish-on` says so, and that it steps around addresses where another program has the port.
+//! Docker publishes on all addresses. A node differs in two ways. It opens no public address besides its own, unless
+//! the Compose file or `--publish-on` allows that. And it skips addresses where another program has the port.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -16,8 +16,8 @@ use crate::host::is_link_local;
 /// Where a node publishes ports that name no `host_ip`: `--publish-on`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum PublishOn {
-    /// As `Private`, and people are told which addresses stay closed. As `Advertised` for a node on a loopback address,
-    /// which may share its host with other nodes.
+    /// Like `Private`, but also reports which addresses stay closed. Like `Advertised` for a node on a loopback
+    /// address, which may share its host with other nodes.
     #[default]
     Auto,
     /// On the node's own addresses and on all that are not public.
@@ -66,7 +66,7 @@ enum Breadth {
 #[derive(Clone, Debug)]
 pub(crate) struct Publisher<'a> {
     pub(crate) setting: PublishOn,
-    /// Where the node's own addresses are on this host, the service address first.
+    /// The local listen addresses for the node's own addresses, the service address first.
     pub(crate) own: Vec<IpAddr>,
     pub(crate) host: &'a BTreeSet<IpAddr>,
 }
@@ -112,8 +112,8 @@ impl Publisher<'_> {
         }
     }
 
-    /// The addresses for a port that listens at least on the node's own. `named` is its `host_ip`: empty, or with a
-    /// wildcard among them. `is_free` tells whether the port can be had at an address.
+    /// Chooses a port's addresses, always including the node's own. `named` is the port's `host_ip` list, which is
+    /// empty or contains a wildcard. `is_free` tells whether the port is free at an address.
     pub(super) fn choose(&self, named: &[IpAddr], is_free: impl Fn(IpAddr) -> bool) -> BTreeSet<IpAddr> {
         let mut chosen = BTreeSet::new();
         for wildcard in [IpAddr::from(Ipv4Addr::UNSPECIFIED), Ipv6Addr::UNSPECIFIED.into()] {

@@ -12,17 +12,17 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 
-use crate::keeper::proto::{Ask, Decoder, Say, Word};
+use crate::keeper::proto::{Decoder, Message, Reply, Request};
 use crate::keeper::record::{CONTROL, LOCK, create_private};
 
-/// A keeper answers at once or not at all.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// Timeout for connecting and writing. A working keeper responds at once.
+const IO_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The connection.
+/// A control connection to a keeper or guard.
 #[derive(Debug)]
 pub(in crate::driver) struct Link {
     stream: UnixStream,
-    decoder: Decoder<Say>,
+    decoder: Decoder<Reply>,
 }
 
 impl Link {
@@ -30,24 +30,24 @@ impl Link {
         Self { stream, decoder: Decoder::default() }
     }
 
-    /// Connects to the keeper of an attempt. Socket addresses hold about 100 bytes, data directories may be longer: the
-    /// way goes over the open directory.
+    /// Connects to the keeper of an attempt. A socket address holds only about 100 bytes and the path may be longer, so
+    /// this goes through a descriptor of the directory.
     pub(in crate::driver) async fn connect(dir: &Path) -> io::Result<Self> {
         let dir = open(dir, OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC, Mode::empty())?;
         let path = format!("/proc/self/fd/{}/{CONTROL}", dir.as_raw_fd());
-        let stream = timeout(PATIENCE, UnixStream::connect(path)).await.map_err(io::Error::from)??;
+        let stream = timeout(IO_TIMEOUT, UnixStream::connect(path)).await.map_err(io::Error::from)??;
         Ok(Self::new(stream))
     }
 
-    /// The keeper's next word; none once it has hung up or speaks gibberish. May be dropped at any await.
-    pub(in crate::driver) async fn next(&mut self) -> Option<Say> {
+    /// Returns the keeper's next message, or none if it disconnected or sent invalid data. Cancel-safe.
+    pub(in crate::driver) async fn next(&mut self) -> Option<Reply> {
         let mut bytes = [0; 1024];
         loop {
             match self.decoder.next() {
-                Ok(Some(word)) => return Some(word),
+                Ok(Some(message)) => return Some(message),
                 Ok(None) => {}
                 Err(error) => {
-                    tracing::warn!(%error, "a keeper cannot be understood");
+                    tracing::warn!(%error, "a keeper sent an invalid message");
                     return None;
                 }
             }
@@ -58,13 +58,13 @@ impl Link {
         }
     }
 
-    /// Asks; the answer comes by `next`.
-    pub(in crate::driver) async fn ask(&mut self, ask: Ask) -> io::Result<()> {
-        timeout(PATIENCE, self.stream.write_all(&ask.to_frame())).await.map_err(io::Error::from)?
+    /// Sends a request. Read the reply with `next`.
+    pub(in crate::driver) async fn send(&mut self, request: Request) -> io::Result<()> {
+        timeout(IO_TIMEOUT, self.stream.write_all(&request.to_frame())).await.map_err(io::Error::from)?
     }
 }
 
-/// The lock that an attempt's keeper holds as long as it lives; none if it is held.
+/// Tries to take the lock that an attempt's keeper holds while it runs. Returns none if the lock is held.
 ///
 /// The lock belongs to the open file: a keeper that inherits the file keeps it when this copy is closed.
 pub(in crate::driver) fn try_lock(dir: &Path) -> io::Result<Option<File>> {

@@ -1,4 +1,5 @@
-//! The process driver: it starts a keeper for each exec allocation. Each allocation's own task is in [`runner`](super::process::runner).
+//! The process driver, which starts a keeper for each exec allocation. Each allocation's task is in
+//! [`runner`](super::process::runner).
 
 pub(super) mod link;
 pub(super) mod runner;
@@ -19,46 +20,46 @@ use tokio::sync::{Notify, Semaphore, mpsc};
 
 use super::cgroup::{self, Bounds, Cgroups};
 use super::container::engine::Engine;
-use super::files::{Found, Place};
+use super::files::{AllocDirs, ProcessAttempt};
 use super::process::link::{Link, try_lock};
 use super::process::runner::blocking;
 use super::{Drivers, ports, signal};
 use crate::dns::RESOLV_CONF;
 use crate::dns::resolvers::{ResolvConf, Resolvers};
 use crate::host::open_files;
-use crate::keeper::reap::MARK;
-use crate::keeper::record::{self, AS_USER, KeepSpec, LEASED, SPEC};
+use crate::keeper::reap::ALLOC_VARIABLE;
+use crate::keeper::record::{self, KeepSpec, SPEC, VERSION_WITH_LEASE, VERSION_WITH_USER};
 use crate::keeper::{RunAs, mounts};
 
-/// Size at which a log is rotated; twice that is kept.
+/// Size at which a log is rotated. Up to twice that is kept.
 const LOG_MAX_BYTES: u64 = 10 << 20;
-/// What a workload finds when its author sets no PATH.
+/// The PATH of a workload that does not set one.
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-/// Keepers that are being started at a time: more only wait for the processors.
+/// The maximum number of keepers that start concurrently. More would only compete for the CPU.
 const MAX_STARTING: usize = 16;
 
-/// What all allocations share.
+/// The state that all process allocations share.
 #[derive(Debug)]
-pub(super) struct Exec {
-    pub(super) place: Place,
+pub(super) struct ProcessDriver {
+    pub(super) dirs: AllocDirs,
     cluster: ClusterId,
     node: NodeId,
     /// The program that has the `keep` subcommand.
     pub(super) keeper: PathBuf,
     cgroups: Cgroups,
-    /// Whose turn it is to start.
+    /// Limits the number of concurrent starts.
     pub(super) starting: Semaphore,
     pub(super) resolvers: Arc<Resolvers>,
     /// Notified when an allocation has released its replica's directory.
     pub(super) released: Notify,
-    /// Knows the containers that may hold a port.
+    /// Used to find the container that holds a port.
     pub(super) engine: Arc<Engine>,
     events: mpsc::Sender<DriverEvent>,
 }
 
-impl Exec {
+impl ProcessDriver {
     pub(super) fn new(
-        place: Place,
+        dirs: AllocDirs,
         cluster: ClusterId,
         node: NodeId,
         keeper: PathBuf,
@@ -75,51 +76,51 @@ impl Exec {
         }
         let resolvers = Arc::clone(&engine.resolvers);
         let (starting, released) = (Semaphore::new(MAX_STARTING), Notify::new());
-        Self { place, cluster, node, keeper, cgroups, starting, resolvers, released, engine, events }
+        Self { dirs, cluster, node, keeper, cgroups, starting, resolvers, released, engine, events }
     }
 
-    /// Finds the processes that earlier agents left. Waits for the disk.
-    pub(super) fn scan(&self) -> Vec<Found> {
-        let all = self.place.scan();
+    /// Finds the processes that earlier agents left. Blocks on disk I/O.
+    pub(super) fn scan(&self) -> Vec<ProcessAttempt> {
+        let all = self.dirs.scan();
         for found in &all {
-            if let Err(error) = self.place.adopt_directory(found) {
+            if let Err(error) = self.dirs.adopt_directory(found) {
                 tracing::warn!(replica = found.spec.replica, %error, "its directory may not outlast the next update");
             }
         }
         all
     }
 
-    pub(super) async fn tell(&self, event: DriverEvent) {
-        // Without a listener the agent is ending; the next one finds everything on disk.
+    pub(super) async fn emit(&self, event: DriverEvent) {
+        // Sending fails only while the agent is shutting down. The next agent finds everything on disk.
         let _ending = self.events.send(event).await;
     }
 
-    /// What a process sees in place of the host's `resolv.conf`; none if it sees that one, or there is none to be replaced.
-    fn names(&self, stack: &StackName) -> Option<ResolvConf> {
-        self.resolvers.of_process(stack).filter(|_| Path::new(RESOLV_CONF).exists())
+    /// The `resolv.conf` for a process. None if it uses the host's file, or the host has no file to mount over.
+    fn resolv_conf(&self, stack: &StackName) -> Option<ResolvConf> {
+        self.resolvers.conf_for_process(stack).filter(|_| Path::new(RESOLV_CONF).exists())
     }
 
-    /// Tells what runs in this directory of another node's name server that was found since its start. If that one is silent now,
-    /// it still is the best that there is.
-    pub(super) fn tell_elsewhere(&self, dir: &Path) -> std::io::Result<()> {
+    /// Adds another node's name server to the `resolv.conf` of the running attempt in this directory. If no other
+    /// server is known now, the file keeps the last one, as there is no better choice.
+    pub(super) fn update_resolv_conf(&self, dir: &Path) -> std::io::Result<()> {
         let spec: Option<KeepSpec> = record::read(dir, SPEC)?;
         let stack = spec.and_then(|spec| StackName::new(spec.replica.split_once('/')?.0).ok());
-        match stack.and_then(|stack| self.names(&stack)).filter(|names| names.servers.len() > 1) {
+        match stack.and_then(|stack| self.resolv_conf(&stack)).filter(|names| names.servers.len() > 1) {
             Some(names) => mounts::rewrite(dir, &names.to_string()),
             None => Ok(()),
         }
     }
 
-    /// Everything before the keeper: ports, directories, control group, names, specification. Waits for the disk.
+    /// Prepares a keeper's start: ports, directories, control group, `resolv.conf` and spec. Blocks on disk I/O.
     pub(super) fn prepare(&self, spec: &StartSpec) -> Result<(PathBuf, std::fs::File), StartFailure> {
-        ports::free(spec)?;
+        ports::check_free(spec)?;
         let keep = self.keep_spec(spec)?;
-        let written = self.place.make_linked(spec.alloc, spec.attempt, &keep.replica).and_then(|dir| {
+        let written = self.dirs.make_linked(spec.alloc, spec.attempt, &keep.replica).and_then(|dir| {
             let lock = try_lock(&dir)?.ok_or_else(|| std::io::Error::other("another keeper has it"))?;
             if let Some(user) = &keep.user {
-                chown(self.place.work(spec.alloc), Some(user.uid), Some(user.gid))?;
+                chown(self.dirs.work(spec.alloc), Some(user.uid), Some(user.gid))?;
             }
-            if let Some(names) = self.names(&spec.replica.service.stack) {
+            if let Some(names) = self.resolv_conf(&spec.replica.service.stack) {
                 mounts::write(&dir, &names.to_string())?;
             }
             record::write(&dir, SPEC, &keep)?;
@@ -127,20 +128,20 @@ impl Exec {
         });
         written.map_err(|error| {
             cgroup::remove(&keep.cgroups);
-            StartFailure::Other(format!("{}: {error}", self.place.alloc(spec.alloc).display()))
+            StartFailure::Other(format!("{}: {error}", self.dirs.alloc(spec.alloc).display()))
         })
     }
 
     fn keep_spec(&self, spec: &StartSpec) -> Result<KeepSpec, StartFailure> {
         let Workload::Exec(exec) = &spec.workload else { return Err(StartFailure::NoDriver) };
-        let work = self.place.directory(spec.alloc, &spec.replica.to_string());
-        let as_whom = exec.user.as_deref().map(RunAs::find).transpose().map_err(StartFailure::Other)?;
-        let (user, home) = as_whom.unwrap_or_else(|| (None, work.clone()));
+        let work = self.dirs.directory(spec.alloc, &spec.replica.to_string());
+        let run_as = exec.user.as_deref().map(RunAs::find).transpose().map_err(StartFailure::Other)?;
+        let (user, home) = run_as.unwrap_or_else(|| (None, work.clone()));
         let bounds = Bounds { limits: spec.limits, pids: spec.pids_limit };
         let limited = bounds != Bounds::default();
         let cgroups = match self.cgroups.make(self.cluster, self.node, spec.alloc, &bounds) {
             Ok(groups) => groups,
-            // Said once, at the start.
+            // A warning was logged once at startup.
             Err(_) if matches!(self.cgroups, Cgroups::None(_)) => Vec::new(),
             Err(text) if limited => return Err(StartFailure::Other(format!("its limits cannot be enforced: {text}"))),
             Err(text) => {
@@ -151,15 +152,15 @@ impl Exec {
         let mut environment = spec.environment.clone();
         environment.entry("PATH".into()).or_insert_with(|| DEFAULT_PATH.into());
         environment.entry("HOME".into()).or_insert_with(|| home.display().to_string());
-        environment.insert(MARK.into(), spec.alloc.to_string());
+        environment.insert(ALLOC_VARIABLE.into(), spec.alloc.to_string());
         let stop_signal = signal::number(&spec.stop.signal).ok_or_else(|| {
             StartFailure::Other(format!("stop_signal {:?} is no signal: write for example SIGTERM", spec.stop.signal))
         })?;
-        let (cluster, node) = self.place.owner();
+        let (cluster, node) = self.dirs.owner();
         Ok(KeepSpec {
             version: match (&user, spec.lease) {
-                (Some(_), _) => AS_USER,
-                (None, Some(_)) => LEASED,
+                (Some(_), _) => VERSION_WITH_USER,
+                (None, Some(_)) => VERSION_WITH_LEASE,
                 (None, None) => 1,
             },
             cluster,
@@ -170,7 +171,7 @@ impl Exec {
             argv: exec.argv.clone(),
             working_dir: exec.working_dir.as_ref().map_or_else(|| work.clone(), |dir| work.join(dir)),
             environment,
-            log: self.place.log(spec.alloc),
+            log: self.dirs.log(spec.alloc),
             log_max_bytes: LOG_MAX_BYTES,
             cgroups_required: limited && !cgroups.is_empty(),
             cgroups,
@@ -196,19 +197,19 @@ impl Drivers {
 
     /// The replicas, as `stack/service.slot`, that have a directory here which no allocation uses.
     pub(crate) async fn idle_directories(&self) -> Vec<String> {
-        let place = self.shared.exec.place.clone();
-        blocking(move || Ok(place.idle_directories())).await.unwrap_or_default()
+        let dirs = self.shared.exec.dirs.clone();
+        blocking(move || Ok(dirs.idle_directories())).await.unwrap_or_default()
     }
 
     /// Deletes the directories of these replicas, unless an allocation uses them by now.
     pub(crate) async fn remove_directories(&self, replicas: Vec<String>) -> std::io::Result<()> {
-        let place = self.shared.exec.place.clone();
-        blocking(move || place.remove_directories(&replicas)).await
+        let dirs = self.shared.exec.dirs.clone();
+        blocking(move || dirs.remove_directories(&replicas)).await
     }
 }
 
-/// Starts a keeper, or a guard, that outlives this agent: it makes a session of its own, holds the lock by its standard input,
-/// and its first control connection is its standard output.
+/// Starts a keeper or a guard that outlives this agent. It creates its own session and holds the lock as its standard
+/// input. Its standard output is its first control connection.
 pub(super) fn spawn(keeper: &Path, what: &str, dir: &Path, lock: std::fs::File) -> std::io::Result<Link> {
     let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
     ours.set_nonblocking(true)?;
@@ -221,7 +222,7 @@ pub(super) fn spawn(keeper: &Path, what: &str, dir: &Path, lock: std::fs::File) 
         .stdout(Stdio::from(std::os::fd::OwnedFd::from(theirs)))
         .stderr(Stdio::from(errors))
         .spawn()?;
-    // Reaped by whoever is there when it ends.
+    // This task reaps the child. If the agent exits first, the child's new parent does.
     tokio::spawn(async move { child.wait().await });
     Ok(Link::new(UnixStream::from_std(ours)?))
 }

@@ -1,8 +1,8 @@
-//! One allocation of the exec driver: a task that speaks with the allocation's keeper.
+//! The task of one exec allocation, which talks to that allocation's keeper.
 //!
-//! The task is the only one that touches its allocation, so commands about it need no further order. It holds nothing
-//! that a later agent could not find again: what runs is known by the attempt's directory (`keep`), the lock in it says
-//! whether the keeper lives, the socket in it is how to reach it.
+//! Only this task touches its allocation, so commands need no further synchronization. A later agent can recover all of
+//! its state from the attempt's directory: the spec shows what runs, the lock shows whether the keeper is alive, and
+//! the socket leads to the keeper.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -16,67 +16,67 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::Exec;
+use super::ProcessDriver;
 use super::link::{Link, try_lock};
-use crate::driver::files::Found;
-use crate::driver::{Order, cgroup, ports, signal};
-use crate::keeper::proto::{Ask, Say};
-use crate::keeper::reap::{end_orphans, signal_group};
-use crate::keeper::record::{self, EXIT, Ended, KeepSpec, SPEC, STARTED, Started};
+use crate::driver::files::ProcessAttempt;
+use crate::driver::{TaskCommand, cgroup, ports, signal};
+use crate::keeper::proto::{Reply, Request};
+use crate::keeper::reap::{kill_orphans, signal_group};
+use crate::keeper::record::{self, EXIT, ExitRecord, KeepSpec, SPEC, STARTED, StartRecord};
 
-/// A keeper says that the workload runs, or why not, within this time.
-const START_PATIENCE: Duration = Duration::from_secs(10);
-/// How long the end of a keeper that hung up, or of killed orphans, is waited for.
-const END_PATIENCE: Duration = Duration::from_secs(5);
-/// After the grace and this, a stop is repeated as a kill.
+/// How long a keeper has to report that the workload started or failed.
+const START_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long to wait for a disconnected keeper, or for killed orphans, to exit.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
+/// A stop becomes a kill this long after its grace period.
 const STOP_MARGIN: Duration = Duration::from_secs(2);
-/// Between two attempts to reach a keeper that lives and does not answer.
+/// The pause between attempts to connect to a live keeper.
 const RETRY: Duration = Duration::from_millis(20);
-/// As good as for ever.
+/// Effectively unlimited.
 const YEAR: Duration = Duration::from_secs(31_536_000);
 
-/// An attempt whose keeper lives.
+/// An attempt that is not known to have ended.
 #[derive(Debug)]
 struct Live {
     attempt: u32,
     dir: PathBuf,
     /// None while the keeper cannot be reached.
     link: Option<Link>,
-    /// Until when the end is expected, once it was told to stop.
+    /// The deadline for the exit, once a stop was requested.
     stop_by: Option<Instant>,
-    /// Told to kill and silent since.
+    /// True if the keeper has not replied since it was asked to kill the workload.
     unanswered: bool,
-    /// Its keeper is gone: how it ended, once all that it left running has.
+    /// Set once the keeper is gone: the task that kills leftover processes and then returns the exit status.
     ending: Option<JoinHandle<std::io::Result<Exit>>>,
 }
 
 /// One allocation's task.
 #[derive(Debug)]
 pub(in crate::driver) struct Runner {
-    exec: Arc<Exec>,
+    exec: Arc<ProcessDriver>,
     alloc: AllocId,
     live: Option<Live>,
     /// The last attempt that ended.
     last: Option<(u32, Exit)>,
     forget: bool,
-    /// Another node's name server: what runs is told when there is one.
-    elsewhere: watch::Receiver<Option<IpAddr>>,
+    /// Another node's name server. When it changes, the workload's `resolv.conf` is updated.
+    name_servers: watch::Receiver<Option<IpAddr>>,
 }
 
-/// How an adopted allocation stands.
+/// The task and the state of an adopted allocation.
 #[derive(Debug)]
-pub(in crate::driver) struct Taken {
+pub(in crate::driver) struct AdoptedProcess {
     pub(in crate::driver) runner: Runner,
     pub(in crate::driver) alloc: AllocId,
     pub(in crate::driver) attempt: u32,
     pub(in crate::driver) exit: Option<Exit>,
 }
 
-/// What became of trying to reach a keeper.
-enum Reach {
-    Linked(Link),
-    /// It lives and does not answer.
-    Mute,
+/// The result of trying to connect to a keeper.
+enum ConnectResult {
+    Connected(Link),
+    /// The keeper is alive but does not accept the connection.
+    Unresponsive,
     Ended,
 }
 
@@ -85,157 +85,162 @@ impl Live {
         Self { attempt, dir, link: None, stop_by: None, unanswered: false, ending: None }
     }
 
-    /// Connects while the keeper lives; it may be just about to listen.
-    async fn reach(&self, until: Instant) -> Reach {
+    /// Retries connecting while the keeper is alive, since it may not be listening yet.
+    async fn connect(&self, until: Instant) -> ConnectResult {
         loop {
             if let Ok(link) = Link::connect(&self.dir).await {
-                return Reach::Linked(link);
+                return ConnectResult::Connected(link);
             }
             match try_lock(&self.dir) {
-                // Nobody holds it: there is no keeper.
-                Ok(Some(_)) => return Reach::Ended,
-                Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Reach::Ended,
-                Ok(None) | Err(_) if Instant::now() >= until => return Reach::Mute,
+                // The lock is free, so the keeper has exited.
+                Ok(Some(_)) => return ConnectResult::Ended,
+                Err(error) if error.kind() == std::io::ErrorKind::NotFound => return ConnectResult::Ended,
+                Ok(None) | Err(_) if Instant::now() >= until => return ConnectResult::Unresponsive,
                 Ok(None) | Err(_) => sleep(RETRY).await,
             }
         }
     }
 
-    /// True if it could be asked.
-    async fn ask(&mut self, ask: Ask) -> bool {
+    /// Sends a request to the keeper. Returns false if that fails.
+    async fn send(&mut self, request: Request) -> bool {
         match self.link.as_mut() {
-            Some(link) => link.ask(ask).await.is_ok(),
+            Some(link) => link.send(request).await.is_ok(),
             None => false,
         }
     }
 
-    /// The keeper's next word; comes back only to say something.
-    async fn hear(&mut self) -> Heard {
+    /// Waits for the keeper's next message or for a change of the connection.
+    async fn next_event(&mut self) -> KeeperEvent {
         if let Some(link) = self.link.as_mut() {
             return match link.next().await {
-                Some(word) => Heard::Word(word),
-                None => Heard::HungUp,
+                Some(message) => KeeperEvent::Message(message),
+                None => KeeperEvent::Disconnected,
             };
         }
-        match self.reach(Instant::now() + END_PATIENCE).await {
-            Reach::Linked(link) => Heard::Back(link),
-            Reach::Mute => Heard::Mute,
-            Reach::Ended => Heard::HungUp,
+        match self.connect(Instant::now() + EXIT_TIMEOUT).await {
+            ConnectResult::Connected(link) => KeeperEvent::Reconnected(link),
+            ConnectResult::Unresponsive => KeeperEvent::Unresponsive,
+            ConnectResult::Ended => KeeperEvent::Disconnected,
         }
     }
 
-    /// How it ended, now that its keeper is gone; ends what that left running, however long it takes. May be dropped at
-    /// any await: the next call waits on.
-    async fn conclude(&mut self, alloc: AllocId) -> Exit {
+    /// After the keeper is gone, kills leftover processes and returns the exit status, however long that takes.
+    /// Cancel-safe: the next call continues the wait.
+    async fn collect_exit(&mut self, alloc: AllocId) -> Exit {
         let dir = self.dir.clone();
-        let ending = self.ending.get_or_insert_with(|| tokio::task::spawn_blocking(move || end_left(alloc, &dir)));
+        let ending =
+            self.ending.get_or_insert_with(|| tokio::task::spawn_blocking(move || clean_up_attempt(alloc, &dir)));
         let ended = ending.await.map_err(std::io::Error::other).flatten();
         self.ending = None;
         ended.unwrap_or_else(|error| {
-            tracing::error!(%alloc, %error, "its records cannot be read or written");
+            tracing::error!(%alloc, %error, "cannot read or write the keeper's records");
             Exit::Lost
         })
     }
 }
 
-enum Heard {
-    Word(Say),
-    HungUp,
-    Back(Link),
-    Mute,
-    /// Nothing, for too long after it was told to stop.
-    Late,
-    /// Of another node's name server.
-    Elsewhere,
+enum KeeperEvent {
+    Message(Reply),
+    Disconnected,
+    Reconnected(Link),
+    Unresponsive,
+    /// The workload has not exited by its stop deadline.
+    Overdue,
+    /// Another node's name server has changed.
+    NameServerChanged,
 }
 
 impl Runner {
-    pub(in crate::driver) fn new(exec: Arc<Exec>, alloc: AllocId) -> Self {
-        let elsewhere = exec.resolvers.hear_of_elsewhere();
-        Self { exec, alloc, live: None, last: None, forget: false, elsewhere }
+    pub(in crate::driver) fn new(exec: Arc<ProcessDriver>, alloc: AllocId) -> Self {
+        let name_servers = exec.resolvers.watch_servers();
+        Self { exec, alloc, live: None, last: None, forget: false, name_servers }
     }
 
-    /// Takes over what an earlier agent started. What is not clear by then goes for running, and its task finds out:
-    /// nobody else waits for a keeper that does not answer, or for a process that does not even end when it is killed.
-    pub(in crate::driver) async fn adopt(exec: Arc<Exec>, found: Found, until: Instant) -> Taken {
-        let Found { alloc, attempt, .. } = found;
-        let mut live = Live::new(attempt, exec.place.attempt(alloc, attempt));
+    /// Adopts an allocation that an earlier agent started. If its state is unclear at `until`, it counts as running and
+    /// its task finds out later. So an unresponsive keeper or an unkillable process blocks no other allocation.
+    pub(in crate::driver) async fn adopt(
+        exec: Arc<ProcessDriver>,
+        found: ProcessAttempt,
+        until: Instant,
+    ) -> AdoptedProcess {
+        let ProcessAttempt { alloc, attempt, .. } = found;
+        let mut live = Live::new(attempt, exec.dirs.attempt(alloc, attempt));
         let mut runner = Self::new(exec, alloc);
-        let exit = match live.reach(until).await {
-            Reach::Linked(link) => {
+        let exit = match live.connect(until).await {
+            ConnectResult::Connected(link) => {
                 live.link = Some(link);
                 None
             }
-            Reach::Mute => None,
-            Reach::Ended => timeout_at(until, live.conclude(alloc)).await.ok(),
+            ConnectResult::Unresponsive => None,
+            ConnectResult::Ended => timeout_at(until, live.collect_exit(alloc)).await.ok(),
         };
         match exit {
             Some(exit) => runner.last = Some((attempt, exit)),
             None => runner.live = Some(live),
         }
-        Taken { runner, alloc, attempt, exit }
+        AdoptedProcess { runner, alloc, attempt, exit }
     }
 
-    /// Lives until its allocation is forgotten, or the drivers are dropped (what runs goes on). `retire` takes the task
-    /// off the books, unless another order is waiting already.
+    /// Runs until the allocation is forgotten or the drivers are dropped; the workload survives the latter. `retire`
+    /// removes the task from the table, unless another command is queued.
     pub(in crate::driver) async fn run(
         mut self,
-        mut orders: mpsc::UnboundedReceiver<Order>,
-        retire: impl Fn(AllocId, &mpsc::UnboundedReceiver<Order>) -> bool + Send,
+        mut commands: mpsc::UnboundedReceiver<TaskCommand>,
+        retire: impl Fn(AllocId, &mpsc::UnboundedReceiver<TaskCommand>) -> bool + Send,
     ) {
         loop {
             if self.forget && self.live.is_none() {
                 self.remove().await;
-                if retire(self.alloc, &orders) {
+                if retire(self.alloc, &commands) {
                     return;
                 }
                 (self.forget, self.last) = (false, None);
             }
-            let heard = match &mut self.live {
-                None => match orders.recv().await {
-                    Some(order) => Err(order),
+            let event = match &mut self.live {
+                None => match commands.recv().await {
+                    Some(command) => Err(command),
                     None => return,
                 },
                 Some(live) => {
                     let late = live.stop_by.unwrap_or_else(|| Instant::now() + YEAR);
                     tokio::select! {
                         biased;
-                        heard = live.hear() => Ok(heard),
-                        order = orders.recv() => match order {
-                            Some(order) => Err(order),
+                        event = live.next_event() => Ok(event),
+                        command = commands.recv() => match command {
+                            Some(command) => Err(command),
                             None => return,
                         },
-                        Ok(()) = self.elsewhere.changed() => Ok(Heard::Elsewhere),
-                        () = tokio::time::sleep_until(late) => Ok(Heard::Late),
+                        Ok(()) = self.name_servers.changed() => Ok(KeeperEvent::NameServerChanged),
+                        () = tokio::time::sleep_until(late) => Ok(KeeperEvent::Overdue),
                     }
                 }
             };
-            match heard {
-                Ok(heard) => self.on_heard(heard).await,
-                Err(order) => self.obey(order).await,
+            match event {
+                Ok(event) => self.on_event(event).await,
+                Err(command) => self.on_command(command).await,
             }
         }
     }
 
-    async fn obey(&mut self, order: Order) {
-        match order {
-            Order::Start(spec) => self.start(*spec).await,
-            Order::Stop(policy) => {
+    async fn on_command(&mut self, command: TaskCommand) {
+        match command {
+            TaskCommand::Start(spec) => self.start(*spec).await,
+            TaskCommand::Stop(policy) => {
                 let grace = policy.grace;
                 let grace_ms = u64::try_from(grace.as_millis()).unwrap_or(u64::MAX);
                 let signal = signal::number(&policy.signal).unwrap_or(libc::SIGTERM);
-                self.stop(Ask::Stop { signal, grace_ms }, grace).await;
+                self.stop(Request::Stop { signal, grace_ms }, grace).await;
             }
-            Order::Extend(until) => {
-                // A keeper that cannot be reached kills at the end that it knows.
+            TaskCommand::Extend(until) => {
+                // An unreachable keeper kills the workload at the last expiry time that it received.
                 if let Some(live) = self.live.as_mut() {
-                    let _reached = live.ask(Ask::Extend { until: until.as_nanos() }).await;
+                    let _reached = live.send(Request::Extend { until: until.as_nanos() }).await;
                 }
             }
-            Order::Forget => {
+            TaskCommand::Forget => {
                 self.forget = true;
                 if self.live.is_some() {
-                    self.stop(Ask::Kill, Duration::ZERO).await;
+                    self.stop(Request::Kill, Duration::ZERO).await;
                 }
             }
         }
@@ -245,8 +250,8 @@ impl Runner {
         let (alloc, attempt) = (self.alloc, spec.attempt);
         self.forget = false;
         if self.live.is_none() {
-            // A start tells what is known by then.
-            self.elsewhere.mark_unchanged();
+            // A new start uses the current name servers anyway.
+            self.name_servers.mark_unchanged();
         }
         let event = match (&self.live, self.last) {
             (Some(live), _) if live.attempt == attempt => DriverEvent::Started { alloc, attempt, instance: None },
@@ -266,11 +271,11 @@ impl Runner {
                 }
             },
         };
-        self.exec.tell(event).await;
+        self.exec.emit(event).await;
     }
 
     async fn launch(&self, spec: StartSpec) -> Result<Live, StartFailure> {
-        self.exec.resolvers.first_look().await;
+        self.exec.resolvers.wait_for_first_probe().await;
         let _turn = self.exec.starting.acquire().await;
         let (exec, attempt, is_leased) = (Arc::clone(&self.exec), spec.attempt, spec.lease.is_some());
         let (dir, lock) = blocking(move || Ok(exec.prepare(&spec)))
@@ -281,134 +286,134 @@ impl Runner {
         let mut live = Live::new(attempt, dir);
         let failure = match self.exec.spawn_keeper(&live.dir, lock) {
             Err(error) => format!("its keeper {keeper} could not be started: {error}"),
-            Ok(mut link) => match timeout_at(Instant::now() + START_PATIENCE, link.next()).await {
-                // The program may have been replaced by one of an older release.
-                Ok(Some(Say::Status(status))) if is_leased && status.lease.is_none() => {
-                    let _asked = link.ask(Ask::Kill).await;
-                    let _ended = released(&live.dir, END_PATIENCE).await;
+            Ok(mut link) => match timeout_at(Instant::now() + START_TIMEOUT, link.next()).await {
+                // The binary may have been replaced by an older release.
+                Ok(Some(Reply::Status(status))) if is_leased && status.lease.is_none() => {
+                    let _asked = link.send(Request::Kill).await;
+                    let _ended = wait_for_unlock(&live.dir, EXIT_TIMEOUT).await;
                     format!(
                         "its keeper {keeper} knows no leases, so it must not run under partition: majority: start this agent \
                          again, so that both are of one release"
                     )
                 }
-                Ok(Some(Say::Status(_))) => {
+                Ok(Some(Reply::Status(_))) => {
                     live.link = Some(link);
                     return Ok(live);
                 }
-                Ok(Some(Say::Failed(text))) => return Err(StartFailure::Other(text)),
-                Ok(Some(Say::Exited(exit))) => format!("it ended before it was said to run: {exit:?}"),
+                Ok(Some(Reply::Failed(text))) => return Err(StartFailure::Other(text)),
+                Ok(Some(Reply::Exited(exit))) => format!("it ended before it was said to run: {exit:?}"),
                 Ok(None) => format!("its keeper {keeper} ended at once: see {}/keeper.err", live.dir.display()),
                 Err(_) => {
                     signal_keeper(&live.dir, Signal::SIGKILL);
-                    format!("its keeper {keeper} did not answer within {START_PATIENCE:?}")
+                    format!("its keeper {keeper} did not answer within {START_TIMEOUT:?}")
                 }
             },
         };
-        // Nobody shall find half a start later.
-        let _lost = live.conclude(self.alloc).await;
+        // Clean up, so that no later agent finds a half-started attempt.
+        let _lost = live.collect_exit(self.alloc).await;
         Err(StartFailure::Other(failure))
     }
 
-    /// Tells the keeper; answers at once if nothing runs.
-    async fn stop(&mut self, ask: Ask, grace: Duration) {
+    /// Sends a stop or kill request to the keeper. If nothing runs, reports the last exit at once.
+    async fn stop(&mut self, request: Request, grace: Duration) {
         let alloc = self.alloc;
         let Some(live) = self.live.as_mut() else {
             let (attempt, exit) = self.last.unwrap_or((0, Exit::Lost));
             if !self.forget {
-                self.exec.tell(DriverEvent::Exited { alloc, attempt, exit }).await;
+                self.exec.emit(DriverEvent::Exited { alloc, attempt, exit }).await;
             }
             return;
         };
         let by = Instant::now() + grace.min(YEAR) + STOP_MARGIN;
         live.stop_by = Some(live.stop_by.map_or(by, |before| before.min(by)));
-        let asked = live.ask(ask).await;
-        if !asked {
-            // The keeper takes a signal as an order to stop, too.
+        let is_sent = live.send(request).await;
+        if !is_sent {
+            // The keeper also treats SIGTERM as a stop request.
             signal_keeper(&live.dir, Signal::SIGTERM);
         }
     }
 
-    async fn on_heard(&mut self, heard: Heard) {
+    async fn on_event(&mut self, event: KeeperEvent) {
         let Some(live) = self.live.as_mut() else { return };
-        match heard {
-            Heard::Word(Say::Status(_)) => live.unanswered = false,
-            Heard::Word(Say::Exited(exit)) => self.ended(exit).await,
-            Heard::Word(Say::Failed(_)) => self.ended(Exit::Lost).await,
-            Heard::Back(link) => live.link = Some(link),
-            Heard::Mute => tracing::warn!(alloc = %self.alloc, "its keeper lives and does not answer"),
-            Heard::Late => self.on_late().await,
-            Heard::Elsewhere => {
+        match event {
+            KeeperEvent::Message(Reply::Status(_)) => live.unanswered = false,
+            KeeperEvent::Message(Reply::Exited(exit)) => self.on_exit(exit).await,
+            KeeperEvent::Message(Reply::Failed(_)) => self.on_exit(Exit::Lost).await,
+            KeeperEvent::Reconnected(link) => live.link = Some(link),
+            KeeperEvent::Unresponsive => tracing::warn!(alloc = %self.alloc, "the keeper does not respond"),
+            KeeperEvent::Overdue => self.on_overdue().await,
+            KeeperEvent::NameServerChanged => {
                 let (exec, dir) = (Arc::clone(&self.exec), live.dir.clone());
-                if let Err(error) = blocking(move || exec.tell_elsewhere(&dir)).await {
-                    tracing::warn!(alloc = %self.alloc, %error, "it is not told of another node's name server");
+                if let Err(error) = blocking(move || exec.update_resolv_conf(&dir)).await {
+                    tracing::warn!(alloc = %self.alloc, %error, "cannot add another node's name server to resolv.conf");
                 }
             }
-            Heard::HungUp => {
+            KeeperEvent::Disconnected => {
                 live.link = None;
-                if released(&live.dir, END_PATIENCE).await {
-                    let exit = live.conclude(self.alloc).await;
-                    self.ended(exit).await;
+                if wait_for_unlock(&live.dir, EXIT_TIMEOUT).await {
+                    let exit = live.collect_exit(self.alloc).await;
+                    self.on_exit(exit).await;
                 }
             }
         }
     }
 
-    async fn ended(&mut self, exit: Exit) {
+    async fn on_exit(&mut self, exit: Exit) {
         let Some(live) = self.live.take() else { return };
         let exit = if exit.is_kill() { read_cause(live.dir).await.unwrap_or(exit) } else { exit };
         self.last = Some((live.attempt, exit));
-        self.exec.tell(DriverEvent::Exited { alloc: self.alloc, attempt: live.attempt, exit }).await;
+        self.exec.emit(DriverEvent::Exited { alloc: self.alloc, attempt: live.attempt, exit }).await;
     }
 
-    /// The grace is over and it has not ended: kill. A keeper that does not even answer that is killed itself, upon
-    /// which what it kept is ended from here.
-    async fn on_late(&mut self) {
+    /// Kills the workload after its stop deadline. If the keeper does not reply to that either, kills the keeper. The
+    /// agent then kills the workload itself.
+    async fn on_overdue(&mut self) {
         let Some(live) = self.live.as_mut() else { return };
-        live.stop_by = Some(Instant::now() + END_PATIENCE);
+        live.stop_by = Some(Instant::now() + EXIT_TIMEOUT);
         if live.unanswered {
-            tracing::warn!(alloc = %self.alloc, "its keeper does not answer: killed");
+            tracing::warn!(alloc = %self.alloc, "killing an unresponsive keeper");
             signal_keeper(&live.dir, Signal::SIGKILL);
             return;
         }
         live.unanswered = true;
-        if !live.ask(Ask::Kill).await {
+        if !live.send(Request::Kill).await {
             signal_keeper(&live.dir, Signal::SIGTERM);
         }
     }
 
     async fn remove(&self) {
-        let (place, alloc) = (self.exec.place.clone(), self.alloc);
-        if let Err(error) = blocking(move || place.forget(alloc)).await {
+        let (dirs, alloc) = (self.exec.dirs.clone(), self.alloc);
+        if let Err(error) = blocking(move || dirs.forget(alloc)).await {
             tracing::warn!(alloc = %self.alloc, %error, "its files could not be removed");
         }
         self.exec.released.notify_one();
     }
 }
 
-/// The end of an attempt by its exit record, which knows more than the keeper's message.
+/// Reads the cause of an exit from the exit record. Unlike the keeper's message, it shows an out-of-memory kill.
 async fn read_cause(dir: PathBuf) -> Option<Exit> {
-    blocking(move || record::read::<Ended>(&dir, EXIT)).await.ok()?.map(|ended| ended.cause())
+    blocking(move || record::read::<ExitRecord>(&dir, EXIT)).await.ok()?.map(|ended| ended.cause())
 }
 
-/// How an attempt without a keeper ended; ends what it left running. Waits for that: for a thread that may block.
-fn end_left(alloc: AllocId, dir: &Path) -> std::io::Result<Exit> {
-    if let Some(ended) = record::read::<Ended>(dir, EXIT)? {
+/// Returns the exit status of an attempt whose keeper is gone. Blocks until all leftover processes are killed.
+fn clean_up_attempt(alloc: AllocId, dir: &Path) -> std::io::Result<Exit> {
+    if let Some(ended) = record::read::<ExitRecord>(dir, EXIT)? {
         return Ok(ended.cause());
     }
     let groups = record::read::<KeepSpec>(dir, SPEC)?.map(|spec| spec.cgroups).unwrap_or_default();
-    let started: Option<Started> = record::read(dir, STARTED)?;
+    let started: Option<StartRecord> = record::read(dir, STARTED)?;
     let main = started.map(|started| started.workload);
-    while !end_orphans(&alloc.to_string(), main.as_ref(), &groups, END_PATIENCE) {
-        tracing::error!(%alloc, "its keeper is gone and what it ran does not end though it was killed: still trying");
+    while !kill_orphans(&alloc.to_string(), main.as_ref(), &groups, EXIT_TIMEOUT) {
+        tracing::error!(%alloc, "the keeper is gone and its processes have not exited after SIGKILL; still trying");
     }
     cgroup::remove(&groups);
-    record::write(dir, EXIT, &Ended { version: 1, exit: Exit::Lost, failed: None, oom_killed: false })?;
+    record::write(dir, EXIT, &ExitRecord { version: 1, exit: Exit::Lost, failed: None, oom_killed: false })?;
     Ok(Exit::Lost)
 }
 
-/// Waits until a keeper has let go of its lock: true if it did.
-async fn released(dir: &Path, patience: Duration) -> bool {
-    let until = Instant::now() + patience;
+/// Waits for a keeper to release its lock. Returns true if it did so in time.
+async fn wait_for_unlock(dir: &Path, time_limit: Duration) -> bool {
+    let until = Instant::now() + time_limit;
     loop {
         match try_lock(dir) {
             Ok(Some(_)) => return true,
@@ -423,15 +428,15 @@ async fn released(dir: &Path, patience: Duration) -> bool {
 }
 
 fn signal_keeper(dir: &Path, signal: Signal) {
-    if let Ok(Some(Started { keeper, .. })) = record::read(dir, STARTED)
+    if let Ok(Some(StartRecord { keeper, .. })) = record::read(dir, STARTED)
         && keeper.is_alive()
     {
-        // It leads a group of its own, in which it is alone.
+        // The keeper is the leader and only member of its process group.
         signal_group(keeper.pid, Some(signal));
     }
 }
 
-/// File work that waits for the disk goes to a thread that may.
+/// Runs blocking file I/O on a thread that may block.
 pub(in crate::driver) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
 ) -> std::io::Result<T> {

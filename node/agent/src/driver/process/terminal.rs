@@ -1,4 +1,4 @@
-//! How a client speaks with a command beside a process: by a terminal that is the command's own, or by three pipes.
+//! Standard I/O for a `dunlin exec` command of a process allocation: a pseudo-terminal or three pipes.
 
 use std::fs::File;
 use std::io;
@@ -13,18 +13,18 @@ use tokio::net::unix::pipe;
 use crate::api::session::Size;
 use crate::keeper::RunAs;
 
-/// The agent's ends.
+/// The agent's ends of the pipes or the terminal.
 #[derive(Debug)]
 pub(in crate::driver) struct Ends {
     pub(in crate::driver) input: pipe::Sender,
     pub(in crate::driver) output: pipe::Receiver,
-    /// None of a terminal, where all comes out together.
+    /// None for a terminal, which merges standard error into the output.
     pub(in crate::driver) errors: Option<pipe::Receiver>,
     pub(in crate::driver) terminal: Option<File>,
 }
 
-/// Both ends: the agent's, and what the command gets as its input, its output and its errors. They belong to the user
-/// as whom it runs, who could not open them by name otherwise, as /dev/stdout.
+/// Returns the agent's ends and the command's standard input, output and error. The command's user owns them, because
+/// otherwise it could not open them by name, for example as /dev/stdout.
 pub(in crate::driver) fn open(size: Option<Size>, user: Option<&RunAs>) -> io::Result<(Ends, [Stdio; 3])> {
     match size {
         Some(size) => terminal(size, user),
@@ -49,7 +49,7 @@ fn pipes(user: Option<&RunAs>) -> io::Result<(Ends, [Stdio; 3])> {
 }
 
 fn terminal(size: Size, user: Option<&RunAs>) -> io::Result<(Ends, [Stdio; 3])> {
-    // Closed in whatever else is started: a terminal hangs up once nobody has this end any more.
+    // Close on exec, so that no child inherits this end: a terminal hangs up only when all copies of it are closed.
     let own = posix_openpt(OFlag::O_RDWR | OFlag::O_NOCTTY | OFlag::O_CLOEXEC | OFlag::O_NONBLOCK)?;
     grantpt(&own)?;
     unlockpt(&own)?;
@@ -68,10 +68,10 @@ fn terminal(size: Size, user: Option<&RunAs>) -> io::Result<(Ends, [Stdio; 3])> 
     Ok((ends, [its.try_clone()?.into(), its.try_clone()?.into(), its.into()]))
 }
 
-/// Gives a terminal another size; what runs there is told by a signal.
+/// Resizes a terminal. The kernel notifies its processes with SIGWINCH.
 pub(in crate::driver) fn resize(terminal: &File, Size { columns, rows }: Size) -> io::Result<()> {
     let size = libc::winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 };
-    // SAFETY: the file is open, and `size` is a valid one that lives for the call, which only reads it.
+    // SAFETY: the file is open, and `size` is valid during the call, which only reads it.
     let done = unsafe { libc::ioctl(terminal.as_raw_fd(), libc::TIOCSWINSZ, &raw const size) };
     if done < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_terminal_has_a_size_echoes_and_ends_with_who_has_it() {
+    async fn terminal_has_size_echoes_and_closes_when_command_exits() {
         let (ends, [input, output, errors]) = open(Some(Size { columns: 99, rows: 33 }), None).unwrap();
         let mut command = Command::new("sh");
         command.args(["-c", "stty size; read -r line; echo got $line"]).stdin(input).stdout(output).stderr(errors);
@@ -94,11 +94,11 @@ mod tests {
         let Ends { mut input, mut output, errors, terminal } = ends;
         assert!(errors.is_none() && terminal.is_some());
         input.write_all(b"it\n").await.unwrap();
-        let mut said = Vec::new();
-        // An error is how a terminal ends.
-        while let Ok(1..) = output.read_buf(&mut said).await {}
-        let said = String::from_utf8(said).unwrap();
-        assert!(said.contains("33 99\r\n") && said.contains("it\r\n") && said.ends_with("got it\r\n"), "{said:?}");
+        let mut text = Vec::new();
+        // A closed terminal returns an error instead of end of file.
+        while let Ok(1..) = output.read_buf(&mut text).await {}
+        let text = String::from_utf8(text).unwrap();
+        assert!(text.contains("33 99\r\n") && text.contains("it\r\n") && text.ends_with("got it\r\n"), "{text:?}");
         assert!(child.wait().unwrap().success());
     }
 }

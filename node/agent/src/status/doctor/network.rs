@@ -16,11 +16,11 @@ const PATH_MTU: &str = "mtu";
 /// The most bytes that the tunnel adds to a packet: the headers of IPv6, UDP and WireGuard.
 const TUNNEL_OVERHEAD: u16 = 80;
 
-/// Says whether the node takes part in the service network.
+/// Checks whether the node takes part in the service network.
 pub(super) fn check_participation(network: &Network) -> CheckRow {
-    let sight = network.sight();
-    let seen = format!("{}: {}", sight.kind, sight.reason);
-    match sight.failure {
+    let snapshot = network.snapshot();
+    let seen = format!("{}: {}", snapshot.kind, snapshot.reason);
+    match snapshot.failure {
         Some(failure) => check(NETWORK, Verdict::Fail, failure, "the agent keeps trying; remove the cause"),
         None if network.is_prevented() => {
             check(NETWORK, Verdict::Warn, seen, "remove the cause and restart the agent, or give --network off")
@@ -39,7 +39,7 @@ pub(crate) async fn check_network(checkup: Option<Checkup>) -> Vec<CheckRow> {
         };
     let mut rows = match findings {
         Ok(findings) if findings.is_empty() => {
-            vec![check(FIREWALL, Verdict::Ok, "no rule of others is in the way", "")]
+            vec![check(FIREWALL, Verdict::Ok, "no other rule blocks the service network", "")]
         }
         Ok(findings) => findings.iter().map(judge_finding).collect(),
         Err(error) => vec![unchecked(FIREWALL, error)],
@@ -68,13 +68,13 @@ fn unchecked(name: &str, error: impl Display) -> CheckRow {
 fn judge_finding(finding: &Finding) -> CheckRow {
     let (verdict, remedy) = match finding {
         Finding::TableMissing | Finding::WrongSysctl(_) => {
-            (Verdict::Fail, "the agent puts it back each second; find the program that keeps undoing it")
+            (Verdict::Fail, "the agent restores it every second; find the program that keeps undoing it")
         }
         Finding::Blocked { traffic: Traffic::TunnelPort(_), .. } => {
             (Verdict::Fail, "accept UDP to that port and to the next one from the other hosts")
         }
         Finding::Blocked { .. } => {
-            (Verdict::Fail, "accept what comes from dunlin's tunnel and bridges there; dunlin filters it itself")
+            (Verdict::Fail, "accept traffic from dunlin's tunnel and bridges there; dunlin filters it itself")
         }
         Finding::PortsUnguarded => (Verdict::Warn, "use a kernel that has the nftables family `bridge`"),
         Finding::ShortIdleTimeout { .. } => (Verdict::Warn, "raise net.netfilter.nf_conntrack_tcp_timeout_established"),
@@ -102,7 +102,7 @@ fn list_peers(paths: &[PeerPath], state: PathState) -> Option<String> {
 
 fn judge_tunnel(paths: &[PeerPath]) -> CheckRow {
     if let Some(peers) = list_peers(paths, PathState::NoHandshake) {
-        let remedy = "let UDP to the tunnel's port through on both hosts and on what lies between";
+        let remedy = "allow UDP to the tunnel's port on both hosts and in the network between them";
         check(TUNNEL, Verdict::Fail, format!("no handshake with {peers}, although gossip gets through"), remedy)
     } else if let Some(peers) = list_peers(paths, PathState::NoEcho) {
         let seen = format!("no answer to a ping through the tunnel from {peers}");

@@ -44,7 +44,8 @@ pub(crate) async fn add_free_space(checks: &mut [CheckRow], data_dir: &Path) {
 }
 
 fn add_supplies(row: &mut CheckRow, bytes: Supply, inodes: Supply, data_dir: &Path) {
-    // Guesses. One log takes up to 20 MiB, one image often 1 GiB. A file system without a bound on inodes reports none.
+    // The thresholds are guesses: a log takes up to 20 MiB, an image often 1 GiB. A file system without an inode limit
+    // reports zero inodes.
     let (of_bytes, of_inodes) = (bytes.judge(32 * MIB, 2_048 * MIB), inodes.judge(100, 10_000));
     let few_inodes = if of_inodes == Verdict::Ok { String::new() } else { format!(" and {} inodes", inodes.free) };
     row.seen = format!("{} of {} MiB{few_inodes} free; {}", bytes.free / MIB, bytes.total / MIB, row.seen);

@@ -1,5 +1,5 @@
-//! Whether names work: our own server, and what this host's resolver knows of the zone. Never: a change of the host's settings;
-//! a remedy says how.
+//! Checks DNS: whether this node's server answers, and whether the host's resolver knows the zone. The checks do not
+//! change the host's settings; the remedies show the commands for that.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
@@ -12,19 +12,19 @@ use crate::api::types::{CheckRow, Verdict};
 use crate::dns::listen_addresses;
 use crate::dns::resolvers;
 
-/// For our own DNS server.
-const DNS_PATIENCE: Duration = Duration::from_secs(2);
-/// Where systemd-resolved has its settings (resolved.conf(5)).
+/// Timeout for a DNS query.
+const DNS_TIMEOUT: Duration = Duration::from_secs(2);
+/// The folders with the settings of systemd-resolved (resolved.conf(5)).
 const RESOLVED: [&str; 3] = ["/etc/systemd", "/run/systemd", "/usr/lib/systemd"];
-/// The file of ours among them.
+/// The name of dunlin's drop-in file for systemd-resolved.
 const RESOLVED_FOR_US: &str = "dunlin.conf";
 
-/// Asks our own server for the zone, as a workload would.
+/// Queries this node's server for the zone, as a workload would.
 pub(crate) async fn dns(listens: &[SocketAddr], zone: &str) -> CheckRow {
     let Some(listen) = listens.first().copied() else {
-        return check("dns", Verdict::Warn, "it listens nowhere", "give --dns ADDR:PORT");
+        return check("dns", Verdict::Warn, "the DNS server has no listen address", "give --dns ADDR:PORT");
     };
-    let remedy = "look at the agent's log; `dig` at that address shows what it says";
+    let remedy = "read the agent's log, and query that address with `dig`";
     match ask_soa(listen, zone).await {
         Ok(()) => check("dns", Verdict::Ok, format!("{listen} answers for {zone}"), ""),
         Err(why) => check("dns", Verdict::Fail, format!("{listen}: {why}"), remedy),
@@ -34,27 +34,26 @@ pub(crate) async fn dns(listens: &[SocketAddr], zone: &str) -> CheckRow {
 async fn ask_soa(listen: SocketAddr, zone: &str) -> Result<(), String> {
     let answer = exchange(listen, &query(zone, SOA)).await?;
     match answer.as_slice() {
-        // RFC 1035 section 4.1.1: our id, the bit of a response, code 0, one answer or more.
+        // RFC 1035 section 4.1.1: the query's id, the response bit, code 0, and at least one answer.
         [0x64, 0x75, flags, code, _, _, high, low, ..] if flags & 0x80 != 0 => match (code & 0x0f, high | low) {
             (0, 1..) => Ok(()),
             (0, 0) => Err("it has no SOA record of the zone".to_owned()),
             (code, _) => Err(format!("it answers with code {code}")),
         },
-        _ => Err("what it says is no answer".to_owned()),
+        _ => Err("its reply is not a DNS answer".to_owned()),
     }
 }
 
 /// Which names a server of this cluster answers.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Serves {
-    /// Those of the cluster's zone; others are refused.
+    /// Only names in the cluster's zone. It refuses other names.
     Zone,
-    /// Others too: it asks for them elsewhere.
+    /// All names. It forwards those of other zones.
     All,
 }
 
-/// What a server serves that answers there for this cluster, which the zone's TXT record names; none if there is no
-/// such.
+/// Probes a server, and returns which names it serves. None unless the zone's TXT record there names this cluster.
 pub(crate) async fn ask_for_cluster(listen: SocketAddr, zone: &str, cluster: &str) -> Option<Serves> {
     let answer = exchange(listen, &query(zone, TXT)).await.ok()?;
     let [0x64, 0x75, _, flags, rest @ ..] = answer.as_slice() else { return None };
@@ -63,7 +62,7 @@ pub(crate) async fn ask_for_cluster(listen: SocketAddr, zone: &str, cluster: &st
     is_ours.then_some(if flags & 0x80 == 0 { Serves::Zone } else { Serves::All })
 }
 
-/// Where this host reaches a server that listens there.
+/// The address at which this host reaches a local server that listens on `listen`.
 fn from_here(listen: SocketAddr) -> SocketAddr {
     let ip = match listen.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
@@ -84,7 +83,7 @@ async fn exchange(listen: SocketAddr, query: &[u8]) -> Result<Vec<u8>, String> {
         let length = socket.recv(&mut answer).await?;
         Ok::<_, std::io::Error>(answer.get(..length).map(<[u8]>::to_vec).unwrap_or_default())
     };
-    let answer = tokio::time::timeout(DNS_PATIENCE, exchange).await.map_err(|_| "no answer".to_owned())?;
+    let answer = tokio::time::timeout(DNS_TIMEOUT, exchange).await.map_err(|_| "no answer".to_owned())?;
     answer.map_err(|e| e.to_string())
 }
 
@@ -92,9 +91,9 @@ async fn exchange(listen: SocketAddr, query: &[u8]) -> Result<Vec<u8>, String> {
 const SOA: u8 = 6;
 const TXT: u8 = 16;
 
-/// RFC 1035 section 4.1: one question of this type, class IN.
+/// Builds a query with one question of this type, class IN (RFC 1035 section 4.1).
 fn query(zone: &str, kind: u8) -> Vec<u8> {
-    // With recursion desired: who passes the zone on does so only then.
+    // Set "recursion desired", because resolvers forward the zone only then.
     let mut query = vec![0x64, 0x75, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
     for label in zone.split('.').filter(|label| !label.is_empty()) {
         query.push(u8::try_from(label.len()).unwrap_or(0));
@@ -104,7 +103,7 @@ fn query(zone: &str, kind: u8) -> Vec<u8> {
     query
 }
 
-/// What others have set for systemd-resolved on this host, one file after the other.
+/// The concatenated configuration files of systemd-resolved, except dunlin's own.
 pub(crate) fn resolved_conf() -> String {
     let all = RESOLVED.iter().flat_map(|folder| {
         let more = std::fs::read_dir(Path::new(folder).join("resolved.conf.d")).into_iter().flatten().flatten();
@@ -114,9 +113,9 @@ pub(crate) fn resolved_conf() -> String {
     all.filter_map(|path| std::fs::read_to_string(path).ok()).map(|text| text + "\n").collect()
 }
 
-/// The commands that let this host ask a server of ours for the zone; none if there is none.
-fn let_it_ask(listens: &[SocketAddr], own: IpAddr, zone: &str, text: &str, resolved: &str) -> Option<String> {
-    // A stub in `resolv.conf` is systemd-resolved's, which takes ports, and asks this server for the zone.
+/// The commands that make this host query this node's server for the zone. None if the server listens nowhere.
+fn resolver_remedy(listens: &[SocketAddr], own: IpAddr, zone: &str, text: &str, resolved: &str) -> Option<String> {
+    // A stub address in `resolv.conf` means systemd-resolved, which can forward the zone to any port.
     if resolvers::servers(text).iter().any(|at| resolvers::STUBS.contains(&at.ip())) {
         let at = from_here(*listens.first()?);
         let names_servers = |line: &str| {
@@ -124,8 +123,8 @@ fn let_it_ask(listens: &[SocketAddr], own: IpAddr, zone: &str, text: &str, resol
         };
         if resolved.lines().any(names_servers) {
             return Some(
-                "move the servers that DNS= names in resolved.conf to their link (DNS= of its .network file), and look again: \
-                 systemd-resolved asks one of all that stand there for every zone"
+                "move the servers that DNS= names in resolved.conf to their link (DNS= in its .network file), then check again: \
+                 systemd-resolved uses any one of the servers listed there for all zones"
                     .to_owned(),
             );
         }
@@ -139,7 +138,7 @@ fn let_it_ask(listens: &[SocketAddr], own: IpAddr, zone: &str, text: &str, resol
         let named = format!("sed -i '1i nameserver {own}' /etc/resolv.conf");
         return Some(format!("{named}; or have the server there forward {zone} to {at_own}"));
     }
-    // A server on another host does not reach these.
+    // A resolver on another host cannot reach the remaining addresses.
     if let Some(at) = listens.iter().find(|at| at.port() == resolvers::PORT) {
         return Some(format!("sed -i '1i nameserver {}' /etc/resolv.conf", from_here(*at).ip()));
     }
@@ -152,7 +151,7 @@ fn let_it_ask(listens: &[SocketAddr], own: IpAddr, zone: &str, text: &str, resol
             at.port()
         ));
     }
-    // `resolv.conf` has no ports. What is named replaces the default, so all that there is has to be named.
+    // `resolv.conf` cannot name a port. `--dns` replaces the default, so the remedy lists all current addresses.
     let named: String = listens.iter().map(|at| format!("--dns {at} ")).collect();
     let free = SocketAddr::new(resolvers::STUBS[0], resolvers::PORT);
     Some(format!(
@@ -161,8 +160,9 @@ fn let_it_ask(listens: &[SocketAddr], own: IpAddr, zone: &str, text: &str, resol
     ))
 }
 
-/// Whether this host itself gets answers for the zone: of our server, or of a resolver that passes it on and so `knows_us`. It need
-/// not. What is set for systemd-resolved decides how that can be told of the zone; other nodes reach this one at its `own` address.
+/// Checks whether the host itself resolves the zone, which is optional. It does if it queries this node's server, or a
+/// resolver that forwards the zone (`knows_us`). `resolved` is the configuration of systemd-resolved, which selects the
+/// remedy. `own` is the node's address.
 pub(crate) fn resolver(
     listens: &[SocketAddr],
     own: IpAddr,
@@ -174,16 +174,19 @@ pub(crate) fn resolver(
     let servers = resolvers::servers(text);
     let named = servers.iter().map(|at| at.ip().to_string()).collect::<Vec<_>>().join(", ");
     if knows_us || servers.iter().any(|at| listen_addresses::is_ours(listens, *at)) {
-        return check("resolv.conf", Verdict::Ok, format!("this host asks {named}, and so knows {zone}"), "");
+        return check("resolv.conf", Verdict::Ok, format!("this host asks {named}, which resolves {zone}"), "");
     }
-    match let_it_ask(listens, own, zone, text, resolved) {
+    match resolver_remedy(listens, own, zone, text, resolved) {
         Some(remedy) => {
             let seen = format!("this host asks {named}, which does not know {zone}");
             check("resolv.conf", Verdict::Warn, seen, &remedy)
         }
-        None => {
-            check("resolv.conf", Verdict::Ok, format!("this host asks {named}; this node's DNS listens nowhere"), "")
-        }
+        None => check(
+            "resolv.conf",
+            Verdict::Ok,
+            format!("this host asks {named}; this node's DNS has no listen address"),
+            "",
+        ),
     }
 }
 
@@ -192,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_resolver_of_the_host_is_compared_with_our_server() {
+    fn resolver_check_suggests_the_remedy_for_the_host_setup() {
         let ours = ["127.0.0.53:53".parse().expect("an address")];
         let own = "10.1.2.3".parse().expect("an address");
         let verdict = |listens: &[SocketAddr], text| resolver(listens, own, "dunlin.internal", text, "", false).verdict;
@@ -208,14 +211,14 @@ mod tests {
         assert!(remedy(stub, "[Resolve]\nDNS = 9.9.9.9\n").starts_with("move the servers that DNS= names"));
         let resolved = remedy(stub, "[Resolve]\n#DNS=9.9.9.9\nDNS=\nFallbackDNS=9.9.9.9\n");
         assert!(resolved.contains(r"[Resolve]\nDNS=10.1.2.3:53\nDomains=~dunlin.internal\n"), "{resolved}");
-        // It takes any port, and once the remedy was followed there is none.
+        // systemd-resolved accepts any port. Once the remedy is applied, the check has no remedy.
         let check = |knows_us| {
             let ours = ["127.0.0.1:7453".parse().expect("an address")];
             resolver(&ours, own, "dunlin.internal", stub, "", knows_us)
         };
         assert!(check(false).remedy.contains("DNS=127.0.0.1:7453"), "{:?}", check(false));
         assert_eq!((check(true).verdict, check(true).remedy.as_str()), (Verdict::Ok, ""));
-        // Its own server is told to ask only where it reaches us: not at what is for this host, or for its containers.
+        // Forwarding is suggested only to an address that a remote resolver can reach: not loopback, not the bridge.
         let remedy = |listens: &[&str]| {
             let listens: Vec<SocketAddr> = listens.iter().map(|at| at.parse().expect("an address")).collect();
             resolver(&listens, own, "x", "nameserver 9.9.9.9", "", false).remedy
@@ -228,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_is_not_on_port_53_is_set_up_as_the_how_to_pages_have_it() {
+    fn remedy_for_a_port_other_than_53_matches_the_how_to_pages() {
         let (ours, own) = (["127.0.0.1:7453".parse().expect("an address")], "10.1.2.3".parse().expect("an address"));
         let remedy = |text| resolver(&ours, own, "dunlin.internal", text, "", false).remedy;
         let (other, dnsmasq) = (remedy("nameserver 9.9.9.9"), remedy("nameserver 127.0.0.1"));

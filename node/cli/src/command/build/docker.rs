@@ -14,7 +14,7 @@ use crate::failure::{Failure, Kind};
 
 /// The label of an image that a deploy has built. The agent reserves labels that begin with `dunlin.`.
 const BUILT_LABEL: &str = "org.dunlin.built";
-const INSTALL_BUILDX: &str = "install Docker's buildx plugin and leave DOCKER_BUILDKIT unset, or remove that";
+const INSTALL_BUILDX: &str = "install Docker's buildx plugin and leave DOCKER_BUILDKIT unset, or remove that setting";
 
 /// How an image came to the local engine.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -29,7 +29,7 @@ pub(super) enum LocalImage {
 pub(super) struct Builder {
     /// The options of `docker build`.
     options: BTreeSet<String>,
-    /// Clients before 23 use BuildKit only when they are asked to.
+    /// True if `DOCKER_BUILDKIT=1` must be set. Clients before version 23 use BuildKit only then.
     asks_for_buildkit: bool,
 }
 
@@ -41,7 +41,7 @@ struct Invocation {
     warnings: Vec<String>,
 }
 
-/// The client for the engine that images are uploaded from, whatever `docker context` says.
+/// A `docker` command for the engine that images are uploaded from, regardless of `docker context`.
 fn docker() -> Command {
     let mut command = Command::new("docker");
     if std::env::var_os("DOCKER_HOST").is_none_or(|host| host.is_empty()) {
@@ -81,7 +81,7 @@ impl Builder {
         self.options.contains(option)
     }
 
-    /// None if the engine lacks the image.
+    /// Finds out how the engine got an image. Returns `None` if it does not have the image.
     pub(super) fn inspect(image: &str) -> Option<LocalImage> {
         let found: Value = serde_json::from_str(&output_of(docker().args(["image", "inspect", image])).ok()?).ok()?;
         let found = found.get(0)?;
@@ -113,7 +113,7 @@ impl Builder {
         let cannot_run = |error| Failure::failed(format!("cannot run docker build: {error}"));
         let mut child = command.spawn().map_err(cannot_run)?;
         if let (Some(mut input), Dockerfile::Inline(text)) = (child.stdin.take(), &build.dockerfile) {
-            // A builder that ends before it has read this fails, and says why.
+            // If the builder exits before reading this, it fails with its own message.
             let _unread = input.write_all(text.as_bytes());
         }
         if child.wait().map_err(cannot_run)?.success() {
@@ -158,7 +158,7 @@ impl Builder {
             [platform] => options.push(("platforms", "--platform", platform.clone())),
             _ => run
                 .warnings
-                .push("of several 'platforms' only the engine's own is built; 'platform' chooses one".into()),
+                .push("'platforms' has several entries; only the engine's is built, or set 'platform'".into()),
         }
         let lacking: BTreeSet<_> = options.iter().filter(|(_, option, _)| !self.has(option)).map(|it| it.0).collect();
         if !lacking.is_empty() {
@@ -175,7 +175,8 @@ impl Builder {
         Ok(run)
     }
 
-    /// The caches that this builder can use. The specification says that others must not stop a build.
+    /// Returns the cache options that this builder supports. The Compose specification says that the others must not
+    /// fail a build.
     fn cache_options(&self, build: &Build, warnings: &mut Vec<String>) -> Vec<BuildOption> {
         let from = build.cache_from.iter().map(|cache| ("cache_from", "--cache-from", cache.clone()));
         let to = build.cache_to.iter().map(|cache| ("cache_to", "--cache-to", cache.clone()));
@@ -198,7 +199,7 @@ impl Builder {
         let BuildContext::Folder(folder) = &build.context else { return Ok(path.map(str::to_owned)) };
         let file = Path::new(folder).join(path.unwrap_or("Dockerfile")).display().to_string();
         let ignore_file = format!("{file}.dockerignore");
-        // The classic builder would put the files into the image that this one keeps out.
+        // The classic builder ignores this file, and would put the excluded files into the image.
         if !self.has("--secret") && Path::new(&ignore_file).exists() {
             return Err((format!("this host's builder does not read {ignore_file}"), INSTALL_BUILDX));
         }
@@ -240,17 +241,17 @@ fn plain_options(build: &Build) -> Vec<BuildOption> {
         .collect()
 }
 
-/// A context as the builder reads it.
+/// Formats a build context as an argument for the builder.
 fn location(context: &BuildContext, all: &BTreeMap<ServiceName, Build>) -> Result<String, (String, &'static str)> {
     match context {
         BuildContext::Folder(path) if Path::new(path).is_dir() => Ok(path.clone()),
         BuildContext::Folder(path) => {
-            Err((format!("the context {path} is no folder"), "name one, relative to the Compose file"))
+            Err((format!("the context {path} is not a folder"), "name one, relative to the Compose file"))
         }
         BuildContext::Address(address) => Ok(address.clone()),
         BuildContext::Service(name) => match all.get(name) {
             Some(base) => Ok(format!("docker-image://{}", base.image)),
-            None => Err((format!("the 'build' of {name} is faulty"), "correct it; a warning says how")),
+            None => Err((format!("the 'build' of {name} is invalid"), "correct it; a warning says how")),
         },
     }
 }
@@ -310,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn caches_that_the_builder_lacks_cost_a_warning() {
+    fn unsupported_caches_only_give_warnings() {
         let run = invocation(CLASSIC, "{cache_from: [a, 'type=gha'], cache_to: ['type=inline']}").expect("it builds");
         assert_eq!(run.arguments[2..], ["--cache-from=a", "--", "."]);
         assert_eq!(run.warnings.len(), 2);

@@ -1,4 +1,4 @@
-//! Reads images from the container engine beside the command, through its unix socket.
+//! Reads images from the local container engine, through its unix socket.
 
 use std::io::{self, BufRead as _, BufReader, Read, Write as _};
 use std::os::unix::net::UnixStream;
@@ -8,9 +8,9 @@ use dunlin_agent::api::types::image::LocalImageBody;
 use dunlin_core::images::{Reference, short_name};
 use serde_json::Value;
 
-use crate::client::percent;
+use crate::client::percent_encode;
 
-/// How long the engine gets to describe an image.
+/// The timeout for inspecting an image.
 const INSPECT: Duration = Duration::from_secs(5);
 /// The longest description or error that is read.
 const MAX_ANSWER: u64 = 4 << 20;
@@ -23,7 +23,7 @@ pub(super) struct LocalImage {
 }
 
 pub(super) fn inspect(name: &str) -> io::Result<LocalImage> {
-    let answer = get(&format!("images/{}/json", percent(name)), Some(INSPECT))?;
+    let answer = get(&format!("images/{}/json", percent_encode(name)), Some(INSPECT))?;
     let image: Value = serde_json::from_reader(answer.take(MAX_ANSWER))?;
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let texts = |value: &Value| value.as_array().into_iter().flatten().map(text).collect::<Vec<_>>();
@@ -35,16 +35,17 @@ pub(super) fn inspect(name: &str) -> io::Result<LocalImage> {
     Ok(LocalImage { body: LocalImageBody { name: name.to_owned(), id, architecture, diff_ids }, is_built })
 }
 
-/// The archive of `docker save`. The engine may be silent for minutes while it writes the layers out.
+/// Streams the archive of `docker save`. There is no timeout: the engine may be silent for minutes while it exports.
 pub(super) fn save(id: &str) -> io::Result<impl Read + use<>> {
     get(&format!("images/{id}/get"), None)
 }
 
-/// Asks in HTTP/1.0, so that the body is not chunked and ends with the connection.
+/// Sends a GET request. It uses HTTP/1.0, so that the body is not chunked and ends with the connection.
 fn get(path: &str, within: Option<Duration>) -> io::Result<BufReader<UnixStream>> {
     let host = std::env::var("DOCKER_HOST").ok().filter(|host| !host.is_empty());
     let host = host.as_deref().unwrap_or("unix:///var/run/docker.sock");
-    let socket = host.strip_prefix("unix://").ok_or_else(|| io::Error::other(format!("{host} is no unix socket")))?;
+    let socket =
+        host.strip_prefix("unix://").ok_or_else(|| io::Error::other(format!("{host} is not a unix socket")))?;
     let mut stream = UnixStream::connect(socket).map_err(|error| io::Error::other(format!("{socket}: {error}")))?;
     stream.set_read_timeout(within)?;
     stream.write_all(format!("GET /{path} HTTP/1.0\r\nhost: docker\r\n\r\n").as_bytes())?;

@@ -8,18 +8,19 @@ use dunlin_gossip::model::FileTree;
 use dunlin_store::Digest;
 use dunlin_store::files::Packed;
 
-use super::{ASK, COPY, scratch_folder};
+use super::{COPY_TIMEOUT, QUERY_TIMEOUT, scratch_folder};
 use crate::client::Client;
 use crate::failure::Failure;
 
 /// Returns a tree that only refers to the content of a path. With a client, it pushes that content; a plan passes none.
 ///
-/// None if the path is too large or cannot be pushed. The agent then decides as for any path that cannot travel.
+/// Returns `None` if the path is too large or cannot be pushed. The agent then treats it like any other path whose
+/// content is not sent.
 pub(in crate::command) fn store_path(client: Option<&Client>, path: &str) -> Option<FileTree> {
-    let warn = |why: &str| eprintln!("warning: {path} does not travel: {why}");
+    let warn = |why: &str| eprintln!("warning: {path} is not copied to the nodes: {why}");
     let packed = match Packed::new(Path::new(path), MAX_STORED_FILES, &scratch_folder()) {
         Ok(packed) => packed?,
-        // A folder that is closed to this user is the nodes' own.
+        // A folder that this user cannot read is assumed to exist on the nodes.
         Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => return None,
         Err(error) => {
             warn(&error.to_string());
@@ -28,7 +29,7 @@ pub(in crate::command) fn store_path(client: Option<&Client>, path: &str) -> Opt
     };
     let name = files_name(path);
     let reference = match client {
-        Some(client) => push(client, name, &packed).inspect_err(|failure| warn(failure.what())).ok()?,
+        Some(client) => push(client, name, &packed).inspect_err(|failure| warn(failure.message())).ok()?,
         None => StoredImage { name, digest: packed.digest.to_string() }.to_string(),
     };
     Some(FileTree::stored(reference))
@@ -37,11 +38,13 @@ pub(in crate::command) fn store_path(client: Option<&Client>, path: &str) -> Opt
 fn push(client: &Client, name: String, packed: &Packed) -> Result<String, Failure> {
     let (id, diff_ids) = (Digest::of(packed.config.as_bytes()).to_string(), vec![packed.diff_id.to_string()]);
     let image = LocalImageBody { name, id, architecture: String::new(), diff_ids };
-    let missing: MissingParts = client.post("images/prepare", &image, ASK)?;
+    let missing: MissingParts = client.post("images/prepare", &image, QUERY_TIMEOUT)?;
     if !missing.layers.is_empty() {
-        let _stored: StoredLayer = client.put(&format!("images/layers/{}", packed.diff_id), packed.layer(), ASK)?;
+        let _stored: StoredLayer =
+            client.put(&format!("images/layers/{}", packed.diff_id), packed.layer(), QUERY_TIMEOUT)?;
     }
-    let pushed: PushedImage = client.post("images", &PushBody { image, config: Some(packed.config.clone()) }, COPY)?;
+    let pushed: PushedImage =
+        client.post("images", &PushBody { image, config: Some(packed.config.clone()) }, COPY_TIMEOUT)?;
     if let Some(why) = &pushed.warning {
         eprintln!("warning: only this node has {}: {why}", pushed.reference);
     }

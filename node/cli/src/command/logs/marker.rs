@@ -1,9 +1,10 @@
 //! Puts a replica's name before each line of its output, and changes no byte of the lines.
 
-/// A longer line is split when it has a mark: an unfinished line has to wait in memory, while other replicas print.
+/// A prefixed line is split at this length, because an unfinished line is buffered while other replicas print.
 const MAX_LINE: usize = 64 * 1024;
 
-/// Turns pieces of one replica's output into whole marked lines. With an empty mark it passes the pieces on as they are.
+/// Turns chunks of one replica's output into whole prefixed lines. With an empty prefix, it passes the chunks through
+/// unchanged.
 pub(super) struct Marker<'a> {
     mark: &'a str,
     /// The unfinished line.

@@ -5,21 +5,21 @@ use std::collections::BTreeMap;
 use super::{Output, print_all};
 use crate::args::Logs;
 use crate::client::Client;
-use crate::command::Done;
-use crate::command::listing::{after, matches};
+use crate::command::CommandResult;
+use crate::command::listing::{matches, with_at_least};
 use crate::failure::{Failure, Kind};
 use crate::rows::PastAllocationRow;
 
-pub(super) fn run(client: &Client, args: &Logs) -> Done {
-    let rows: Vec<PastAllocationRow> = client.get(&after("allocations/past", args.at_least))?;
-    let is_meant = |replica: &str| args.what.is_empty() || args.what.iter().any(|what| matches(replica, what));
+pub(super) fn run(client: &Client, args: &Logs) -> CommandResult {
+    let rows: Vec<PastAllocationRow> = client.get(&with_at_least("allocations/past", args.at_least))?;
+    let is_selected = |replica: &str| args.what.is_empty() || args.what.iter().any(|what| matches(replica, what));
     // The newest row of a replica comes first, and is inserted last.
     let ids = rows.into_iter().rev().map(|row| (row.replica, row.id));
-    let ids: BTreeMap<String, String> = ids.filter(|(replica, _)| is_meant(replica)).collect();
+    let ids: BTreeMap<String, String> = ids.filter(|(replica, _)| is_selected(replica)).collect();
     if ids.is_empty() {
         let what = if args.what.is_empty() { "any replica".to_owned() } else { args.what.join(" or ") };
         let remedy = "try another node if this agent was restarted; dunlin logs shows restarts in place";
-        return Err(Failure::new(Kind::Failed, format!("this agent saw no allocation of {what} end"), remedy));
+        return Err(Failure::new(Kind::Failed, format!("this agent knows no previous allocation of {what}"), remedy));
     }
     let are_several = ids.len() > 1;
     let output = |(replica, id)| {

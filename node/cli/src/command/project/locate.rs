@@ -5,13 +5,13 @@ use std::path::{Component, Path, PathBuf};
 
 use dunlin_compose::{Source, decode_utf8};
 
-use super::{STDIN, Variables, read_if_present, refused};
+use super::{STDIN, Variables, problems_failure, read_if_present};
 use crate::args::ProjectOptions;
 use crate::failure::Failure;
 
-/// The file of which Docker Compose reads the first that is there, if nobody names one.
+/// The default file names. Docker Compose reads the first one that exists.
 const NAMES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
-/// What it lays over that file: the first of these that is there.
+/// The override file names. Docker Compose merges the first one that exists into the default file.
 const OVERRIDES: [&str; 4] =
     ["compose.override.yml", "compose.override.yaml", "docker-compose.override.yml", "docker-compose.override.yaml"];
 
@@ -19,11 +19,11 @@ const OVERRIDES: [&str; 4] =
 pub(super) struct Location {
     /// Its Compose files in the order of merging, at least one.
     pub(super) files: Vec<PathBuf>,
-    /// The project directory; none if standard input is all there is.
+    /// The project directory, or `None` if the only file is standard input.
     pub(super) folder: Option<PathBuf>,
     /// The variables of its `.env` files.
     pub(super) variables: BTreeMap<String, String>,
-    /// What to tell about the choice of files, if the user could not tell it from the command and the current folder.
+    /// A message that names the chosen files, if they are not obvious from the command and the current directory.
     pub(super) notice: Option<String>,
 }
 
@@ -32,7 +32,7 @@ pub(super) struct Location {
 /// # Errors
 /// There is no Compose file, or a file of variables cannot be read.
 pub(super) fn locate(
-    typed: &[PathBuf],
+    paths: &[PathBuf],
     options: &ProjectOptions,
     here: &Path,
     environment: Variables<'_>,
@@ -45,21 +45,23 @@ pub(super) fn locate(
         let first = files.iter().find(|file| *file != Path::new(STDIN));
         options.project_directory.as_deref().or_else(|| first?.parent()).map(Path::to_path_buf)
     };
-    let start = folder_of(typed).unwrap_or_else(|| here.to_path_buf());
+    let start = folder_of(paths).unwrap_or_else(|| here.to_path_buf());
     let env_files = named_env_files(options, here, environment);
     let is_disabled = environment("COMPOSE_DISABLE_ENV_FILE").is_some_and(|value| is_true(&value));
     let uses_dotenv = env_files.is_empty() && !is_disabled;
     let mut variables =
         if uses_dotenv { read_dotenv(&start, environment)? } else { read_env_files(&env_files, environment)? };
     let known = |key: &str| environment(key).or_else(|| variables.get(key).cloned());
-    let (files, mut notice) = if typed.is_empty() { find_files(&start, here, &known)? } else { (typed.to_vec(), None) };
+    let (files, mut notice) = if paths.is_empty() { find_files(&start, here, &known)? } else { (paths.to_vec(), None) };
     let folder = folder_of(&files);
-    // The project may lie elsewhere than where the search began. Its own `.env` then adds what is not set yet.
+    // The project may be in another directory than the search started in. Its own `.env` then adds unset variables.
     if let Some(folder) = folder.as_deref().filter(|folder| uses_dotenv && *folder != start) {
         let mut own = read_dotenv(folder, &known)?;
-        // Docker Compose ignores it too, but it is what keeps a developer's override file out of production.
+        // Docker Compose ignores this too. Warn, because the variable may be what keeps a developer's override file out
+        // of production.
         if own.contains_key("COMPOSE_FILE") && known("COMPOSE_FILE").is_none() {
-            let ignored = format!("\nwarning: COMPOSE_FILE in {}/.env counts only in that folder", folder.display());
+            let ignored =
+                format!("\nwarning: COMPOSE_FILE in {}/.env applies only when run from that folder", folder.display());
             notice = notice.map(|notice| notice + &ignored);
         }
         own.append(&mut variables);
@@ -99,7 +101,7 @@ fn find_files(start: &Path, here: &Path, variables: Variables<'_>) -> Result<(Ve
         let Some(file) = first(&NAMES) else { continue };
         let over = first(&OVERRIDES);
         let notice = match &over {
-            Some(over) => Some(format!("{} is laid over {}", over.display(), file.display())),
+            Some(over) => Some(format!("{} is merged into {}", over.display(), file.display())),
             None => (folder != start).then(|| format!("reading {}", file.display())),
         };
         return Ok((std::iter::once(file).chain(over).collect(), notice));
@@ -108,13 +110,13 @@ fn find_files(start: &Path, here: &Path, variables: Variables<'_>) -> Result<(Ve
     Err(Failure::usage(what, "name the Compose file with -f FILE"))
 }
 
-/// The variables of a folder's `.env`, if it has one. Python keeps its environments in folders of that name.
+/// Reads a folder's `.env`, if it has one. A directory of that name, such as a Python virtual environment, is ignored.
 fn read_dotenv(folder: &Path, given: Variables<'_>) -> Result<BTreeMap<String, String>, Failure> {
     let file = Some(folder.join(".env")).filter(|file| file.exists() && !file.is_dir());
     read_env_files(file.as_slice(), given)
 }
 
-/// The variables of these files, of which the later ones win. Prints their warnings.
+/// Reads variables from these files and prints their warnings. Later files override earlier ones.
 fn read_env_files(files: &[PathBuf], given: Variables<'_>) -> Result<BTreeMap<String, String>, Failure> {
     let mut texts = Vec::new();
     for file in files {
@@ -126,7 +128,7 @@ fn read_env_files(files: &[PathBuf], given: Variables<'_>) -> Result<BTreeMap<St
         texts.push((name, text));
     }
     let sources: Vec<Source<'_>> = texts.iter().map(|(file, text)| Source { file, text }).collect();
-    let found = dunlin_compose::dotenv(&sources, given).map_err(refused)?;
+    let found = dunlin_compose::dotenv(&sources, given).map_err(problems_failure)?;
     found.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
     Ok(found.variables)
 }
@@ -176,11 +178,11 @@ mod tests {
     }
 
     #[test]
-    fn typed_files_win_over_compose_file_variable() {
+    fn file_option_overrides_compose_file_variable() {
         let dir = folder_with(&[(".env", "COMPOSE_FILE=a")]);
-        let typed = paths(&dir, &["b"]);
-        let found = locate(&typed, &ProjectOptions::default(), dir.path(), &|_| None).expect("a project");
-        assert_eq!(found.files, typed);
+        let files = paths(&dir, &["b"]);
+        let found = locate(&files, &ProjectOptions::default(), dir.path(), &|_| None).expect("a project");
+        assert_eq!(found.files, files);
     }
 
     #[test]
@@ -231,7 +233,7 @@ mod tests {
             ("wide", "wide: the file is UTF-16"),
         ] {
             let found = locate_from(dir.path(), &ProjectOptions::default(), &[("COMPOSE_ENV_FILES", name)]);
-            assert!(found.is_err_and(|failure| failure.what().contains(cause)), "{name}");
+            assert!(found.is_err_and(|failure| failure.message().contains(cause)), "{name}");
         }
     }
 }

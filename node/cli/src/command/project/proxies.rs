@@ -9,7 +9,7 @@ use serde::Deserialize;
 use super::{Variables, read_if_present};
 use crate::command::agent::DEFAULT_DOMAIN;
 
-/// The engine whose entry of `proxies` counts if `DOCKER_HOST` names no other.
+/// The engine whose entry in `proxies` applies if `DOCKER_HOST` is not set.
 const DEFAULT_ENGINE: &str = "unix:///var/run/docker.sock";
 
 #[derive(Deserialize)]
@@ -31,7 +31,7 @@ struct Entry {
     except: Option<String>,
 }
 
-/// The proxy settings for containers, if there are any. A file that cannot be read costs a warning, as in Docker.
+/// Loads the proxy settings for containers, if there are any. An unreadable file only causes a warning, as in Docker.
 pub(super) fn load(environment: Variables<'_>) -> Option<Proxies> {
     let set = |key: &str| environment(key).filter(|value| !value.is_empty());
     let folder = set("DOCKER_CONFIG").map(PathBuf::from).or_else(|| Some(Path::new(&set("HOME")?).join(".docker")))?;

@@ -15,7 +15,7 @@ use crate::failure::Failure;
 /// A user's name and password.
 type Login = (String, Password);
 
-/// This user's login at a registry.
+/// Finds this user's login for a registry.
 pub(super) fn find(registry: &str) -> Result<Login, Failure> {
     let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     let folder = variable("DOCKER_CONFIG").unwrap_or_else(|| variable("HOME").unwrap_or_default().join(".docker"));

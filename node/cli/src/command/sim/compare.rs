@@ -1,7 +1,7 @@
-//! `dunlin sim compare`: two documents of runs side by side, figure by figure, and what became worse.
+//! `dunlin sim compare`: compares two simulation results figure by figure and marks regressions.
 //!
-//! Never: a judgement of figures that depend on the machine. All that are judged are better when they are lower. A regression in one
-//! seed of a hundred counts: only what is typical of a run is read off the middle one.
+//! Lower is better for every judged figure. Figures that depend on the machine are shown but not judged. A regression
+//! in one seed of a hundred counts: only typical values use the median across seeds.
 
 use std::process::ExitCode;
 
@@ -9,14 +9,15 @@ use serde::Serialize;
 use serde_json::Value;
 
 use super::view;
-use crate::command::Done;
+use crate::command::CommandResult;
 use crate::failure::Failure;
 use crate::render;
 use crate::render::table::Table;
 
-/// Runs that broke a promise, however many.
+/// The figure that counts runs with at least one broken promise.
 const BROKEN: &str = "seeds that broke a promise";
-/// What is compared: the name of a field, the part of it, and whether more of it is worse. The others depend on the machine.
+/// The compared figures: field, quantile, and whether an increase is a regression. It is not for machine-dependent
+/// ones.
 const FIGURES: &[(&str, &str, bool)] = &[
     (BROKEN, "", true),
     ("violations", "", true),
@@ -46,18 +47,18 @@ const FIGURES: &[(&str, &str, bool)] = &[
     ("wall_s", "", false),
     ("peak_rss_bytes", "", false),
 ];
-/// Of these every one counts, in whichever run.
+/// The figures that are summed over all runs.
 const COUNTS: &[&str] =
     &[BROKEN, "violations", "false_positives", "renewals", "moves", "unready", "syncs", "driver_commands"];
-/// A figure that is worse by less is not marked: so much comes and goes with any change of the order of events.
-const MARKED: f64 = 1.0;
+/// The default threshold in percent. Any change in the order of events causes smaller differences.
+const DEFAULT_THRESHOLD_PCT: f64 = 1.0;
 
 #[derive(Serialize)]
 struct Row {
     figure: String,
     a: Option<f64>,
     b: Option<f64>,
-    /// None where there was nothing before, or is nothing now.
+    /// `None` if the old value is zero or either value is missing.
     change_pct: Option<f64>,
     worse: bool,
 }
@@ -71,20 +72,20 @@ struct Comparison<'a> {
     worse: Vec<String>,
 }
 
-pub(in crate::command) fn run(a: &str, b: &str, fail_on_worse: Option<f64>, json: bool) -> Done {
+pub(in crate::command) fn run(a: &str, b: &str, fail_on_worse: Option<f64>, json: bool) -> CommandResult {
     if fail_on_worse.is_some_and(|limit| !limit.is_finite() || limit < 0.0) {
         return Err(Failure::usage("--fail-on-worse: expected a percentage", "--fail-on-worse 10"));
     }
     let (runs_a, runs_b) = (runs(a)?, runs(b)?);
-    let limit = fail_on_worse.unwrap_or(MARKED);
-    let rows = compared(&runs_a, &runs_b, limit);
+    let limit = fail_on_worse.unwrap_or(DEFAULT_THRESHOLD_PCT);
+    let rows = compare_runs(&runs_a, &runs_b, limit);
     let worse: Vec<String> = rows.iter().filter(|row| row.worse).map(|row| row.figure.clone()).collect();
     let differs = differences(&runs_a, &runs_b);
     if json {
         render::json(&Comparison { a, b, differs, rows, worse: worse.clone() })?;
     } else {
-        differs.iter().for_each(|what| eprintln!("not the same runs: {what}"));
-        table(&rows).print("nothing was measured in either")?;
+        differs.iter().for_each(|what| eprintln!("the runs differ in: {what}"));
+        table(&rows).print("neither result has any figures")?;
     }
     match fail_on_worse {
         Some(limit) if !worse.is_empty() => {
@@ -97,12 +98,12 @@ pub(in crate::command) fn run(a: &str, b: &str, fail_on_worse: Option<f64>, json
 fn runs(what: &str) -> Result<Vec<Value>, Failure> {
     let remedy = "give the folder of a report, a report.json, or what `dunlin sim run --json` printed";
     let document =
-        view::stored(what)?.ok_or_else(|| Failure::usage(format!("{what} is no document of runs"), remedy))?;
+        view::load_report(what)?.ok_or_else(|| Failure::usage(format!("{what} is not a simulation result"), remedy))?;
     let runs = document.get("runs").and_then(Value::as_array).cloned().unwrap_or_default();
-    if runs.is_empty() { Err(Failure::usage(format!("{what} holds no run"), remedy)) } else { Ok(runs) }
+    if runs.is_empty() { Err(Failure::usage(format!("{what} contains no runs"), remedy)) } else { Ok(runs) }
 }
 
-/// In what the runs differ besides the build.
+/// Lists how the two sets of runs differ in scenario, size or seeds.
 fn differences(a: &[Value], b: &[Value]) -> Vec<String> {
     let of = |runs: &[Value], key: &str| -> Vec<String> {
         let mut all: Vec<String> =
@@ -117,22 +118,22 @@ fn differences(a: &[Value], b: &[Value]) -> Vec<String> {
     differing.map(|key| format!("{key}: {} and {}", short(of(a, key)), short(of(b, key)))).collect()
 }
 
-fn compared(a: &[Value], b: &[Value], limit: f64) -> Vec<Row> {
+fn compare_runs(a: &[Value], b: &[Value], limit: f64) -> Vec<Row> {
     let is_as_many = a.len() == b.len();
     let row = |(field, part, is_judged): &(&str, &str, bool)| {
         let figure = format!("{field} {part}").trim_end().to_owned();
         let (was, now) = (value(a, field, part, is_as_many), value(b, field, part, is_as_many));
         let change_pct = was.zip(now).filter(|(was, _)| *was != 0.0).map(|(was, now)| (now - was) / was * 100.0);
         let from_nothing = was.is_none_or(|was| was == 0.0) && now.is_some_and(|now| now > 0.0);
-        // What was never measured before is another run, not a worse one.
+        // A figure that the baseline lacks is not a regression.
         let worse = *is_judged && (change_pct.is_some_and(|pct| pct > limit) || (from_nothing && was.is_some()));
         (was.is_some() || now.is_some()).then_some(Row { figure, a: was, b: now, change_pct, worse })
     };
     FIGURES.iter().filter_map(row).collect()
 }
 
-/// A figure over all runs: the worst where it is a maximum, the sum of what is counted (a run's share of it, where the other document
-/// has more runs or fewer), else the middle one.
+/// Aggregates a figure over all runs: the worst value for a maximum, the sum for a count, else the median. A count is
+/// averaged per run if the two results have different numbers of runs.
 #[allow(clippy::cast_precision_loss, reason = "a few broken promises and runs")]
 fn value(runs: &[Value], field: &str, part: &str, is_as_many: bool) -> Option<f64> {
     let one = |run: &Value| {
@@ -195,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn what_became_worse_is_marked_and_fails_where_that_is_asked_for() {
+    fn regression_fails_only_above_given_threshold() {
         let before = file("a", &json!([run_of(1, 2.0, 5), run_of(2, 4.0, 5)]));
         let after = file("b", &json!({"runs": [run_of(1, 2.1, 5), run_of(2, 4.8, 4)]}));
         assert!(run(&before, &after, None, true).is_ok(), "marks do not fail by themselves");
@@ -207,12 +208,12 @@ mod tests {
         );
         assert!(run(&after, &before, Some(30.0), true).is_ok(), "better is not worse");
         for name in [before, after] {
-            std::fs::remove_file(name).expect("it was made");
+            std::fs::remove_file(name).expect("cleanup");
         }
     }
 
     #[test]
-    fn what_became_worse_in_one_seed_of_many_is_worse() {
+    fn regression_in_one_seed_of_many_is_detected() {
         let runs = |of_last: &Value| {
             let others = (1..20).map(|seed| run_of(seed, 2.0, 5));
             others.chain([of_last.clone()]).collect::<Vec<_>>()
@@ -221,7 +222,7 @@ mod tests {
         bad["violations"] = json!([{"invariant": "P3"}]);
         bad["false_positives"] = json!(1);
         let worse = |before: &[Value], after: &[Value]| {
-            let rows = compared(before, after, 1.0).into_iter().filter(|row| row.worse);
+            let rows = compare_runs(before, after, 1.0).into_iter().filter(|row| row.worse);
             rows.map(|row| (row.figure, row.a, row.b)).collect::<Vec<_>>()
         };
         let figure = |name: &str, a, b| (name.to_owned(), Some(a), Some(b));
@@ -239,10 +240,10 @@ mod tests {
     }
 
     #[test]
-    fn what_was_nothing_and_is_something_is_worse_at_any_percentage() {
+    fn increase_from_zero_is_regression_at_any_threshold() {
         let mut broken = run_of(1, 2.0, 5);
         broken["violations"] = json!([{"invariant": "P3"}]);
-        let rows = compared(&[run_of(1, 2.0, 5)], &[broken], 1e6);
+        let rows = compare_runs(&[run_of(1, 2.0, 5)], &[broken], 1e6);
         let worse: Vec<&str> = rows.iter().filter(|row| row.worse).map(|row| row.figure.as_str()).collect();
         assert_eq!(worse, [BROKEN, "violations"]);
         assert_eq!(differences(&[run_of(1, 1.0, 1)], &[run_of(2, 1.0, 1)]), ["seed: 1 and 2"]);

@@ -1,20 +1,20 @@
-//! `dunlin sim figures`: worlds that are measured, beside their goals and beside what an earlier build came to.
+//! `dunlin sim figures`: runs the simulator's benchmarks and compares them with their goals and a saved baseline.
 
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::Instant;
 
-use dunlin_sim::bench::figures::{Figure, Stored, measure, stored};
-use dunlin_sim::cli::Watch;
+use dunlin_sim::bench::figures::{Figure, SavedFigures, measure, stored};
+use dunlin_sim::cli::ProgressCounters;
 
 use super::large_pages;
-use crate::command::{Done, sim};
+use crate::command::{CommandResult, sim};
 use crate::failure::{Failure, Kind};
 use crate::render;
+use crate::render::progress;
 use crate::render::table::Table;
-use crate::render::waiting;
 
-/// The size that the goals are about.
+/// The cluster size that the goals apply to.
 const NODES: u32 = 1_000;
 
 pub(in crate::command) fn run(
@@ -23,14 +23,14 @@ pub(in crate::command) fn run(
     baseline: Option<&Path>,
     save: Option<&Path>,
     json: bool,
-) -> Done {
-    large_pages::ask_for(nodes.unwrap_or(NODES), 1);
+) -> CommandResult {
+    large_pages::enable_if_useful(nodes.unwrap_or(NODES), 1);
     let baseline = baseline.map(read).transpose()?;
     let nodes = nodes.unwrap_or_else(|| baseline.as_ref().map_or(NODES, |stored| stored.nodes));
-    let (watch, begin) = (Watch::default(), Instant::now());
+    let (watch, begin) = (ProgressCounters::default(), Instant::now());
     let all = if rows.is_empty() { dunlin_sim::bench::figures::list().len() } else { rows.len() };
-    let told = || told(&watch, all, begin.elapsed().as_secs_f64());
-    let figures = waiting::while_told(told, || measure(rows, nodes, baseline.as_ref(), &watch))
+    let progress_text = || progress_line(&watch, all, begin.elapsed().as_secs_f64());
+    let figures = progress::with_progress(progress_text, || measure(rows, nodes, baseline.as_ref(), &watch))
         .map_err(|e| Failure::usage(e, "dunlin sim figures --help"))?;
     if let Some(file) = save {
         write(file, &stored(nodes, &figures))?;
@@ -43,26 +43,26 @@ pub(in crate::command) fn run(
     Ok(ExitCode::SUCCESS)
 }
 
-/// How far it has come, how fast, and how long it still takes.
+/// Formats the progress line: position, speed and remaining time.
 #[allow(clippy::cast_precision_loss, reason = "a few rows")]
-fn told(watch: &Watch, all: usize, passed: f64) -> String {
+fn progress_line(watch: &ProgressCounters, all: usize, passed: f64) -> String {
     let (at, end) = watch.time_ms();
     let share = (watch.done() as f64 + at as f64 / end.max(1) as f64) / all.max(1) as f64;
-    let (pace, left) = (sim::pace(watch.past_ms(), passed), sim::left(share, passed));
+    let (pace, left) = (sim::pace(watch.past_ms(), passed), sim::format_remaining(share, passed));
     format!("{} of {all} rows done, the next at {} of {} s, {pace}, {left}", watch.done(), at / 1_000, end / 1_000)
 }
 
-fn read(file: &Path) -> Result<Stored, Failure> {
+fn read(file: &Path) -> Result<SavedFigures, Failure> {
     let remedy = "give a file that `dunlin sim figures --save FILE` has written";
     let bad = |e: &dyn std::fmt::Display| Failure::usage(format!("--baseline {}: {e}", file.display()), remedy);
     let text = std::fs::read_to_string(file).map_err(|e| bad(&e))?;
     serde_json::from_str(&text).map_err(|e| bad(&e))
 }
 
-fn write(file: &Path, stored: &Stored) -> Result<(), Failure> {
+fn write(file: &Path, stored: &SavedFigures) -> Result<(), Failure> {
     let failed = |e: &dyn std::fmt::Display| {
-        let what = format!("--save: {} cannot be written: {e}", file.display());
-        Failure::new(Kind::Failed, what, "choose a file that can be written to".to_owned())
+        let what = format!("--save: cannot write {}: {e}", file.display());
+        Failure::new(Kind::Failed, what, "choose a writable file".to_owned())
     };
     let text = serde_json::to_string_pretty(stored).map_err(|e| failed(&e))?;
     std::fs::write(file, text + "\n").map_err(|e| failed(&e))
@@ -96,7 +96,7 @@ fn number(value: Option<f64>) -> String {
     }
 }
 
-/// What became of a figure since the baseline.
+/// Formats the change of a figure since the baseline.
 fn change(figure: &Figure) -> String {
     match (figure.value, figure.baseline) {
         (Some(now), Some(was)) if now.total_cmp(&was).is_eq() => "same".to_owned(),
@@ -113,21 +113,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_saved_is_what_a_second_run_comes_to() {
+    fn second_run_matches_saved_baseline() {
         let dir = std::env::temp_dir().join(format!("dunlin-figures-{}", std::process::id()));
         std::fs::create_dir_all(&dir).expect("a folder");
         let (file, rows) = (dir.join("saved.json"), ["spread".to_owned(), "cold-start".to_owned()]);
         run(&rows, Some(5), None, Some(&file), true).expect("it runs");
         let saved = read(&file).expect("it was written");
-        // Of as many nodes, unless something else is said.
+        // Without `--nodes`, the run uses the baseline's size.
         let second = dir.join("second.json");
         run(&rows, None, Some(&file), Some(&second), true).expect("it runs");
         assert_eq!(read(&second).expect("it was written"), saved);
-        let watch = Watch::default();
+        let watch = ProgressCounters::default();
         let again = measure(&rows, 5, Some(&saved), &watch).expect("it runs");
-        let line = told(&watch, 16, 10.0);
+        let line = progress_line(&watch, 16, 10.0);
         assert!(line.starts_with("2 of 16 rows done") && line.contains(&sim::pace(watch.past_ms(), 10.0)), "{line}");
-        std::fs::remove_dir_all(&dir).expect("it was made");
+        std::fs::remove_dir_all(&dir).expect("cleanup");
         assert_eq!(again.len(), 2, "{again:?}");
         for figure in &again {
             assert_eq!((change(figure).as_str(), figure.broken), ("same", 0), "{figure:?}");
@@ -135,10 +135,10 @@ mod tests {
     }
 
     #[test]
-    fn a_row_that_is_not_there_and_a_baseline_of_another_size_are_refused() {
+    fn unknown_row_and_baseline_of_other_size_are_rejected() {
         let unknown = run(&["speed".to_owned()], Some(5), None, None, true).expect_err("no such row");
         assert!(format!("{unknown:?}").contains("flip-flop-links"), "{unknown:?}");
-        let other = Stored { nodes: 6, figures: Default::default() };
-        assert!(measure(&[], 5, Some(&other), &Watch::default()).is_err());
+        let other = SavedFigures { nodes: 6, figures: Default::default() };
+        assert!(measure(&[], 5, Some(&other), &ProgressCounters::default()).is_err());
     }
 }

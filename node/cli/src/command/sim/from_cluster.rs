@@ -1,6 +1,6 @@
-//! `dunlin sim from-cluster`: the flock that runs, as the beginning of a simulation.
+//! `dunlin sim from-cluster`: generates a scenario that starts from the state of the running cluster.
 //!
-//! It reads through the agent's API and changes nothing there.
+//! It only reads from the agent's API.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -9,13 +9,13 @@ use std::process::ExitCode;
 use dunlin_agent::api::types::RoundTripsRow;
 use dunlin_core::query::{Flock, FlockNode, FlockService};
 use dunlin_gossip::model::{Mode, ServiceName, StackName};
-use dunlin_sim::scenario::{parse, quoted, service_text, zones_named};
+use dunlin_sim::scenario::{number_zones, parse, quoted, service_text};
 use serde::Serialize;
 
 use super::init::write;
-use crate::args::SimFlock;
+use crate::args::SimFromCluster;
 use crate::client::Client;
-use crate::command::{Done, sim};
+use crate::command::{CommandResult, sim};
 use crate::failure::Failure;
 use crate::render;
 
@@ -28,13 +28,13 @@ struct Row {
     left_out: Vec<String>,
 }
 
-pub(in crate::command) fn run(client: &Client, args: &SimFlock) -> Done {
-    let flock: Flock = client.get("flock")?;
-    let draft = Draft::new(flock, client.get("round-trips"))?;
+pub(in crate::command) fn run(client: &Client, args: &SimFromCluster) -> CommandResult {
+    let cluster: Flock = client.get("flock")?;
+    let draft = Draft::new(cluster, client.get("round-trips"))?;
     let text = draft.text(args)?;
     let file = args.out.clone();
     let name = file.display().to_string();
-    parse(&name, &text).map_err(|e| Failure::failed(format!("what was made of the flock cannot be read: {e}")))?;
+    parse(&name, &text).map_err(|e| Failure::failed(format!("the generated scenario is invalid: {e}")))?;
     write(&file, &text, args.force)?;
     draft.left_out.iter().for_each(|what| eprintln!("left out: {what}"));
     if !args.run {
@@ -44,7 +44,7 @@ pub(in crate::command) fn run(client: &Client, args: &SimFlock) -> Done {
         } else {
             let (nodes, services) = (row.nodes, row.services.len());
             render::print_line(&format!(
-                "{name}: {nodes} nodes, {services} services; read it, then\n  dunlin sim run {name} --report out"
+                "{name}: {nodes} nodes, {services} services; review it, then run\n  dunlin sim run {name} --report out"
             ))?;
         }
         return Ok(ExitCode::SUCCESS);
@@ -52,68 +52,69 @@ pub(in crate::command) fn run(client: &Client, args: &SimFlock) -> Done {
     sim::run_file(&name, args.seeds.as_deref(), args.report.as_deref(), args.json)
 }
 
-/// What is known of the flock.
+/// The cluster state from which the scenario is generated.
 struct Draft {
     nodes: Vec<FlockNode>,
     services: Vec<(ServiceName, FlockService)>,
-    /// The zones' numbers by their names.
+    /// Zone numbers by zone name.
     zones: BTreeMap<String, u32>,
     times: Times,
     left_out: Vec<String>,
 }
 
-/// One-way times between two zones, the lower number first, or inside one, as agents have measured them: in microseconds, ascending.
+/// Measured one-way latencies in microseconds, sorted ascending, for each pair of zones. The lower zone number comes
+/// first, and equal numbers mean inside one zone.
 type Times = BTreeMap<(u32, u32), Vec<u64>>;
 
 impl Draft {
-    fn new(flock: Flock, trips: Result<Vec<RoundTripsRow>, Failure>) -> Result<Self, Failure> {
+    fn new(cluster: Flock, trips: Result<Vec<RoundTripsRow>, Failure>) -> Result<Self, Failure> {
         let mut left_out = Vec::new();
-        // An agent of an earlier version does not know the question. All delays are guesses then.
+        // An older agent does not have this endpoint. All latencies are guessed then.
         let trips = trips.unwrap_or_else(|failure| {
-            left_out.push(format!("round trips: {}", failure.what()));
+            left_out.push(format!("round trips: {}", failure.message()));
             Vec::new()
         });
-        let (up, down): (Vec<_>, Vec<_>) = flock.nodes.into_iter().partition(|node| node.up);
-        left_out.extend(down.iter().map(|node| format!("node {}: it is not there", node.name)));
+        let (up, down): (Vec<_>, Vec<_>) = cluster.nodes.into_iter().partition(|node| node.up);
+        left_out.extend(down.iter().map(|node| format!("node {}: it is down", node.name)));
         let silent = trips.iter().filter_map(|row| Some((&row.node, row.error.as_ref()?)));
         left_out.extend(silent.map(|(node, why)| format!("round trips of node {node}: {why}")));
         if up.is_empty() {
-            return Err(Failure::failed("the agent that answers knows of no node that is there, not even itself"));
+            return Err(Failure::failed("the agent reports no live node, not even itself"));
         }
         let names: BTreeSet<String> = up.iter().map(|node| zone_name(node).to_owned()).collect();
-        let zones = zones_named(&names).ok_or_else(|| {
-            Failure::failed(format!("the flock has {} zones; a simulation has 26 at most", names.len()))
+        let zones = number_zones(&names).ok_or_else(|| {
+            Failure::failed(format!("the cluster has {} zones; a simulation supports at most 26", names.len()))
         })?;
-        let over = flock.services.iter().filter(|service| service.over);
-        left_out.extend(over.map(|service| format!("job {}/{}: it is over", service.stack, service.name)));
-        let stacks: BTreeSet<&StackName> = flock.services.iter().map(|service| &service.stack).collect();
+        let over = cluster.services.iter().filter(|service| service.over);
+        left_out.extend(over.map(|service| format!("job {}/{}: it has finished", service.stack, service.name)));
+        let stacks: BTreeSet<&StackName> = cluster.services.iter().map(|service| &service.stack).collect();
         let is_one = stacks.len() == 1;
         let mut services = Vec::new();
-        for service in flock.services.into_iter().filter(|service| !service.over) {
-            match away(&service, &up) {
+        for service in cluster.services.into_iter().filter(|service| !service.over) {
+            match blocking_data_node(&service, &up) {
                 Some(node) => left_out.push(format!(
                     "service {}/{}: its data is on node {node}, where it does not run",
                     service.stack, service.name
                 )),
-                None => services.push(renamed(service, is_one)?),
+                None => services.push(rename_service(service, is_one)?),
             }
         }
-        // Who went first and is left out has come long ago.
+        // Drop dependencies on services that are left out, treating them as satisfied.
         let named: BTreeSet<ServiceName> = services.iter().map(|(name, _)| name.clone()).collect();
         for (_, service) in &mut services {
             service.service.spec.depends_on.retain(|first| named.contains(&first.service));
         }
-        let times = measured(&trips, &up, &zones);
+        let times = group_latencies(&trips, &up, &zones);
         Ok(Self { nodes: up, services, zones, times, left_out })
     }
 
-    fn text(&self, args: &SimFlock) -> Result<String, Failure> {
+    fn text(&self, args: &SimFromCluster) -> Result<String, Failure> {
         let kills = self.kills(args)?;
         let letters = self.letters();
-        let zones = letters.iter().map(|(letter, name)| format!("zone-{letter} is {}", shown(name)));
+        let zones = letters.iter().map(|(letter, name)| format!("zone-{letter} is {}", display_name(name)));
         let mut text = format!(
-            "# Made by `dunlin sim from-cluster` of the flock that runs. All keys: `Scenario files` in the book.\n# {}.\n\
-             name: flock\nabout: \"the flock as it is, and a failure\"\nstart: running\n{}nodes:\n",
+            "# Generated by `dunlin sim from-cluster` from the running cluster. All keys: `Scenario files` in the book.\n# {}.\n\
+             name: flock\nabout: \"the current cluster with a simulated failure\"\nstart: running\n{}nodes:\n",
             zones.collect::<Vec<_>>().join(", "),
             self.distances(),
         );
@@ -121,7 +122,7 @@ impl Draft {
             text.push_str(&format!("  - {}\n", self.node(node)));
         }
         text.push_str(
-            "# What the services run is not simulated. A process starts in 20 ms and is ready after 50 more, unless a line\n\
+            "# The services' programs are not simulated. A process starts in 20 ms and is ready 50 ms later, unless its line\n\
              # says otherwise: `start: 2s, ready: 5s, stop: 1s`. Measure yours. `on` is where replicas run now.\n",
         );
         text.push_str(if self.services.is_empty() { "services: []\n" } else { "services:\n" });
@@ -134,10 +135,10 @@ impl Draft {
         Ok(text)
     }
 
-    /// What is lost in the simulation.
-    fn kills(&self, args: &SimFlock) -> Result<String, Failure> {
+    /// Generates the timeline entry that crashes hosts.
+    fn kills(&self, args: &SimFromCluster) -> Result<String, Failure> {
         let zone = args.kill_zone.as_ref().map(|name| {
-            let known: Vec<&str> = self.zones.keys().map(|zone| shown(zone)).collect();
+            let known: Vec<&str> = self.zones.keys().map(|zone| display_name(zone)).collect();
             self.zones.get(name).ok_or_else(|| {
                 Failure::usage(format!("there is no zone {name}"), format!("the zones are {}", known.join(", ")))
             })
@@ -154,7 +155,7 @@ impl Draft {
         Ok(format!("  - {{at: 20s, crash-hosts: {what}}}\n"))
     }
 
-    /// How far hosts are apart: between each two zones where an agent has measured it, and what holds where none has.
+    /// Generates the latency settings: measured values for each pair of zones, and defaults for the other pairs.
     fn distances(&self) -> String {
         let all = |is_far: bool| {
             let those = self.times.iter().filter(|((a, b), _)| (a != b) == is_far);
@@ -170,7 +171,7 @@ impl Draft {
             table(&far, "metro"),
             source(&far)
         );
-        // One zone is the whole network.
+        // With one zone, the `network` setting covers everything.
         if self.zones.len() > 1 && !self.times.is_empty() {
             text.push_str("  between:\n");
             for ((a, b), times) in &self.times {
@@ -181,7 +182,7 @@ impl Draft {
         text + &format!("network: {{latency: {}}}   # inside a zone: {}\n", table(&near, "lan"), source(&near))
     }
 
-    /// The zones' letters, and what they are called.
+    /// Maps each zone's letter to its name.
     fn letters(&self) -> BTreeMap<char, String> {
         self.zones.iter().map(|(name, number)| (letter(*number), name.clone())).collect()
     }
@@ -206,8 +207,8 @@ impl Draft {
         format!("{{{}}}", parts.join(", "))
     }
 
-    /// The hosts of a service's replicas, from the first up to the first that runs nowhere; or those that have one of
-    /// their own; or the one that has the data of what runs only now and then.
+    /// The hosts on which a service starts: those of its slots, up to the first slot that is not running; those of a
+    /// global service; or the home of the data of a service that is not running now.
     fn on(&self, service: &FlockService) -> Vec<u32> {
         let number = |name: &String| self.nodes.iter().position(|node| node.name == *name);
         let numbered = (1..).map_while(|slot| service.on.get(&slot)).map_while(number);
@@ -227,19 +228,21 @@ impl Draft {
     }
 }
 
-/// A node that has data of a service which waits for it: in a simulation it would begin elsewhere, with other data.
-fn away<'a>(service: &'a FlockService, up: &[FlockNode]) -> Option<&'a String> {
+/// Finds a home node that the service is waiting for. A simulation would start such a service elsewhere, with other
+/// data.
+fn blocking_data_node<'a>(service: &'a FlockService, up: &[FlockNode]) -> Option<&'a String> {
     let is_up = |name: &String| up.iter().any(|node| node.name == *name);
-    // Work to be done need not be under way.
-    let goes_on = matches!(service.service.mode, Mode::Replicated(1..));
-    service.data.iter().find(|node| !is_up(node) || (goes_on && service.on.get(&1) != Some(*node)))
+    // Only a long-running service must be running on its home. A job may be idle.
+    let is_long_running = matches!(service.service.mode, Mode::Replicated(1..));
+    service.data.iter().find(|node| !is_up(node) || (is_long_running && service.on.get(&1) != Some(*node)))
 }
 
-/// A service under the name that it has in the simulator's one stack; what it says of others follows.
-fn renamed(mut service: FlockService, is_one: bool) -> Result<(ServiceName, FlockService), Failure> {
+/// Renames a service for the simulator's single stack, and updates its references to other services.
+fn rename_service(mut service: FlockService, is_one: bool) -> Result<(ServiceName, FlockService), Failure> {
     let name = |stack: &StackName, name: &ServiceName| {
         let text = if is_one { name.to_string() } else { format!("{stack}-{name}") };
-        ServiceName::new(&text).map_err(|e| Failure::failed(format!("{stack}/{name} has no name in a simulation: {e}")))
+        ServiceName::new(&text)
+            .map_err(|e| Failure::failed(format!("{stack}/{name} cannot be named in a simulation: {e}")))
     };
     for affinity in &mut service.service.spec.placing.affinities {
         affinity.service = name(affinity.stack.as_ref().unwrap_or(&service.stack), &affinity.service)?;
@@ -255,8 +258,8 @@ fn zone_name(node: &FlockNode) -> &str {
     node.labels.get("zone").map(String::as_str).unwrap_or_default()
 }
 
-/// What agents have measured, by the zones of both ends.
-fn measured(trips: &[RoundTripsRow], nodes: &[FlockNode], zones: &BTreeMap<String, u32>) -> Times {
+/// Groups the measured latencies by the zones of both ends.
+fn group_latencies(trips: &[RoundTripsRow], nodes: &[FlockNode], zones: &BTreeMap<String, u32>) -> Times {
     let zone_of: BTreeMap<&str, u32> =
         nodes.iter().filter_map(|node| Some((node.name.as_str(), *zones.get(zone_name(node))?))).collect();
     let mut times = Times::new();
@@ -270,9 +273,9 @@ fn measured(trips: &[RoundTripsRow], nodes: &[FlockNode], zones: &BTreeMap<Strin
     times
 }
 
-/// Times as a scenario has them: at most nine of them, at evenly spaced quantiles.
-fn table(times: &[u64], else_: &str) -> String {
-    let Some(last) = times.len().checked_sub(1) else { return else_.to_owned() };
+/// Formats latencies for a scenario as nine evenly spaced quantiles, or returns `fallback` if there are none.
+fn table(times: &[u64], fallback: &str) -> String {
+    let Some(last) = times.len().checked_sub(1) else { return fallback.to_owned() };
     let all: Vec<String> = (0..=8).filter_map(|n| times.get(last * n / 8)).map(|us| format!("{us}us")).collect();
     format!("[{}]", all.join(", "))
 }
@@ -289,8 +292,8 @@ fn letter(zone: u32) -> char {
     char::from(b'a' + u8::try_from(zone).unwrap_or(25).min(25))
 }
 
-/// A zone's name, for people.
-fn shown(zone: &str) -> &str {
+/// A zone's name for display.
+fn display_name(zone: &str) -> &str {
     if zone.is_empty() { "(none)" } else { zone }
 }
 
@@ -298,16 +301,16 @@ fn shown(zone: &str) -> &str {
 mod tests {
     use super::*;
     use clap::Parser as _;
-    use dunlin_gossip::model::{Dependency, Until};
+    use dunlin_gossip::model::{Dependency, StartCondition};
 
     #[derive(clap::Parser)]
-    struct Typed {
+    struct Cli {
         #[command(flatten)]
-        flock: SimFlock,
+        args: SimFromCluster,
     }
 
-    fn typed(words: &[&str]) -> SimFlock {
-        Typed::try_parse_from(["from-cluster"].iter().chain(words)).map(|typed| typed.flock).expect("known options")
+    fn parse_args(words: &[&str]) -> SimFromCluster {
+        Cli::try_parse_from(["from-cluster"].iter().chain(words)).map(|cli| cli.args).expect("known options")
     }
 
     fn node(name: &str, zone: Option<&str>) -> FlockNode {
@@ -326,7 +329,7 @@ mod tests {
         }
     }
 
-    /// A service of a Compose file, as a flock has it.
+    /// Builds a service from Compose keys, as the agent would report it.
     fn service(stack: &str, more: &str) -> FlockService {
         let text = format!("services: {{web: {{image: x, {more}}}}}");
         let project = crate::command::project::parse("c", &text, &|_| None).expect("it can be read");
@@ -342,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flock_becomes_a_scenario_and_what_cannot_is_told() {
+    fn cluster_becomes_scenario_and_omissions_are_listed() {
         let mut nodes =
             vec![node("a1", Some("attic")), node("c1", Some("cellar")), node("c2", Some("cellar")), node("x", None)];
         nodes[0].cordoned = true;
@@ -355,15 +358,15 @@ mod tests {
         let done = FlockService { over: true, ..service("done", "deploy: {mode: replicated-job}") };
         let logs = FlockService { nodes: vec!["a1".to_owned()], ..service("logs", "deploy: {mode: global}") };
         let with_data = |service, node: &str| FlockService { data: [node.to_owned()].into(), ..service };
-        // One waits for a node that is not there, one for room on its own; the last runs now and then.
+        // `lost` waits for a node that is down, `full` for room on its home node, and `report` is an idle job.
         let (lost, full) =
             (with_data(service("lost", "init: true"), "x"), with_data(service("full", "init: true"), "c1"));
         let report = with_data(service("report", "deploy: {mode: replicated-job}"), "c1");
-        let flock = Flock { nodes, services: vec![blog, done, full, logs, lost, report, shop] };
+        let cluster = Flock { nodes, services: vec![blog, done, full, logs, lost, report, shop] };
         let silent = RoundTripsRow { error: Some("no answer in time".to_owned()), ..trips("c2", &[]) };
         let all = [trips("c1", &[("a1", 9_000), ("c2", 400), ("x", 7)]), trips("a1", &[("c1", 11_000)]), silent];
-        let draft = Draft::new(flock, Ok(all.into())).expect("a flock");
-        let text = draft.text(&typed(&["--kill-zone", "attic"])).expect("there is such a zone");
+        let draft = Draft::new(cluster, Ok(all.into())).expect("a cluster");
+        let text = draft.text(&parse_args(&["--kill-zone", "attic"])).expect("there is such a zone");
         let scenario = parse("flock", &text).expect(&text);
         assert_eq!((scenario.hosts, scenario.zones.count), (3, 2), "{text}");
         for part in [
@@ -386,58 +389,58 @@ mod tests {
         assert_eq!(scenario.zones.between.len(), 2, "nobody has measured inside the attic");
         let ordered: Vec<_> = scenario.nodes.iter().map(|line| line.ordered.taints.len()).collect();
         assert_eq!(ordered, [0, 0, 2]);
-        let told = draft.left_out.join("; ");
+        let listed = draft.left_out.join("; ");
         let left_out = [
-            "node x: it is not there",
+            "node x: it is down",
             "round trips of node c2: no answer",
             "job done/web",
             "service full/web: its data is on node c1",
             "service lost/web: its data is on node x",
         ];
         assert!(!text.contains("lost-web") && !text.contains("full-web"), "{text}");
-        assert!(left_out.iter().all(|part| told.contains(part)) && !told.contains("taint"), "{told}");
-        let unknown = draft.text(&typed(&["--kill", "x"])).expect_err("it is not up");
+        assert!(left_out.iter().all(|part| listed.contains(part)) && !listed.contains("taint"), "{listed}");
+        let unknown = draft.text(&parse_args(&["--kill", "x"])).expect_err("it is not up");
         assert!(format!("{unknown:?}").contains("no node x"), "{unknown:?}");
     }
 
     #[test]
-    fn who_goes_first_is_called_as_in_the_scenario_or_has_come() {
+    fn dependencies_are_renamed_or_dropped_with_their_services() {
         let named = |text: &str| ServiceName::new(text).expect("a name");
-        let first = |name: &str| Dependency { service: named(name), until: Until::Started, revision: None };
+        let first = |name: &str| Dependency { service: named(name), until: StartCondition::Started, revision: None };
         let mut web = service("shop", "init: true");
         web.service.spec.depends_on = vec![first("db"), first("migrate")];
         let db = FlockService { name: named("db"), ..service("shop", "init: true") };
         let migrate = FlockService { over: true, name: named("migrate"), ..service("shop", "init: true") };
         let services = vec![web, db, migrate, service("blog", "init: true")];
-        let flock = Flock { nodes: vec![node("n1", None)], services };
-        let draft = Draft::new(flock, Ok(Vec::new())).expect("a flock");
-        let text = draft.text(&typed(&[])).expect("a scenario");
+        let cluster = Flock { nodes: vec![node("n1", None)], services };
+        let draft = Draft::new(cluster, Ok(Vec::new())).expect("a cluster");
+        let text = draft.text(&parse_args(&[])).expect("a scenario");
         let after = "\"after\":[{\"revision\":null,\"service\":\"shop-db\",\"until\":\"Started\"}]";
         assert!(text.contains(after), "{text}");
         parse("flock", &text).expect(&text);
     }
 
     #[test]
-    fn a_flock_without_zones_and_links_is_one_zone_with_guesses() {
-        let flock = Flock { nodes: vec![node("n1", None)], services: Vec::new() };
-        let draft = Draft::new(flock.clone(), Ok(vec![trips("n1", &[])])).expect("a flock");
-        let text = draft.text(&typed(&[])).expect("a scenario");
+    fn cluster_without_zones_or_latencies_gets_one_zone_and_guesses() {
+        let cluster = Flock { nodes: vec![node("n1", None)], services: Vec::new() };
+        let draft = Draft::new(cluster.clone(), Ok(vec![trips("n1", &[])])).expect("a cluster");
+        let text = draft.text(&parse_args(&[])).expect("a scenario");
         assert!(
             text.contains("zone-a is (none)") && text.contains("a guess") && text.contains("services: []"),
             "{text}"
         );
         parse("flock", &text).expect(&text);
-        let unasked = Draft::new(flock, Err(Failure::failed("there is no such path"))).expect("a flock");
+        let unasked = Draft::new(cluster, Err(Failure::failed("there is no such path"))).expect("a cluster");
         assert_eq!(unasked.left_out, ["round trips: there is no such path"]);
-        assert_eq!(unasked.text(&typed(&[])).expect("a scenario"), text);
+        assert_eq!(unasked.text(&parse_args(&[])).expect("a scenario"), text);
         assert!(Draft::new(Flock { nodes: Vec::new(), services: Vec::new() }, Ok(Vec::new())).is_err());
     }
 
     #[test]
-    fn zones_that_are_called_by_letters_keep_them() {
-        let flock = Flock { nodes: vec![node("n1", Some("b")), node("n2", Some("c"))], services: Vec::new() };
-        let draft = Draft::new(flock, Ok(Vec::new())).expect("a flock");
-        let text = draft.text(&typed(&["--kill-zone", "b"])).expect("there is such a zone");
+    fn zones_named_by_letters_keep_their_letters() {
+        let cluster = Flock { nodes: vec![node("n1", Some("b")), node("n2", Some("c"))], services: Vec::new() };
+        let draft = Draft::new(cluster, Ok(Vec::new())).expect("a cluster");
+        let text = draft.text(&parse_args(&["--kill-zone", "b"])).expect("there is such a zone");
         assert!(text.contains("crash-hosts: zone-b") && text.contains("\"n1\", zone: b"), "{text}");
         parse("flock", &text).expect(&text);
     }

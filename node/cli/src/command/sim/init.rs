@@ -1,6 +1,6 @@
-//! `dunlin sim init`: from a Compose file to a scenario of it, which its author then reads and changes.
+//! `dunlin sim init`: generates a scenario from a Compose file, for the user to review and edit.
 //!
-//! Never: a guess that is not marked as one in the file that it writes.
+//! Every guessed value is marked as a guess in the generated file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -9,16 +9,16 @@ use std::process::ExitCode;
 use dunlin_compose::Project;
 use dunlin_core::amount::{Dialect, parse_cpus, parse_size};
 use dunlin_gossip::model::{ConstraintOp, Service};
-use dunlin_sim::scenario::{quoted, service_text, zones_named};
+use dunlin_sim::scenario::{number_zones, quoted, service_text};
 use serde::Serialize;
 
 use crate::args::SimInit;
-use crate::command::Done;
+use crate::command::CommandResult;
 use crate::command::project::Input;
 use crate::failure::{Failure, Kind};
 use crate::render;
 
-/// The label by which a node says in which zone it stands.
+/// The label that holds a node's zone.
 const ZONE: &str = "zone";
 
 #[derive(Serialize)]
@@ -31,7 +31,7 @@ struct Row {
     variables: BTreeMap<String, String>,
 }
 
-pub(in crate::command) fn run(args: &SimInit) -> Done {
+pub(in crate::command) fn run(args: &SimInit) -> CommandResult {
     let input = Input::load(&args.from, &args.project)?;
     let (stack, project, variables) = read(&input)?;
     for warning in &project.warnings {
@@ -52,7 +52,7 @@ pub(in crate::command) fn run(args: &SimInit) -> Done {
         memory_mib,
     };
     let scenario = draft.text();
-    // What is written runs: the simulator has read it.
+    // Parse the scenario first, so that only a valid one is written.
     dunlin_sim::cli::parse_file(&out.display().to_string(), &scenario)
         .map_err(|e| Failure::usage(e, "try other options; see dunlin sim init --help"))?;
     if to_stdout {
@@ -68,7 +68,7 @@ pub(in crate::command) fn run(args: &SimInit) -> Done {
     }
     let file = out.display();
     render::print_line(&format!(
-        "{file}: {} on {} nodes in {} zones; read it, then\n  dunlin sim run {file}\n  dunlin sim run {file} --report out",
+        "{file}: {} on {} nodes in {} zones; review it, then run\n  dunlin sim run {file}\n  dunlin sim run {file} --report out",
         services.join(", "),
         args.nodes,
         args.zones
@@ -76,7 +76,7 @@ pub(in crate::command) fn run(args: &SimInit) -> Done {
     Ok(ExitCode::SUCCESS)
 }
 
-/// What each node has.
+/// Parses the capacity of each node: thousandths of a CPU, and MiB of memory.
 fn size(args: &SimInit) -> Result<(u64, u64), Failure> {
     let bad = |option: &str, text: &str, example| {
         Failure::usage(format!("{option} {text}: expected an amount"), format!("{option} {example}"))
@@ -89,38 +89,38 @@ fn size(args: &SimInit) -> Result<(u64, u64), Failure> {
     ))
 }
 
-/// Writes a file that may not be there yet.
+/// Writes a file. An existing file is overwritten only with `force`.
 pub(in crate::command) fn write(file: &Path, text: &str, force: bool) -> Result<(), Failure> {
     if file.exists() && !force {
-        let what = format!("{} is there already", file.display());
-        return Err(Failure::usage(what, "write it elsewhere with --out FILE, or over it with --force"));
+        let what = format!("{} already exists", file.display());
+        return Err(Failure::usage(what, "write it elsewhere with --out FILE, or overwrite it with --force"));
     }
     std::fs::write(file, text).map_err(|e| {
-        let what = format!("{} cannot be written: {e}", file.display());
+        let what = format!("cannot write {}: {e}", file.display());
         Failure::new(Kind::Failed, what, "write it elsewhere with --out FILE")
     })
 }
 
-/// The stack's name, what the file says, and those variables of the environment without which it would say something
-/// else to a simulator.
+/// Parses the project. Returns the stack name, the project, and the environment variables that affect the simulation.
 fn read(input: &Input) -> Result<(String, Project, BTreeMap<String, String>), Failure> {
-    let asked = std::cell::RefCell::new(BTreeMap::new());
+    let used = std::cell::RefCell::new(BTreeMap::new());
     let recorded = |key: &str| {
         let value = input.variable(key)?;
-        asked.borrow_mut().insert(key.to_owned(), value.clone());
+        used.borrow_mut().insert(key.to_owned(), value.clone());
         Some(value)
     };
     let project = input.parse(&recorded, None)?;
     let stack = input.stack_name(None, &project)?;
-    let mut kept = asked.into_inner();
-    // Its folder may say it, which the scenario does not know.
+    let mut kept = used.into_inner();
+    // The stack name may come from the directory, which the scenario does not know.
     kept.insert("COMPOSE_PROJECT_NAME".to_owned(), stack.clone());
-    let whole = simulated(&project);
+    let whole = simulated_parts(&project);
     let is_enough = |kept: &BTreeMap<String, String>| {
         let again = input.parse(&|key| kept.get(key).cloned(), None);
-        again.is_ok_and(|project| simulated(&project) == whole)
+        again.is_ok_and(|project| simulated_parts(&project) == whole)
     };
-    // A password in the environment is nothing to a simulator, and must not come into its file. If it has to be set, anything does.
+    // Keep passwords out of the scenario: drop each variable that has no effect, or use a dummy value if it is
+    // required.
     for key in kept.keys().cloned().collect::<Vec<_>>() {
         let mut without = kept.clone();
         without.remove(&key);
@@ -133,17 +133,17 @@ fn read(input: &Input) -> Result<(String, Project, BTreeMap<String, String>), Fa
     Ok((stack, project, kept))
 }
 
-/// All that a simulator takes of a project.
-fn simulated(project: &Project) -> Vec<String> {
+/// Serializes the parts of a project that the simulator uses.
+fn simulated_parts(project: &Project) -> Vec<String> {
     let policy = |name| project.policies.get(name).copied().unwrap_or_default();
     let line = |(name, service): (_, &Service)| service_text(name, service.clone(), policy(name), Vec::new());
     project.services.iter().map(line).chain([format!("{:?}", project.waves)]).collect()
 }
 
-/// A scenario before it is text.
+/// The inputs for generating a scenario's text.
 struct Draft<'a> {
     args: &'a SimInit,
-    /// The names of zones that have one, by their numbers.
+    /// The names of the zones that have one, by zone number.
     zones: BTreeMap<u32, String>,
     project: &'a Project,
     variables: &'a BTreeMap<String, String>,
@@ -160,8 +160,8 @@ impl Draft<'_> {
         let names: Vec<&str> = self.input.files.iter().map(|file| file.name.as_str()).collect();
         let command = format!("dunlin sim init --from {}", names.join(" --from "));
         let mut text = format!(
-            "# Made by `{command}`. Run it with `dunlin sim run FILE`; all keys: `Scenario files` in the book.\n\
-             name: {}\nabout: {}\nstart: joined             # the nodes have known each other for long\n",
+            "# Generated by `{command}`. Run it with `dunlin sim run FILE`; all keys: `Scenario files` in the book.\n\
+             name: {}\nabout: {}\nstart: joined             # all nodes have already joined\n",
             quoted(stack),
             quoted(&format!("{} on {} nodes in {} zones", names.join(", "), args.nodes, args.zones)),
         );
@@ -177,25 +177,25 @@ impl Draft<'_> {
         text
     }
 
-    /// The hosts, with the labels that services ask for. They take the lines in turn, so that a flock of another size
-    /// has every zone and every label too.
+    /// Generates the node templates, with the labels that services require. Hosts use the templates round-robin, so a
+    /// cluster of another size still has every zone and label.
     fn nodes(&self) -> String {
         let mut wanted = labels(self.project);
-        // Each zone has its own.
+        // The zone label is set per zone below.
         wanted.remove(ZONE);
         let turns = wanted.values().map(BTreeSet::len).max().unwrap_or(1).max(1);
-        // Hosts that are all alike need one line: they are dealt to the zones by themselves.
+        // Identical hosts need only one template: the simulator spreads them over the zones.
         let is_one_kind = turns == 1 && self.zones.is_empty();
         let zones = if is_one_kind { 1 } else { self.args.zones };
-        let mut text = format!("hosts: {}\n# Guesses: how large the nodes are", self.args.nodes);
+        let mut text = format!("hosts: {}\n# Guesses: the size of the nodes", self.args.nodes);
         let zone = (!self.zones.is_empty()).then_some(ZONE);
         let names: Vec<&str> = wanted.keys().map(String::as_str).chain(zone).collect();
         if !names.is_empty() {
-            text.push_str(&format!(", and which have the labels {} that services ask for", names.join(", ")));
+            text.push_str(&format!(", and which nodes have the labels that services require ({})", names.join(", ")));
         }
-        text.push_str(if turns == 1 && zones == 1 { "." } else { ". They take these lines in turn." });
+        text.push_str(if turns == 1 && zones == 1 { "." } else { ". Hosts use these lines round-robin." });
         text.push_str("\nnodes:\n");
-        let besides = besides(self.project);
+        let besides = extra_resources(self.project);
         for turn in 0..turns {
             for zone in 0..zones {
                 let label = |(key, values): (&String, &BTreeSet<&str>)| {
@@ -216,12 +216,12 @@ impl Draft<'_> {
         text
     }
 
-    /// The Compose file, and how its processes behave.
+    /// Generates the `compose` section: the file, and the timing of its processes.
     fn compose(&self) -> String {
         let mut text = "compose:\n".to_owned();
         if self.args.inline {
             text.push_str("  text: |\n");
-            // The documents of one file are merged as several files are.
+            // Several YAML documents in one file are merged like several files.
             let texts: Vec<&str> = self.input.files.iter().map(|file| file.text.as_str()).collect();
             let documents = texts.join("\n---\n");
             let lines = documents.lines();
@@ -230,7 +230,7 @@ impl Draft<'_> {
             });
         } else {
             let paths: Vec<PathBuf> =
-                self.input.files.iter().map(|file| beside(Path::new(&file.name), self.out)).collect();
+                self.input.files.iter().map(|file| path_from_scenario(Path::new(&file.name), self.out)).collect();
             let file = if let [only] = paths.as_slice() { quoted(only) } else { quoted(&paths) };
             text.push_str(&format!("  file: {file}\n"));
         }
@@ -258,15 +258,15 @@ impl Draft<'_> {
         format!(
             "timeline:\n  - {{at: 3s, deploy: }}\n  - {{at: 30s, crash-hosts: {fault}}}     # {what} ...\n  \
              - {{at: 80s, restart: kept-disk}}     # ... and comes back\n\
-             # After the last line all must be well again within this time.\nsettle: 45s\nend: 130s\n\
-             # What would fail the run besides broken promises, for instance:\n# limits: {{failover: 20s, outages: 0}}\n"
+             # The cluster must recover within this time after the last event.\nsettle: 45s\nend: 130s\n\
+             # Optional limits that also fail the run, for example:\n# limits: {{failover: 20s, outages: 0}}\n"
         )
     }
 }
 
-/// What nodes must have besides cpus and memory for some service to find a place: as many devices as one replica asks for, and room
-/// for sixteen of the largest otherwise.
-fn besides(project: &Project) -> String {
+/// Generates the node resources other than CPU and memory that the services need: enough devices for one replica, and
+/// process ids and disk for 16 of the largest replicas.
+fn extra_resources(project: &Project) -> String {
     let mut devices: BTreeMap<&str, (&str, u32)> = BTreeMap::new();
     let (mut pids, mut disk) = (0, 0);
     for placing in project.services.values().map(|service| &service.spec.placing) {
@@ -296,7 +296,7 @@ fn besides(project: &Project) -> String {
     text
 }
 
-/// Labels that nodes must have for some service to find a place, by name.
+/// Collects the node labels that the services' constraints require, with their values.
 fn labels(project: &Project) -> BTreeMap<String, BTreeSet<&str>> {
     let mut labels: BTreeMap<String, BTreeSet<&str>> = BTreeMap::new();
     for constraint in project.services.values().flat_map(|service| &service.spec.constraints) {
@@ -311,13 +311,13 @@ fn labels(project: &Project) -> BTreeMap<String, BTreeSet<&str>> {
     labels
 }
 
-/// The names of the zones that services ask for, by the number of the zone that gets each. With fewer zones than that,
-/// a service would find no place, and a run would say nothing of it.
+/// Assigns a zone number to each zone name that the services require. Too few zones are an error, because a service
+/// would not be placed and the run would not report that.
 fn zones(project: &Project, count: u32) -> Result<BTreeMap<u32, String>, Failure> {
-    let asked = labels(project).remove(ZONE).unwrap_or_default();
-    let names: BTreeSet<String> = asked.into_iter().map(str::to_owned).collect();
-    let what = || format!("services ask for nodes in the zones {}", Vec::from_iter(names.clone()).join(", "));
-    let zones = zones_named(&names).ok_or_else(|| Failure::usage(what(), "ask for 26 zones at most"))?;
+    let required = labels(project).remove(ZONE).unwrap_or_default();
+    let names: BTreeSet<String> = required.into_iter().map(str::to_owned).collect();
+    let what = || format!("services require nodes in the zones {}", Vec::from_iter(names.clone()).join(", "));
+    let zones = number_zones(&names).ok_or_else(|| Failure::usage(what(), "use at most 26 zones"))?;
     let needed = zones.values().max().map_or(0, |last| last + 1);
     if needed > count {
         return Err(Failure::usage(what(), format!("--zones {needed}")));
@@ -325,8 +325,8 @@ fn zones(project: &Project, count: u32) -> Result<BTreeMap<u32, String>, Failure
     Ok(zones.into_iter().map(|(name, number)| (number, name)).collect())
 }
 
-/// A file's path as one says it in another file: from that one's folder, where both are in one.
-fn beside(file: &Path, other: &Path) -> PathBuf {
+/// The path by which the scenario `other` refers to `file`: relative if both are in one folder, else absolute.
+fn path_from_scenario(file: &Path, other: &Path) -> PathBuf {
     let folder = |path: &Path| std::path::absolute(path).ok().and_then(|path| path.parent().map(Path::to_path_buf));
     if other == Path::new("-") || folder(file) != folder(other) {
         return std::path::absolute(file).unwrap_or_else(|_| file.to_path_buf());
@@ -346,17 +346,17 @@ mod tests {
                            placement: {constraints: [node.labels.disk == hdd, node.labels.zone == cellar]}\n";
 
     #[derive(clap::Parser)]
-    struct Typed {
+    struct Cli {
         #[command(flatten)]
         init: SimInit,
     }
 
-    fn typed(words: &[&str]) -> SimInit {
-        Typed::try_parse_from(["init"].iter().chain(words)).map(|typed| typed.init).expect("known options")
+    fn parse_args(words: &[&str]) -> SimInit {
+        Cli::try_parse_from(["init"].iter().chain(words)).map(|cli| cli.init).expect("known options")
     }
 
     #[test]
-    fn a_scenario_is_written_once_and_runs() {
+    fn generated_scenario_loads_and_is_not_overwritten() {
         let dir = std::env::temp_dir().join(format!("dunlin-init-{}", std::process::id()));
         std::fs::create_dir_all(&dir).expect("a folder");
         let (from, out) = (dir.join("compose.yaml"), dir.join("shop.sim.yaml"));
@@ -364,7 +364,7 @@ mod tests {
         let (from, out) = (from.display().to_string(), out.display().to_string());
         for inline in [&[][..], &["--inline"][..]] {
             let words = ["--from", &from, "--out", &out, "--nodes", "7", "--zones", "3", "--force", "--json"];
-            run(&typed(&[&words[..], inline].concat())).expect("it is written");
+            run(&parse_args(&[&words[..], inline].concat())).expect("it is written");
             let text = std::fs::read_to_string(&out).expect("the file");
             assert_eq!(text.contains("file: \"compose.yaml\""), inline.is_empty(), "{text}");
             assert!(
@@ -379,9 +379,9 @@ mod tests {
             let disks: Vec<&str> = text.lines().filter_map(|line| Some(line.split_once("\"disk\":\"")?.1)).collect();
             assert!(disks.iter().any(|d| d.starts_with("ssd")) && disks.iter().any(|d| d.starts_with("hdd")), "{text}");
         }
-        let again = run(&typed(&["--from", &from, "--out", &out])).expect_err("it is there");
+        let again = run(&parse_args(&["--from", &from, "--out", &out])).expect_err("it is there");
         assert!(format!("{again:?}").contains("--force"), "{again:?}");
-        std::fs::remove_dir_all(&dir).expect("it was made");
+        std::fs::remove_dir_all(&dir).expect("cleanup");
     }
 
     #[test]
@@ -395,29 +395,29 @@ mod tests {
         std::fs::write(path("shop/db.env"), "A=1").expect("a file");
         for inline in [&[][..], &["--inline"][..]] {
             let words = ["--from", &base, "--from", &over, "--project-directory", &folder, "--out", &out, "--force"];
-            run(&typed(&[&words[..], inline].concat())).expect("it is written");
+            run(&parse_args(&[&words[..], inline].concat())).expect("it is written");
             assert_eq!(dunlin_sim::cli::load(&out).expect("it can be read").services.len(), 2);
         }
     }
 
     #[test]
-    fn a_flock_of_another_size_loses_its_share_with_the_zone() {
+    fn zones_stay_balanced_at_other_cluster_sizes() {
         let dir = std::env::temp_dir().join(format!("dunlin-sizes-{}", std::process::id()));
         std::fs::create_dir_all(&dir).expect("a folder");
         let (from, out) = (dir.join("compose.yaml").display().to_string(), dir.join("x.yaml").display().to_string());
         for compose in ["name: x\nservices: {web: {image: web}}\n", COMPOSE] {
             std::fs::write(&from, compose).expect("a file");
             let words = ["--from", &from, "--out", &out, "--nodes", "30", "--zones", "3", "--force", "--json"];
-            run(&typed(&words)).expect("it is written");
+            run(&parse_args(&words)).expect("it is written");
             let scenario = dunlin_sim::cli::load(&out).expect("it can be read");
             let in_a = |hosts: u32| (0..hosts).filter(|no| scenario.zone_of(*no) == 0).count();
             assert_eq!((scenario.hosts, in_a(10), in_a(30), in_a(100)), (30, 4, 10, 34), "{compose}");
         }
-        std::fs::remove_dir_all(&dir).expect("it was made");
+        std::fs::remove_dir_all(&dir).expect("cleanup");
     }
 
     #[test]
-    fn zones_are_called_as_services_ask_and_are_as_many() {
+    fn zones_get_required_names_and_too_few_are_rejected() {
         let service =
             |zone| format!("{{image: x, deploy: {{placement: {{constraints: [node.labels.zone == {zone}]}}}}}}");
         let text = format!("name: x\nservices:\n  web: {}\n  db: {}\n", service("cellar"), service("b"));
@@ -429,7 +429,7 @@ mod tests {
     }
 
     #[test]
-    fn variables_are_kept_where_they_matter() {
+    fn only_variables_that_affect_simulation_are_kept() {
         let text = "name: x\nsecrets: {s: {environment: CARGO_PKG_NAME}}\nservices:\n  \
                     web: {image: 'web:$CARGO_PKG_VERSION', secrets: [s], healthcheck: {test: 'ping $CARGO_PKG_NAME'}, \
                     deploy: {replicas: \"${CARGO_PKG_VERSION_MAJOR:-4}\"}}\n  \
@@ -438,6 +438,6 @@ mod tests {
         let (_, _, kept) = read(&Input::from_text("x", text)).expect("it can be read");
         let names: Vec<&String> = kept.keys().collect();
         assert_eq!(names, ["CARGO_PKG_VERSION", "CARGO_PKG_VERSION_MAJOR"], "the rest does not matter");
-        assert_eq!(kept["CARGO_PKG_VERSION"], "x", "it has to be set, and its value is nobody's business");
+        assert_eq!(kept["CARGO_PKG_VERSION"], "x", "a required variable gets a dummy value");
     }
 }

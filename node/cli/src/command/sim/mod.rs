@@ -1,4 +1,4 @@
-//! `dunlin sim`: the same code on thousands of virtual nodes.
+//! `dunlin sim`: runs the real node code on virtual nodes. This module has `run`, `list`, `show` and the progress line.
 
 pub(super) mod compare;
 pub(super) mod figures;
@@ -14,17 +14,17 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Instant;
 
-use dunlin_sim::cli::{Outcome, RunOptions, Watch};
+use dunlin_sim::cli::{Outcome, ProgressCounters, RunOptions};
 use dunlin_sim::scenario::is_compose;
 use serde::Serialize;
 
-use super::Done;
+use super::CommandResult;
 use crate::args::Sim;
 use crate::client::Client;
 use crate::failure::Failure;
 use crate::render;
+use crate::render::progress;
 use crate::render::table::Table;
-use crate::render::waiting;
 
 #[derive(Serialize)]
 struct ScenarioRow {
@@ -32,7 +32,7 @@ struct ScenarioRow {
     about: String,
 }
 
-pub(super) fn run(client: &Client, args: &Sim) -> Done {
+pub(super) fn run(client: &Client, args: &Sim) -> CommandResult {
     match args {
         Sim::List { json } => list(*json),
         Sim::Figures { rows, nodes, baseline, save, json } => {
@@ -48,7 +48,7 @@ pub(super) fn run(client: &Client, args: &Sim) -> Done {
         Sim::Shrink { trace, runs, json } => trace::shrink(trace, *runs, *json),
         Sim::Show { scenario, seed, nodes } => {
             let text = dunlin_sim::cli::show(scenario, *seed, *nodes).ok_or_else(|| {
-                Failure::usage(format!("there is no scenario {scenario}"), "dunlin sim list names them")
+                Failure::usage(format!("there is no scenario {scenario}"), "dunlin sim list lists them")
             })?;
             render::print_line(text.trim_end())?;
             Ok(ExitCode::SUCCESS)
@@ -60,37 +60,40 @@ pub(super) fn run(client: &Client, args: &Sim) -> Done {
             };
             let options =
                 RunOptions { scenario: scenario.clone(), nodes: *nodes, seeds, jobs: (*jobs).max(1), json: *json };
-            large_pages::ask_for(nodes.unwrap_or(0), options.jobs);
+            large_pages::enable_if_useful(nodes.unwrap_or(0), options.jobs);
             run_all(&options, folder.as_deref(), traces)
         }
     }
 }
 
-/// Runs a file that was just written.
-pub(super) fn run_file(file: &str, seeds: Option<&str>, folder: Option<&Path>, json: bool) -> Done {
+/// Runs a scenario file that another command has just written.
+pub(super) fn run_file(file: &str, seeds: Option<&str>, folder: Option<&Path>, json: bool) -> CommandResult {
     let seeds = seeds.map_or(Ok(1..=1), range)?;
     let options = RunOptions { scenario: file.to_owned(), nodes: None, seeds, jobs: 1, json };
     run_all(&options, folder, Path::new("."))
 }
 
-fn run_all(options: &RunOptions, folder: Option<&Path>, traces: &Path) -> Done {
+fn run_all(options: &RunOptions, folder: Option<&Path>, traces: &Path) -> CommandResult {
     let outcomes = match folder {
-        None => watched(options, |watch| dunlin_sim::cli::run_watched(options, watch))?,
-        Some(folder) => reported(options, folder)?,
+        None => run_with_progress(options, |watch| dunlin_sim::cli::run_watched(options, watch))?,
+        Some(folder) => run_with_report(options, folder)?,
     };
-    let done = report(&outcomes, options.json);
-    trace::keep(options, &outcomes, traces)?;
+    let done = print_outcomes(&outcomes, options.json);
+    trace::write_traces(options, &outcomes, traces)?;
     done
 }
 
-/// Runs while a line tells how far it has come.
-pub(super) fn watched<T>(options: &RunOptions, work: impl FnOnce(&Watch) -> Result<T, String>) -> Result<T, Failure> {
+/// Runs the seeds of `options` with a progress line.
+pub(super) fn run_with_progress<T>(
+    options: &RunOptions,
+    work: impl FnOnce(&ProgressCounters) -> Result<T, String>,
+) -> Result<T, Failure> {
     let seeds = (options.seeds.end() - options.seeds.start()).saturating_add(1);
     while_seeds_run(seeds, options.jobs, work).map_err(|e| Failure::usage(e, remedy(&options.scenario)))
 }
 
-/// What helps whoever named a scenario that cannot be run. Nothing if it can: then the failure is about an option, and
-/// says which.
+/// Suggests a command for a scenario that cannot be loaded. Returns nothing if it can be loaded: the error is then
+/// about an option and names it.
 pub(super) fn remedy(scenario: &str) -> String {
     let is_built_in = dunlin_sim::cli::show(scenario, 1, None).is_some();
     if is_built_in || dunlin_sim::cli::load(scenario).is_ok() {
@@ -103,33 +106,33 @@ pub(super) fn remedy(scenario: &str) -> String {
     }
 }
 
-/// The same of so many seeds, whatever has them run.
-pub(super) fn while_seeds_run<T>(seeds: u64, jobs: usize, work: impl FnOnce(&Watch) -> T) -> T {
-    let (watch, begin) = (Watch::default(), Instant::now());
-    waiting::while_told(|| told(&watch, seeds, jobs, begin.elapsed().as_secs_f64()), || work(&watch))
+/// Runs `work` with a progress line for this number of seeds.
+pub(super) fn while_seeds_run<T>(seeds: u64, jobs: usize, work: impl FnOnce(&ProgressCounters) -> T) -> T {
+    let (watch, begin) = (ProgressCounters::default(), Instant::now());
+    progress::with_progress(|| progress_line(&watch, seeds, jobs, begin.elapsed().as_secs_f64()), || work(&watch))
 }
 
-/// How far runs have come, how fast, and how long it still takes, for a terminal.
+/// Formats the progress line: position, speed and remaining time.
 #[allow(clippy::cast_precision_loss, reason = "for display")]
-fn told(watch: &Watch, seeds: u64, jobs: usize, passed: f64) -> String {
+fn progress_line(watch: &ProgressCounters, seeds: u64, jobs: usize, passed: f64) -> String {
     let (at, end) = watch.time_ms();
     let time = format!("{} of {} s", at / 1_000, end / 1_000);
     let (done, broken) = (watch.done(), watch.broken());
     if done >= seeds {
-        // What runs again is counted again: how many broke a promise is told no more.
+        // A seed that is rerun is counted twice, so the number of broken promises is no longer shown.
         let what = match (seeds, broken) {
-            (1, 0) => "making the report".to_owned(),
-            (1, _) => "finding out what led to it".to_owned(),
+            (1, 0) => "writing the report".to_owned(),
+            (1, _) => "tracing the cause".to_owned(),
             _ => format!("recording one of {seeds} seeds"),
         };
         return format!("{what}: {time}");
     }
     let bad =
-        if broken == 0 { String::new() } else { format!(", {}", waiting::red(&format!("{broken} broke a promise"))) };
-    // Of those that run beside the one that was heard of, nobody knows how far they are: as far, on the whole.
+        if broken == 0 { String::new() } else { format!(", {}", progress::red(&format!("{broken} broke a promise"))) };
+    // Only one of the parallel runs reports its position. Assume that the others are equally far.
     let under_way = u64::try_from(jobs).unwrap_or(1).clamp(1, (seeds - done).max(1)) as f64;
     let runs = done as f64 + under_way * at as f64 / end.max(1) as f64;
-    let left = format!("{}, {}", pace(watch.past_ms(), passed), left(runs / seeds as f64, passed));
+    let left = format!("{}, {}", pace(watch.past_ms(), passed), format_remaining(runs / seeds as f64, passed));
     if seeds == 1 {
         format!("{time}, {left}")
     } else {
@@ -137,19 +140,19 @@ fn told(watch: &Watch, seeds: u64, jobs: usize, passed: f64) -> String {
     }
 }
 
-/// The speed at which so many virtual milliseconds were over after so many real seconds.
+/// Formats the speed of simulating `past_ms` virtual milliseconds in `passed` real seconds.
 #[allow(clippy::cast_precision_loss, reason = "for display")]
 pub(super) fn pace(past_ms: u64, passed: f64) -> String {
     format!("{} real time", speed(past_ms as f64 / 1e3 / passed.max(1e-3)))
 }
 
-/// How many times as fast as real time. Large worlds are slower than that: what is left of it counts.
+/// Formats a multiple of real time. Small values keep a decimal, since large clusters run slower than real time.
 pub(super) fn speed(times: f64) -> String {
     if (0.05..9.95).contains(&times) { format!("{times:.1} x") } else { format!("{times:.0} x") }
 }
 
-/// How much is done of what has taken so many seconds, and how many more it takes at that pace.
-pub(super) fn left(share: f64, passed: f64) -> String {
+/// Formats the completed fraction and the remaining time, extrapolated from `passed` seconds.
+pub(super) fn format_remaining(share: f64, passed: f64) -> String {
     let percent = format!("{:.0} %", share.clamp(0.0, 1.0) * 100.0);
     if share < 0.01 {
         return percent;
@@ -157,26 +160,26 @@ pub(super) fn left(share: f64, passed: f64) -> String {
     format!("{percent}, {:.0} s left", (passed * (1.0 - share) / share).clamp(0.0, 1e7))
 }
 
-/// Runs, and leaves a report in a folder. That it can be made is known before anything runs.
-fn reported(options: &RunOptions, folder: &Path) -> Result<Vec<Outcome>, Failure> {
+/// Runs the seeds and writes a report. It checks that the folder is writable before running anything.
+fn run_with_report(options: &RunOptions, folder: &Path) -> Result<Vec<Outcome>, Failure> {
     let cannot = |what: &Path, e: std::io::Error| {
-        let remedy = "give --report a folder that can be written to, or one that can be made";
+        let remedy = "give --report a folder that is writable or can be created";
         Failure::usage(format!("--report: cannot write {}: {e}", what.display()), remedy)
     };
     std::fs::create_dir_all(folder).map_err(|e| cannot(folder, e))?;
     let (page, document) = (folder.join("report.html"), folder.join("report.json"));
-    // An older report must not pass for this one should the run be broken off.
+    // Truncate an earlier report, so that it is not mistaken for this one if the run is interrupted.
     for file in [&page, &document] {
         std::fs::write(file, "").map_err(|e| cannot(file, e))?;
     }
-    let (outcomes, report) = watched(options, |watch| dunlin_sim::cli::run_reported(options, watch))?;
+    let (outcomes, report) = run_with_progress(options, |watch| dunlin_sim::cli::run_reported(options, watch))?;
     std::fs::write(&page, report.html).map_err(|e| cannot(&page, e))?;
     std::fs::write(&document, report.json).map_err(|e| cannot(&document, e))?;
     eprintln!("report: {}", page.display());
     Ok(outcomes)
 }
 
-/// The seeds of `A..B`, both ends included.
+/// Parses `A..B` as an inclusive range of seeds.
 pub(super) fn range(text: &str) -> Result<std::ops::RangeInclusive<u64>, Failure> {
     let bad = || Failure::usage(format!("--seeds {text}: expected A..B"), "--seeds 1..100");
     let (from, to) = text.split_once("..").ok_or_else(bad)?;
@@ -184,7 +187,7 @@ pub(super) fn range(text: &str) -> Result<std::ops::RangeInclusive<u64>, Failure
     if from > to { Err(bad()) } else { Ok(from..=to) }
 }
 
-fn list(json: bool) -> Done {
+fn list(json: bool) -> CommandResult {
     let rows: Vec<ScenarioRow> =
         dunlin_sim::cli::list().into_iter().map(|(name, about)| ScenarioRow { name, about }).collect();
     if json {
@@ -199,7 +202,7 @@ fn list(json: bool) -> Done {
     Ok(ExitCode::SUCCESS)
 }
 
-fn report(outcomes: &[Outcome], json: bool) -> Done {
+fn print_outcomes(outcomes: &[Outcome], json: bool) -> CommandResult {
     if json {
         match outcomes {
             [one] => render::json(one)?,
@@ -217,10 +220,10 @@ fn report(outcomes: &[Outcome], json: bool) -> Done {
     Err(Failure::failed(format!("{broken} of {} seeds broke a promise", outcomes.len())))
 }
 
-/// One run in lines for people: figures, then each broken promise and the command that shows it again.
+/// Formats one run: its metrics, then each broken promise with the command that reproduces it.
 pub(super) fn summary(outcome: &Outcome) -> String {
     let known = |s: Option<f64>| s.map_or_else(|| "-".to_owned(), |s| format!("{s:.2} s"));
-    // Half may be back soon while a service waits for the node with its data.
+    // Show the maximum too: the median hides a service that waits for the node with its data.
     let (half, last) = (known(outcome.failover_s.p50), known(outcome.failover_s.max));
     let last = if last == half { String::new() } else { format!(" (max {last})") };
     let mut text = format!(
@@ -240,7 +243,7 @@ pub(super) fn summary(outcome: &Outcome) -> String {
         outcome.moves_minimum,
     );
     if outcome.unready > 0 {
-        text.push_str(&format!("; {} replicas ready nowhere at the end", outcome.unready));
+        text.push_str(&format!("; {} replicas not ready at the end", outcome.unready));
     }
     for broken in &outcome.violations {
         text.push_str(&format!("\n  BROKEN {} at {} s: {}", broken.invariant, broken.at_s, broken.detail));
@@ -261,12 +264,12 @@ mod tests {
     }
 
     #[test]
-    fn a_report_is_a_page_and_a_document_in_a_folder_that_is_made() {
+    fn report_writes_html_and_json_into_new_folder() {
         let folder = folder("made");
-        let outcomes = reported(&options(1..=2), &folder.join("deep")).expect("it runs");
+        let outcomes = run_with_report(&options(1..=2), &folder.join("deep")).expect("it runs");
         let page = std::fs::read_to_string(folder.join("deep/report.html")).expect("a page");
         let document = std::fs::read_to_string(folder.join("deep/report.json")).expect("a document");
-        std::fs::remove_dir_all(&folder).expect("it was made");
+        std::fs::remove_dir_all(&folder).expect("cleanup");
         assert!(page.starts_with("<!doctype html>") && page.ends_with("</html>"), "{:.80}", page);
         let document: serde_json::Value = serde_json::from_str(&document).expect("JSON");
         let runs = document.get("runs").and_then(serde_json::Value::as_array).map(Vec::len);
@@ -274,69 +277,78 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_that_cannot_be_made_is_refused_before_anything_runs() {
+    fn unwritable_report_folder_is_rejected_before_running() {
         let file = folder("file");
         std::fs::write(&file, "in the way").expect("a file");
-        let failure = reported(&options(1..=u64::MAX), &file.join("below")).expect_err("a file is no folder");
-        std::fs::remove_file(&file).expect("it was made");
+        let failure = run_with_report(&options(1..=u64::MAX), &file.join("below")).expect_err("a file is no folder");
+        std::fs::remove_file(&file).expect("cleanup");
         assert_eq!(failure.kind, crate::failure::Kind::Usage);
         assert!(format!("{failure:?}").contains("below") && format!("{failure:?}").contains("--report"), "{failure:?}");
     }
 
     #[test]
-    fn who_names_no_scenario_is_told_where_to_find_one() {
+    fn invalid_scenario_gets_hint_for_its_kind_of_file() {
         assert_eq!((remedy("no-such"), remedy("kill-one")), ("dunlin sim list".to_owned(), String::new()));
         let file = folder("named.yaml");
         let name = file.display().to_string();
-        for (text, says) in [
+        for (text, expected) in [
             ("name: x\nabout: y\nhosts: 3\nsetle: 30s\nend: 90s\n", "dunlin sim show kill-one".to_owned()),
             ("services:\n  web: {image: web}\nvolumes: {}\n", format!("dunlin sim init --from {name}")),
             ("name: x\nabout: y\nhosts: 3\nsettle: 30s\nend: 90s\n", String::new()),
         ] {
             std::fs::write(&file, text).expect("a file");
-            assert_eq!(remedy(&name), says, "{text}");
+            assert_eq!(remedy(&name), expected, "{text}");
         }
-        std::fs::remove_file(&file).expect("it was made");
+        std::fs::remove_file(&file).expect("cleanup");
     }
 
     #[test]
-    fn the_slowest_failover_is_told_beside_the_middle_one() {
-        let mut outcomes = dunlin_sim::cli::run_watched(&options(1..=1), &Watch::default()).expect("it runs");
+    fn summary_shows_maximum_failover_if_it_differs_from_median() {
+        let mut outcomes =
+            dunlin_sim::cli::run_watched(&options(1..=1), &ProgressCounters::default()).expect("it runs");
         let outcome = outcomes.first_mut().expect("one seed");
         outcome.failover_s.p50 = Some(4.871);
-        for (max, says) in [(4.874, "p50 4.87 s, names"), (52.54, "p50 4.87 s (max 52.54 s), names")] {
+        for (max, expected) in [(4.874, "p50 4.87 s, names"), (52.54, "p50 4.87 s (max 52.54 s), names")] {
             outcome.failover_s.max = Some(max);
             let line = summary(outcome);
-            assert!(line.contains(&format!("failover {says}")), "{line}");
+            assert!(line.contains(&format!("failover {expected}")), "{line}");
         }
     }
 
     #[test]
-    fn how_far_it_has_come_is_told_in_seeds_or_in_time() {
-        let watch = Watch::default();
-        assert_eq!(told(&watch, 1, 1, 2.0), "0 of 0 s, 0 x real time, 0 %");
-        assert_eq!(told(&watch, 100, 2, 2.0), "0/100 seeds, the latest at 0 of 0 s, 0 x real time, 0 %");
+    fn progress_line_shows_seeds_or_virtual_time() {
+        let watch = ProgressCounters::default();
+        assert_eq!(progress_line(&watch, 1, 1, 2.0), "0 of 0 s, 0 x real time, 0 %");
+        assert_eq!(progress_line(&watch, 100, 2, 2.0), "0/100 seeds, the latest at 0 of 0 s, 0 x real time, 0 %");
         dunlin_sim::cli::run_watched(&options(1..=2), &watch).expect("it runs");
         assert!(watch.past_ms() > 0 && pace(90_000, 6.0) == "15 x real time", "{}", watch.past_ms());
-        let text = told(&watch, 100, 1, 6.0);
+        let text = progress_line(&watch, 100, 1, 6.0);
         assert!(text.starts_with("2/100 seeds, the latest at ") && text.ends_with(" %, 194 s left"), "{text}");
-        assert!(told(&watch, 2, 1, 2.0).starts_with("recording one of 2 seeds: "), "{}", told(&watch, 2, 1, 2.0));
-        assert!(told(&watch, 1, 1, 2.0).starts_with("making the report: "), "{}", told(&watch, 1, 1, 2.0));
+        assert!(
+            progress_line(&watch, 2, 1, 2.0).starts_with("recording one of 2 seeds: "),
+            "{}",
+            progress_line(&watch, 2, 1, 2.0)
+        );
+        assert!(
+            progress_line(&watch, 1, 1, 2.0).starts_with("writing the report: "),
+            "{}",
+            progress_line(&watch, 1, 1, 2.0)
+        );
     }
 
     #[test]
-    fn seeds_that_run_again_are_not_told_as_more_that_broke_a_promise() {
+    fn progress_line_omits_broken_count_during_reruns() {
         let file = folder("broken.yaml");
         let text = "name: x\nabout: y\nhosts: 4\nstart: running\nservices: [{name: web, replicas: 1, ready: 2s}]\n\
                     timeline: [{at: 10s, kill-processes: 1}]\nlimits: {dark: 1s}\nsettle: 30s\nend: 60s\n";
         std::fs::write(&file, text).expect("a file");
-        let (watch, scenario) = (Watch::default(), file.display().to_string());
+        let (watch, scenario) = (ProgressCounters::default(), file.display().to_string());
         let options = RunOptions { scenario, nodes: None, ..options(1..=2) };
         let reported = dunlin_sim::cli::run_reported(&options, &watch);
-        std::fs::remove_file(&file).expect("it was made");
+        std::fs::remove_file(&file).expect("cleanup");
         assert!(reported.is_ok() && watch.broken() > 2, "{}", watch.broken());
-        for (seeds, what) in [(1, "finding out what led to it: "), (2, "recording one of 2 seeds: ")] {
-            let text = told(&watch, seeds, 1, 2.0);
+        for (seeds, what) in [(1, "tracing the cause: "), (2, "recording one of 2 seeds: ")] {
+            let text = progress_line(&watch, seeds, 1, 2.0);
             assert!(text.starts_with(what), "{text}");
         }
     }

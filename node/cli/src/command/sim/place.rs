@@ -1,19 +1,19 @@
-//! `dunlin sim place`: lists of nodes and tasks, placed by the code that nodes run.
+//! `dunlin sim place`: places a list of tasks on a list of nodes with the real scheduler.
 
 use std::path::Path;
 use std::process::ExitCode;
 
-use dunlin_sim::bench::placing::{Contest, PlaceOptions, Placed, place};
+use dunlin_sim::bench::placing::{PlaceOptions, PlacementResult, Ranking, place};
 
 use crate::args::SimPlace;
-use crate::command::Done;
+use crate::command::CommandResult;
 use crate::failure::Failure;
 use crate::render;
+use crate::render::progress;
 use crate::render::table::Table;
-use crate::render::waiting;
 
-/// Runs every seed and prints what came of it.
-pub(in crate::command) fn run(args: &SimPlace) -> Done {
+/// Runs every seed and prints the results.
+pub(in crate::command) fn run(args: &SimPlace) -> CommandResult {
     let seeds = match &args.seeds {
         None => args.seed..=args.seed,
         Some(text) => super::range(text)?,
@@ -23,7 +23,7 @@ pub(in crate::command) fn run(args: &SimPlace) -> Done {
         tasks: read("--tasks", &args.tasks)?,
         demand: args.demand,
         strategy: args.policy.strategy(),
-        contest: Contest {
+        ranking: Ranking {
             k: usize::from(args.k),
             without: args.without.map(|part| part.key()),
             device_parts: args.device_parts,
@@ -32,8 +32,8 @@ pub(in crate::command) fn run(args: &SimPlace) -> Done {
         in_flight: usize::try_from(args.in_flight).unwrap_or(usize::MAX),
         departures: args.departures,
     };
-    let told = || format!("placing {} on {}", args.tasks.display(), args.nodes.display());
-    let runs = waiting::while_told(told, || place(&options, seeds));
+    let progress_text = || format!("placing {} on {}", args.tasks.display(), args.nodes.display());
+    let runs = progress::with_progress(progress_text, || place(&options, seeds));
     let runs = runs.map_err(|e| Failure::usage(e, "correct the list; its first line names the columns"))?;
     match (runs.as_slice(), args.json) {
         ([one], true) => render::json(one)?,
@@ -42,7 +42,7 @@ pub(in crate::command) fn run(args: &SimPlace) -> Done {
     }
     match runs.iter().map(|run| run.overcommits).sum::<usize>() {
         0 => Ok(ExitCode::SUCCESS),
-        over => Err(Failure::failed(format!("{over} nodes gave more than they have; this is a fault of dunlin"))),
+        over => Err(Failure::failed(format!("{over} nodes were overcommitted; this is a bug in dunlin"))),
     }
 }
 
@@ -53,7 +53,7 @@ fn read(option: &str, file: &Path) -> Result<(String, String), Failure> {
         .map_err(|e| Failure::usage(format!("{name}: {e}"), format!("{option} FILE.csv")))
 }
 
-fn table(runs: &[Placed]) -> Table {
+fn table(runs: &[PlacementResult]) -> Table {
     let mut table = Table::new(&[
         "SEED",
         "OFFERED",
@@ -75,7 +75,7 @@ fn table(runs: &[Placed]) -> Table {
     table
 }
 
-fn cells(name: &str, run: &Placed) -> Vec<String> {
+fn cells(name: &str, run: &PlacementResult) -> Vec<String> {
     let percent = |share: f64| format!("{share:.2}");
     vec![
         name.to_owned(),
@@ -91,11 +91,11 @@ fn cells(name: &str, run: &Placed) -> Vec<String> {
     ]
 }
 
-fn mean(runs: &[Placed]) -> Placed {
-    let share = |of: fn(&Placed) -> f64| runs.iter().map(of).sum::<f64>() / runs.len() as f64;
-    let count = |of: fn(&Placed) -> u64| runs.iter().map(of).sum::<u64>() / runs.len() as u64;
+fn mean(runs: &[PlacementResult]) -> PlacementResult {
+    let share = |of: fn(&PlacementResult) -> f64| runs.iter().map(of).sum::<f64>() / runs.len() as f64;
+    let count = |of: fn(&PlacementResult) -> u64| runs.iter().map(of).sum::<u64>() / runs.len() as u64;
     let first = &runs[0];
-    Placed {
+    PlacementResult {
         tasks_offered: count(|r| r.tasks_offered as u64) as usize,
         tasks_placed: count(|r| r.tasks_placed as u64) as usize,
         demand_pct: share(|r| r.demand_pct),

@@ -1,4 +1,4 @@
-//! `dunlin sim sweep`: one scenario in flocks of several sizes, as a table and as curves.
+//! `dunlin sim sweep`: runs one scenario at several cluster sizes, and outputs a table and charts.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -6,17 +6,17 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
 use dunlin_sim::bench::sweep::{SizeRow, Sweep, SweepOptions, sweep};
-use dunlin_sim::cli::Watch;
+use dunlin_sim::cli::ProgressCounters;
 
 use super::large_pages;
 use crate::args::SimSweep;
-use crate::command::{Done, sim};
+use crate::command::{CommandResult, sim};
 use crate::failure::Failure;
 use crate::render;
+use crate::render::progress;
 use crate::render::table::Table;
-use crate::render::waiting;
 
-pub(in crate::command) fn run(args: &SimSweep) -> Done {
+pub(in crate::command) fn run(args: &SimSweep) -> CommandResult {
     let sizes = SweepOptions::sizes(&args.sizes).map_err(|e| Failure::usage(e, "dunlin sim sweep --help"))?;
     let options = SweepOptions {
         scenario: args.scenario.clone(),
@@ -24,23 +24,25 @@ pub(in crate::command) fn run(args: &SimSweep) -> Done {
         seeds: args.seeds.as_deref().map(sim::range).transpose()?,
         jobs: args.jobs.max(1),
     };
-    large_pages::ask_for(options.sizes.iter().copied().max().unwrap_or(0), options.jobs);
+    large_pages::enable_if_useful(options.sizes.iter().copied().max().unwrap_or(0), options.jobs);
     if let Some(folder) = &args.report {
-        std::fs::create_dir_all(folder).map_err(|e| cannot(folder, &e))?;
+        std::fs::create_dir_all(folder).map_err(|e| write_failure(folder, &e))?;
     }
-    let (watch, size, begin) = (Watch::default(), Mutex::new(Size::default()), Instant::now());
+    let (watch, size, begin) = (ProgressCounters::default(), Mutex::new(Size::default()), Instant::now());
     let passed = || begin.elapsed().as_secs_f64();
-    let told = || told(&options, *size.lock().unwrap_or_else(PoisonError::into_inner), &watch, passed());
+    let progress_text =
+        || progress_line(&options, *size.lock().unwrap_or_else(PoisonError::into_inner), &watch, passed());
     let begins = |nodes, so_far: &Sweep| {
         let now = Size { nodes, passed: passed(), past_ms: watch.past_ms() };
         *size.lock().unwrap_or_else(PoisonError::into_inner) = now;
-        // Should the next size be too much for this machine, the smaller ones are there. What cannot be written is told at the end.
+        // Save the results so far, in case the next size is too large for this machine. The final write reports errors.
         if let Some(folder) = args.report.as_ref().filter(|_| !so_far.rows.is_empty()) {
-            let _told_later = write(folder, so_far);
+            let _ignored = write(folder, so_far);
         }
     };
     let work = || sweep(&options, &watch, &begins);
-    let swept = waiting::while_told(told, work).map_err(|e| Failure::usage(e, sim::remedy(&options.scenario)))?;
+    let swept =
+        progress::with_progress(progress_text, work).map_err(|e| Failure::usage(e, sim::remedy(&options.scenario)))?;
     if let Some(folder) = &args.report {
         write(folder, &swept)?;
         eprintln!("curves: {}", folder.join("sweep.html").display());
@@ -53,11 +55,14 @@ pub(in crate::command) fn run(args: &SimSweep) -> Done {
     }
     match swept.rows.iter().map(|row| row.broken).sum::<usize>() {
         0 => Ok(ExitCode::SUCCESS),
-        broken => Err(Failure::failed(format!("{broken} runs broke a promise; run that size alone to see which"))),
+        broken => Err(Failure::failed(format!(
+            "{broken} runs broke a promise; run that size with `dunlin sim run` for details"
+        ))),
     }
 }
 
-/// The size that runs now, and how far all was when it began: large flocks are slower than small ones.
+/// The size that is running, with the real and virtual time at its start. Speed is measured per size, because large
+/// clusters are slower.
 #[derive(Clone, Copy, Default)]
 struct Size {
     nodes: u32,
@@ -65,8 +70,8 @@ struct Size {
     past_ms: u64,
 }
 
-fn cannot(what: &Path, e: &std::io::Error) -> Failure {
-    let remedy = "give --report a folder that can be written to, or one that can be made";
+fn write_failure(what: &Path, e: &std::io::Error) -> Failure {
+    let remedy = "give --report a folder that is writable or can be created";
     Failure::usage(format!("--report: cannot write {}: {e}", what.display()), remedy)
 }
 
@@ -74,14 +79,14 @@ fn write(folder: &Path, swept: &Sweep) -> Result<(), Failure> {
     let json = serde_json::to_string_pretty(swept).map_err(|e| Failure::failed(e.to_string()))?;
     for (name, text) in [("sweep.html", swept.html()), ("sweep.svg", swept.svg()), ("sweep.json", json + "\n")] {
         let file = folder.join(name);
-        std::fs::write(&file, text).map_err(|e| cannot(&file, &e))?;
+        std::fs::write(&file, text).map_err(|e| write_failure(&file, &e))?;
     }
     Ok(())
 }
 
-/// How far it has come: what is left counts by the number of nodes in all runs, since larger flocks take longer.
+/// Formats the progress line. Each run is weighted by its number of nodes, since larger clusters take longer.
 #[allow(clippy::cast_precision_loss, reason = "for display")]
-fn told(options: &SweepOptions, begun: Size, watch: &Watch, passed: f64) -> String {
+fn progress_line(options: &SweepOptions, begun: Size, watch: &ProgressCounters, passed: f64) -> String {
     let size = begun.nodes;
     let runs = |nodes: u32| {
         let seeds = options.seeds_of(nodes);
@@ -97,7 +102,7 @@ fn told(options: &SweepOptions, begun: Size, watch: &Watch, passed: f64) -> Stri
     let all: f64 = options.sizes.iter().copied().map(work).sum();
     let share = (smaller().map(work).sum::<f64>() + of_size * work(size)) / all.max(1.0);
     let pace = sim::pace(watch.past_ms() - begun.past_ms, passed - begun.passed);
-    format!("{size} nodes ({place} of {} sizes), {pace}, {}", options.sizes.len(), sim::left(share, passed))
+    format!("{size} nodes ({place} of {} sizes), {pace}, {}", options.sizes.len(), sim::format_remaining(share, passed))
 }
 
 fn table(rows: &[SizeRow]) -> Table {
@@ -142,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn curves_are_left_in_a_folder_that_is_made() {
+    fn sweep_writes_charts_into_new_folder() {
         let folder = std::env::temp_dir().join(format!("dunlin-sweep-{}", std::process::id()));
         let args = SimSweep {
             scenario: "kill-one".to_owned(),
@@ -159,16 +164,17 @@ mod tests {
         assert_eq!([of("nodes"), of("broken"), of("deaths")], [Some(5), Some(0), Some(1)]);
         assert!(document["flat"]["holds"].is_boolean() && document["flat"]["within"] == 1.5, "{document}");
         assert!(text("sweep.svg").starts_with("<svg ") && text("sweep.html").starts_with("<!doctype html>"));
-        std::fs::remove_dir_all(&folder).expect("it was made");
+        std::fs::remove_dir_all(&folder).expect("cleanup");
         let bad = run(&SimSweep { sizes: "3;5".to_owned(), ..args }).expect_err("no list");
         assert_eq!(bad.kind, crate::failure::Kind::Usage);
     }
 
     #[test]
-    fn what_is_left_is_told_by_size() {
+    fn progress_is_weighted_by_cluster_size() {
         let options = SweepOptions { scenario: "x".to_owned(), sizes: vec![100, 300], seeds: Some(1..=1), jobs: 1 };
-        let watch = Watch::default();
-        let of = |options: &SweepOptions, nodes| told(options, Size { nodes, ..Size::default() }, &watch, 10.0);
+        let watch = ProgressCounters::default();
+        let of =
+            |options: &SweepOptions, nodes| progress_line(options, Size { nodes, ..Size::default() }, &watch, 10.0);
         assert_eq!(of(&options, 300), "300 nodes (2 of 2 sizes), 0 x real time, 25 %, 30 s left");
         assert_eq!(of(&options, 100), "100 nodes (1 of 2 sizes), 0 x real time, 0 %");
         // Ten runs of the smaller size have as many nodes as one of the larger.

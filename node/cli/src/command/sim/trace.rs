@@ -1,4 +1,4 @@
-//! What becomes of a broken promise: a file that replays it, and from that file a small story.
+//! Trace files of runs that broke a promise: writes, replays and shrinks them.
 
 use std::io::{IsTerminal as _, Write as _};
 use std::path::{Path, PathBuf};
@@ -7,25 +7,23 @@ use std::process::ExitCode;
 use dunlin_sim::cli::{Outcome, Progress, RunOptions, Shrunk};
 use serde::Serialize;
 
-use crate::command::Done;
+use crate::command::CommandResult;
 use crate::failure::Failure;
 use crate::render;
 
-/// Of so many seeds at most the runs are written; of the others the seed says enough.
-const MOST_TRACES: usize = 10;
+/// The maximum number of trace files per command. The seed is enough to reproduce the other runs.
+const MAX_TRACES: usize = 10;
 
-/// Writes a file for each run that broke a promise, and says how to go on.
-pub(in crate::command) fn keep(options: &RunOptions, outcomes: &[Outcome], dir: &Path) -> Result<(), Failure> {
-    for outcome in outcomes.iter().filter(|outcome| !outcome.violations.is_empty()).take(MOST_TRACES) {
+/// Writes a trace for each run that broke a promise, and prints the commands to replay and shrink it.
+pub(in crate::command) fn write_traces(options: &RunOptions, outcomes: &[Outcome], dir: &Path) -> Result<(), Failure> {
+    for outcome in outcomes.iter().filter(|outcome| !outcome.violations.is_empty()).take(MAX_TRACES) {
         let text = dunlin_sim::cli::trace(options, outcome)
             .map_err(|e| Failure::usage(e, super::remedy(&options.scenario)))?;
         let file = dir.join(format!("{}-{}-{}.trace.yaml", outcome.scenario, outcome.nodes, outcome.seed));
         write(&file, &text)?;
         if !options.json {
             let file = file.display();
-            render::print_line(&format!(
-                "  replay: dunlin sim replay {file}\n  make it small: dunlin sim shrink {file}"
-            ))?;
+            render::print_line(&format!("  replay: dunlin sim replay {file}\n  shrink: dunlin sim shrink {file}"))?;
         }
     }
     Ok(())
@@ -35,8 +33,8 @@ fn write(file: &Path, text: &str) -> Result<(), Failure> {
     let failed = |e| {
         Failure::new(
             crate::failure::Kind::Failed,
-            format!("{} cannot be written: {e}", file.display()),
-            "choose a directory that can be written to with --traces DIR",
+            format!("cannot write {}: {e}", file.display()),
+            "choose a writable directory with --traces DIR",
         )
     };
     if let Some(dir) = file.parent().filter(|dir| !dir.as_os_str().is_empty()) {
@@ -54,7 +52,7 @@ struct ReplayRow<'a> {
 }
 
 /// `dunlin sim replay`
-pub(in crate::command) fn replay(file: &str, json: bool) -> Done {
+pub(in crate::command) fn replay(file: &str, json: bool) -> CommandResult {
     let replayed = super::while_seeds_run(1, 1, |watch| dunlin_sim::cli::replay(file, watch))
         .map_err(|e| Failure::usage(e, "dunlin sim replay NAME.trace.yaml"))?;
     if json {
@@ -64,9 +62,9 @@ pub(in crate::command) fn replay(file: &str, json: bool) -> Done {
         render::print_line(&super::summary(&replayed.outcome))?;
         let recorded = replayed.recorded.join(", ");
         render::print_line(&if replayed.is_same {
-            format!("the same run as recorded, to the last event ({recorded})")
+            format!("identical to the recorded run ({recorded})")
         } else {
-            format!("another run than recorded ({recorded}): the trace differs, so this is another build of dunlin")
+            format!("differs from the recorded run ({recorded}), so this is another build of dunlin")
         })?;
     }
     if replayed.outcome.violations.is_empty() {
@@ -88,17 +86,17 @@ struct ShrunkRow {
 }
 
 /// `dunlin sim shrink`
-pub(in crate::command) fn shrink(file: &str, budget: u64, json: bool) -> Done {
+pub(in crate::command) fn shrink(file: &str, budget: u64, json: bool) -> CommandResult {
     let shows = std::io::stderr().is_terminal();
-    let mut tell = |at: Progress| {
+    let mut show_progress = |at: Progress| {
         if shows {
             let mut stderr = std::io::stderr().lock();
-            let _unseen = write!(stderr, "\r{} runs: {} hosts, {} lines \x1b[K", at.runs, at.hosts, at.lines);
+            let _ignored = write!(stderr, "\r{} runs: {} hosts, {} lines \x1b[K", at.runs, at.hosts, at.lines);
         }
     };
-    let shrunk = dunlin_sim::cli::shrink(file, budget, &mut tell);
+    let shrunk = dunlin_sim::cli::shrink(file, budget, &mut show_progress);
     if shows {
-        let _unseen = write!(std::io::stderr().lock(), "\r\x1b[K");
+        let _ignored = write!(std::io::stderr().lock(), "\r\x1b[K");
     }
     let shrunk = shrunk.map_err(|e| Failure::usage(e, "dunlin sim shrink NAME.trace.yaml"))?;
     let small = PathBuf::from(format!("{}.min.yaml", file.trim_end_matches(".yaml").trim_end_matches(".trace")));

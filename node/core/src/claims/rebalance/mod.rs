@@ -1,14 +1,14 @@
 //! Gives a new node its share of the running replicas.
 //!
-//! A node rebalances after a boot by which it lost replicas, and after operators let it take work again. It takes one replica
-//! at a time from a fuller node, within its budget, until it is as full as the suitable nodes are on average. It takes only
-//! claims that are older than its arrival: later placements had it among their candidates.
+//! A node rebalances after a boot by which it lost replicas, and after operators let it take work again. It takes one
+//! replica at a time from a fuller node, within its budget, until it is as full as the suitable nodes are on average.
+//! It takes only claims that are older than its arrival: later placements had it among their candidates.
 //!
-//! No other node takes part. The new node claims a replica that another runs, and does not yield until its own instance has
-//! been ready. Then the other node yields by the ordinary rule for two claims. So the old instance serves until the new one
-//! does, and a node that dies on the way changes nothing.
+//! No other node takes part. The new node claims a replica that another runs, and does not yield until its own instance
+//! has been ready. Then the other node yields by the ordinary rule for two claims. So the old instance serves until the
+//! new one does, and a node that dies on the way changes nothing.
 //!
-//! The header says that a node is rebalancing, and a claim says whom it relieves, so that a restarted agent continues.
+//! The header says that a node is rebalancing, and a claim names the one it replaces, so a restarted agent continues.
 //! Nothing moves while membership is unstable, or to a node that restarts often.
 
 mod search;
@@ -20,34 +20,34 @@ use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::engine::Gossip;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::{Generation, NodeId};
-use dunlin_gossip::model::{AllocId, Epoch, Mode, Relieved, ReplicaKey, ServiceKey};
+use dunlin_gossip::model::{AllocId, Epoch, Mode, RebalanceSource, ReplicaKey, ServiceKey};
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Record, RecordId};
 
-use crate::allocation::{Own, Relieves};
-use crate::placement::Waiting;
-use crate::placement::level::FULL;
+use crate::allocation::{OwnAllocation, Relieves};
+use crate::placement::WaitingReplica;
+use crate::placement::utilization::FULL;
 use crate::snapshot::Snapshot;
 use crate::view::InForce;
-pub(crate) use search::shares;
-use search::{Found, Search, ground};
+pub(crate) use search::plan_moves;
+use search::{Search, SearchResult, new_ledger};
 
 /// The pause after the arrival and after changes of membership. It is longer than a failover takes.
-const CALM: Duration = Duration::from_secs(30);
-/// Membership is stable while at most one member in this many changes within [`CALM`].
-const RESTLESS: usize = 50;
+const SETTLE: Duration = Duration::from_secs(30);
+/// Membership is stable while at most one member in this many changes within [`SETTLE`].
+const MEMBERS_PER_CHANGE: usize = 50;
 /// A node that boots again within this time waits twice as long as its last boot lasted.
-const OFTEN: Duration = Duration::from_secs(3_600);
+const FREQUENT_BOOT: Duration = Duration::from_secs(3_600);
 /// A replica that is not ready here after this time stays on its old node.
-const PATIENCE: Duration = Duration::from_secs(300);
+const MOVE_TIMEOUT: Duration = Duration::from_secs(300);
 /// The pause between two checks.
-const LOOK: Duration = Duration::from_secs(1);
+const CHECK_PAUSE: Duration = Duration::from_secs(1);
 /// The pause between two searches.
-const LATER: Duration = Duration::from_secs(30);
+const SEARCH_PAUSE: Duration = Duration::from_secs(30);
 /// The most allocations that one call searches.
 const SLICE: usize = 5_000;
 /// The pause between two slices of a search.
-const PAUSE: Duration = Duration::from_millis(100);
+const SLICE_PAUSE: Duration = Duration::from_millis(100);
 /// The most replicas for which one call does a full placement check.
 const TRIES: usize = 4;
 
@@ -93,7 +93,7 @@ pub(crate) enum Step {
 pub(crate) struct Move {
     pub(crate) replica: ReplicaKey,
     pub(crate) force: InForce,
-    pub(crate) from: Relieved,
+    pub(crate) from: RebalanceSource,
 }
 
 /// Decides which replicas this node takes from fuller ones, and when.
@@ -110,12 +110,12 @@ pub(crate) struct Rebalancer {
     /// The last service that the search has covered.
     searched: Option<ServiceKey>,
     is_search_done: bool,
-    found: Found,
+    found: SearchResult,
     /// Services of which a replica did not become ready here.
     avoided: BTreeSet<ServiceKey>,
     /// When the budget allows the next move.
     next_move: Instant,
-    look_at: Option<Instant>,
+    check_at: Option<Instant>,
 }
 
 impl Rebalancer {
@@ -139,8 +139,8 @@ impl Rebalancer {
         let mut rebalancer = Self::default();
         if budget > 0 {
             let gap = last.map(|last| Duration::from_millis(this.0.saturating_sub(last.0)));
-            let often = gap.filter(|gap| *gap < OFTEN && !planted(Bug::FlapperShares));
-            let pause = often.map_or(CALM, |gap| gap.saturating_mul(2).clamp(CALM, OFTEN));
+            let often = gap.filter(|gap| *gap < FREQUENT_BOOT && !planted(Bug::FlapperShares));
+            let pause = often.map_or(SETTLE, |gap| gap.saturating_mul(2).clamp(SETTLE, FREQUENT_BOOT));
             let epoch = Epoch(Hlc::from_wall(Wall(this.0)).0);
             rebalancer.begin(Arrival { epoch, not_before: now + pause, cause: Cause::Boot { resumed } });
         }
@@ -156,21 +156,21 @@ impl Rebalancer {
     }
 
     pub(crate) const fn next_deadline(&self) -> Option<Instant> {
-        self.look_at
+        self.check_at
     }
 
     fn begin(&mut self, arrival: Arrival) {
-        (self.arrival, self.look_at) = (Some(arrival), Some(arrival.not_before));
+        (self.arrival, self.check_at) = (Some(arrival), Some(arrival.not_before));
         self.reset_search();
         self.avoided.clear();
     }
 
     fn reset_search(&mut self) {
-        (self.searched, self.is_search_done, self.found) = (None, false, Found::default());
+        (self.searched, self.is_search_done, self.found) = (None, false, SearchResult::default());
     }
 
     fn end(&mut self) {
-        (self.arrival, self.look_at, self.found) = (None, None, Found::default());
+        (self.arrival, self.check_at, self.found) = (None, None, SearchResult::default());
     }
 
     /// Counts the replicas that this boot has adopted from the last one.
@@ -182,7 +182,7 @@ impl Rebalancer {
     pub(crate) fn on_member(&mut self, members: usize, now: Instant) {
         if self.arrival.is_some() {
             self.changes.push_back(now);
-            while self.changes.len() > members / RESTLESS + 1 {
+            while self.changes.len() > members / MEMBERS_PER_CHANGE + 1 {
                 self.changes.pop_front();
             }
         }
@@ -195,7 +195,7 @@ impl Rebalancer {
         let is_lifted = core::mem::replace(&mut self.is_barred, is_barred) && !is_barred;
         (is_lifted && cluster.config.rebalance > 0).then(|| {
             let epoch = Epoch(Hlc::from_wall(wall).0);
-            self.begin(Arrival { epoch, not_before: now + CALM, cause: Cause::Confirmed });
+            self.begin(Arrival { epoch, not_before: now + SETTLE, cause: Cause::Confirmed });
             epoch
         })
     }
@@ -206,13 +206,13 @@ impl Rebalancer {
             self.end();
             return Check::Cancel;
         };
-        self.look_at = Some(now + LOOK);
+        self.check_at = Some(now + CHECK_PAUSE);
         if let Some((id, own)) = cluster.owned.map.iter().find(|(_, own)| has_missed_move(cluster, own, now)) {
             self.avoided.insert(own.record.replica.service.clone());
             return Check::Abandon(*id);
         }
         if let Some(until) = self.unstable_until(cluster.view.nodes().len(), now) {
-            self.look_at = Some(until);
+            self.check_at = Some(until);
             return Check::Wait;
         }
         if !may_claim || self.is_barred || cluster.owned.map.values().any(|own| is_moving(cluster, own)) {
@@ -236,17 +236,17 @@ impl Rebalancer {
     pub(crate) fn advance(&mut self, cluster: Snapshot<'_>, now: Instant, cost: &mut u64) -> Step {
         let Some(Arrival { epoch, .. }) = self.arrival else { return Step::Wait };
         if self.next_move > now {
-            self.look_at = Some(self.next_move);
+            self.check_at = Some(self.next_move);
         } else if !self.is_search_done {
             *cost += self.search(cluster, epoch);
-            self.look_at = Some(now + PAUSE);
+            self.check_at = Some(now + SLICE_PAUSE);
         } else if let Some(next) = self.choose(cluster, epoch, now, cost) {
             return Step::Move(next);
         } else if self.found.best.is_empty() {
-            let is_more = self.found.is_more;
+            let has_more = self.found.has_more;
             self.reset_search();
-            self.look_at = Some(now + LATER);
-            if !is_more {
+            self.check_at = Some(now + SEARCH_PAUSE);
+            if !has_more {
                 self.end();
                 return Step::Done;
             }
@@ -263,8 +263,8 @@ impl Rebalancer {
 
     /// Until when membership counts as unstable, if it does now.
     fn unstable_until(&self, members: usize, now: Instant) -> Option<Instant> {
-        let first = self.changes.front().filter(|_| self.changes.len() > members / RESTLESS)?;
-        Some(*first + CALM).filter(|until| *until > now)
+        let first = self.changes.front().filter(|_| self.changes.len() > members / MEMBERS_PER_CHANGE)?;
+        Some(*first + SETTLE).filter(|until| *until > now)
     }
 
     /// Searches the next slice of services for replicas that this node could take. Returns the cost.
@@ -276,7 +276,7 @@ impl Rebalancer {
         if let Some(me) = search.index_of(cluster.me) {
             let begin = self.searched.clone().map_or(Bound::Unbounded, Bound::Excluded);
             for service in cluster.view.services().range((begin, Bound::Unbounded)) {
-                looked += search.look(service, (me, epoch), &mut self.found);
+                looked += search.scan_service(service, (me, epoch), &mut self.found);
                 self.searched = Some(service.0.clone());
                 if looked > SLICE {
                     self.is_search_done = false;
@@ -284,7 +284,7 @@ impl Rebalancer {
                 }
             }
         } else {
-            self.found.is_more = true;
+            self.found.has_more = true;
         }
         looked as u64 / 50 + 1
     }
@@ -301,15 +301,15 @@ impl Rebalancer {
                 if self.avoided.contains(&replica.service) {
                     continue;
                 }
-                let Some(relief) = search.still(&replica, me, epoch) else { continue };
+                let Some(planned) = search.recheck(&replica, me, epoch) else { continue };
                 let Some(force) = view.services().get(&replica.service) else { continue };
                 let refused_by = view.refused_by(&replica, force.revision, now);
-                let waiting = Waiting { replica: &replica, spec: &force.service.spec, refused_by: &refused_by };
+                let waiting = WaitingReplica { replica: &replica, spec: &force.service.spec, refused_by: &refused_by };
                 tries += 1;
-                if search.suits(&mut ground(&candidates, &mix), &waiting, &relief, me) {
-                    let (full, mean) = (percent(relief.level.0), percent(relief.level.1));
-                    let from = Relieved { node: relief.from, alloc: relief.alloc, full, mean };
-                    chosen = Some(Move { replica: relief.replica, force: force.clone(), from });
+                if search.try_move(&mut new_ledger(&candidates, &mix), &waiting, &planned, me) {
+                    let (full, mean) = (percent(planned.level.0), percent(planned.level.1));
+                    let from = RebalanceSource { node: planned.from, alloc: planned.alloc, full, mean };
+                    chosen = Some(Move { replica: planned.replica, force: force.clone(), from });
                 }
             }
         }
@@ -318,10 +318,10 @@ impl Rebalancer {
     }
 }
 
-/// Lets an allocation resist the claim that it relieves, until it is ready or its time is over.
-pub(crate) fn begin_relief(own: &mut Own, now: Instant) {
+/// Keeps a moved allocation from yielding to the claim that it replaces, until it is ready or times out.
+pub(crate) fn begin_relief(own: &mut OwnAllocation, now: Instant) {
     if let Some(from) = own.record.relieves.as_deref().filter(|_| !own.record.ready_once) {
-        own.relieves = Some(Relieves { node: from.node, alloc: from.alloc, until: now + PATIENCE });
+        own.relieves = Some(Relieves { node: from.node, alloc: from.alloc, until: now + MOVE_TIMEOUT });
     }
 }
 
@@ -331,28 +331,29 @@ fn percent(level: u64) -> u8 {
 
 /// Counts the own live replicas of replicated services that were claimed before an epoch, other than by a move.
 fn count_replicas(cluster: Snapshot<'_>, before: Epoch) -> usize {
-    let is_replicated = |own: &&Own| {
+    let is_replicated = |own: &&OwnAllocation| {
         let force = cluster.view.wanted(&own.record.replica);
         force.is_some_and(|force| matches!(force.service.mode, Mode::Replicated(_)))
     };
-    let is_older = |own: &&Own| own.record.phase.is_live() && own.record.epoch < before && own.relieves.is_none();
+    let is_older =
+        |own: &&OwnAllocation| own.record.phase.is_live() && own.record.epoch < before && own.relieves.is_none();
     cluster.owned.map.values().filter(is_older).filter(is_replicated).count()
 }
 
 /// True while a moved replica is not ready here, or still runs on its old node.
-fn is_moving(cluster: Snapshot<'_>, own: &Own) -> bool {
+fn is_moving(cluster: Snapshot<'_>, own: &OwnAllocation) -> bool {
     own.relieves.is_some_and(|from| {
         let old = cluster.view.allocation(from.node, from.alloc);
-        !own.record.ready_once || old.is_some_and(|old| old.phase.is_live() && cluster.view.stands(from.node))
+        !own.record.ready_once || old.is_some_and(|old| old.phase.is_live() && cluster.view.is_up(from.node))
     })
 }
 
 /// True if a moved replica became late or outdated before it was ready, and its old node can keep it.
-fn has_missed_move(cluster: Snapshot<'_>, own: &Own, now: Instant) -> bool {
+fn has_missed_move(cluster: Snapshot<'_>, own: &OwnAllocation, now: Instant) -> bool {
     let is_outdated =
         || cluster.view.wanted(&own.record.replica).is_none_or(|force| force.revision != own.record.revision);
     let from = own.relieves.filter(|_| !own.record.ready_once && own.record.phase.is_live());
-    from.is_some_and(|from| (from.until <= now || is_outdated()) && cluster.view.stands(from.node))
+    from.is_some_and(|from| (from.until <= now || is_outdated()) && cluster.view.is_up(from.node))
 }
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
-//! Which replicas a node that came could relieve others of: a pure function of what is known, for the node that acts and for
-//! people who ask what would be.
+//! Finds the replicas that a new node could take from fuller ones. The rebalancer and `whatif` share this pure search.
 //!
-//! Its own rank for a replica decides which are first, so that of several that came each looks for others, and one that returns
-//! takes what it had. Never: a replica that must not be interrupted, or one whose service is on the move already.
+//! The node prefers the replicas for which its own rank is best. So several new nodes pick different replicas, and a
+//! returning node gets its previous ones back. The search skips replicas that must not be interrupted, and services
+//! that are moving already.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -13,60 +13,60 @@ use dunlin_gossip::model::{
     AllocId, Allocation, ConstraintOp, Epoch, Mode, Phase, Prefer, ReplicaKey, ServiceKey, ServiceSpec, Strategy,
 };
 
-use crate::placement::level::Levels;
 use crate::placement::rank::{Rank, rank, replica_hash};
-use crate::placement::{Candidate, Ground, Scene, Waiting};
+use crate::placement::utilization::Utilization;
+use crate::placement::{Candidate, PlanInput, PlanLedger, WaitingReplica};
 use crate::view::{InForce, View};
 
-/// Replicas that are kept in mind at a time.
-const MOST: usize = 256;
+/// The most replicas that one search remembers.
+const MAX_RESULTS: usize = 256;
 
-/// Whether the replicas of a service may move without need.
+/// Whether rebalancing may move the replicas of a service.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Mobility {
-    /// Not by what it is.
+    /// Its specification, or an affinity to it, forbids that.
     Never,
-    /// Not while something else is done about it.
+    /// A rollout or another move is in progress.
     NotNow,
-    May,
+    Movable,
 }
 
-/// What a search has come to.
+/// The result of a search.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Found {
-    /// The best by rank, at most [`MOST`].
+pub(crate) struct SearchResult {
+    /// The best replicas by rank, at most [`MAX_RESULTS`].
     pub(crate) best: BTreeSet<(Rank, ReplicaKey)>,
-    /// There were more, or some that may not move now.
-    pub(crate) is_more: bool,
+    /// True if there were more, or if some may move later.
+    pub(crate) has_more: bool,
 }
 
-impl Found {
+impl SearchResult {
     fn add(&mut self, rank: Rank, replica: ReplicaKey) {
         self.best.insert((rank, replica));
-        if self.best.len() > MOST {
+        if self.best.len() > MAX_RESULTS {
             self.best.pop_last();
-            self.is_more = true;
+            self.has_more = true;
         }
     }
 }
 
-/// A replica that would move.
+/// A replica that could move to the new node.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Relief {
+pub(crate) struct PlannedMove {
     pub(crate) replica: ReplicaKey,
-    /// Who has it.
+    /// Its current owner.
     pub(crate) from: NodeId,
     pub(crate) alloc: AllocId,
-    /// How full the one that takes it is, and how full those that suit are in the mean, in millionths.
+    /// The utilization of the new node, and the mean of the eligible nodes, in millionths.
     pub(crate) level: (u64, u64),
 }
 
-/// A look at the flock from a node that came.
+/// A new node's search for replicas to take.
 pub(crate) struct Search<'a> {
     view: &'a View,
     nodes: &'a [Candidate<'a>],
-    levels: Levels<'a>,
-    /// Near which others have to be.
+    levels: Utilization<'a>,
+    /// The targets of required affinities.
     needed: BTreeSet<ServiceKey>,
     mobile: BTreeMap<&'a ServiceKey, Mobility>,
 }
@@ -75,32 +75,33 @@ impl<'a> Search<'a> {
     pub(crate) fn new(view: &'a View, nodes: &'a [Candidate<'a>]) -> Self {
         let needs = |(key, force): (&ServiceKey, &'a InForce)| {
             let hard = force.service.spec.placing.affinities.iter().filter(|a| a.weight.is_none() && !a.anti);
-            hard.map(|affinity| affinity.meant(&key.stack)).collect::<Vec<_>>()
+            hard.map(|affinity| affinity.target(&key.stack)).collect::<Vec<_>>()
         };
         let needed = view.services().iter().flat_map(needs).collect();
-        Self { view, nodes, levels: Levels::new(nodes), needed, mobile: BTreeMap::new() }
+        Self { view, nodes, levels: Utilization::new(nodes), needed, mobile: BTreeMap::new() }
     }
 
-    /// The index of a node that could take work.
+    /// The index of a node among the candidates.
     pub(crate) fn index_of(&self, node: NodeId) -> Option<usize> {
         self.nodes.binary_search_by_key(&node, |candidate| candidate.node).ok()
     }
 
-    /// Adds what a service has for a node that was not there when it was claimed. How many allocations were looked at.
-    pub(crate) fn look(
+    /// Adds the movable replicas of a service that were claimed before an epoch. Returns how many allocations it
+    /// examined.
+    pub(crate) fn scan_service(
         &mut self,
         (key, force): (&'a ServiceKey, &'a InForce),
         (me, before): (usize, Epoch),
-        found: &mut Found,
+        found: &mut SearchResult,
     ) -> usize {
         let Some(mine) = self.nodes.get(me) else { return 0 };
         match self.mobility(key, force) {
             Mobility::Never => return 1,
             Mobility::NotNow => {
-                found.is_more = true;
+                found.has_more = true;
                 return 1;
             }
-            Mobility::May => {}
+            Mobility::Movable => {}
         }
         let mut count = 1;
         for (node, _, alloc) in self.view.of_service(key) {
@@ -112,43 +113,48 @@ impl<'a> Search<'a> {
         count
     }
 
-    /// A replica that was found, if it still is one for this node to have.
-    pub(crate) fn still(&mut self, replica: &ReplicaKey, me: usize, before: Epoch) -> Option<Relief> {
+    /// Checks again that this node should take a replica that the search found.
+    pub(crate) fn recheck(&mut self, replica: &ReplicaKey, me: usize, before: Epoch) -> Option<PlannedMove> {
         let (key, force) = self.view.services().get_key_value(&replica.service)?;
-        if self.mobility(key, force) != Mobility::May || !force.service.mode.has(replica.slot) {
+        if self.mobility(key, force) != Mobility::Movable || !force.service.mode.has(replica.slot) {
             return None;
         }
-        let mut live =
-            self.view.of_replica(replica).filter(|(node, _, a)| a.phase.is_live() && self.view.stands(*node));
+        let mut live = self.view.of_replica(replica).filter(|(node, _, a)| a.phase.is_live() && self.view.is_up(*node));
         let (from, alloc, record) = live.next()?;
         if live.next().is_some() || !self.would_help(force, from, record, (me, before)) {
             return None;
         }
         let level = (self.levels.with(me, &Default::default()), self.levels.mean(&force.service.spec, me)?);
-        Some(Relief { replica: replica.clone(), from, alloc, level })
+        Some(PlannedMove { replica: replica.clone(), from, alloc, level })
     }
 
-    /// True if a replica could be on this node and would do there no worse. It goes there in what is supposed on this ground.
-    pub(crate) fn suits(&self, ground: &mut Ground<'a>, waiting: &Waiting<'a>, relief: &Relief, me: usize) -> bool {
-        let Some(old) = self.index_of(relief.from).filter(|old| ground.is_no_worse(waiting, *old, me)) else {
+    /// Moves a replica to this node in the ledger, if it fits and is placed at least as well. True if it moved.
+    pub(crate) fn try_move(
+        &self,
+        ledger: &mut PlanLedger<'a>,
+        waiting: &WaitingReplica<'a>,
+        planned: &PlannedMove,
+        me: usize,
+    ) -> bool {
+        let Some(old) = self.index_of(planned.from).filter(|old| ledger.is_no_worse(waiting, *old, me)) else {
             return false;
         };
-        let tenants = self.view.tenants(relief.from);
-        let leaving = tenants.iter().find(|tenant| tenant.id == Some(relief.alloc));
-        leaving.into_iter().for_each(|tenant| ground.leave(old, tenant));
-        ground.take(me, waiting);
+        let tenants = self.view.tenants(planned.from);
+        let leaving = tenants.iter().find(|tenant| tenant.id == Some(planned.alloc));
+        leaving.into_iter().for_each(|tenant| ledger.remove_tenant(old, tenant));
+        ledger.assign(me, waiting);
         true
     }
 
-    /// A replica moves, in what is supposed.
-    pub(crate) fn move_one(&mut self, relief: &Relief, me: usize) {
-        let reserved = self.view.allocation(relief.from, relief.alloc).map(|alloc| alloc.reservation);
-        if let Some((from, reserved)) = self.index_of(relief.from).zip(reserved) {
+    /// Updates the utilization of both nodes for a planned move.
+    pub(crate) fn move_one(&mut self, planned: &PlannedMove, me: usize) {
+        let reserved = self.view.allocation(planned.from, planned.alloc).map(|alloc| alloc.reservation);
+        if let Some((from, reserved)) = self.index_of(planned.from).zip(reserved) {
             self.levels.move_one(from, me, &reserved);
         }
     }
 
-    /// True if a claim is older than this node's being there, is well, and moving it brings both nodes nearer to the mean.
+    /// True if a claim is healthy and predates this node's arrival, and moving it brings both nodes closer to the mean.
     fn would_help(
         &mut self,
         force: &'a InForce,
@@ -156,8 +162,8 @@ impl<'a> Search<'a> {
         alloc: &Allocation,
         (me, before): (usize, Epoch),
     ) -> bool {
-        let is_well = alloc.ready && alloc.ready_once && matches!(alloc.phase, Phase::Healthy | Phase::Running);
-        if !is_well || alloc.revision != force.revision || alloc.epoch >= before || self.view.is_drained(node) {
+        let is_healthy = alloc.ready && alloc.ready_once && matches!(alloc.phase, Phase::Healthy | Phase::Running);
+        if !is_healthy || alloc.revision != force.revision || alloc.epoch >= before || self.view.is_drained(node) {
             return false;
         }
         let Some(from) = self.index_of(node).filter(|from| *from != me) else { return false };
@@ -170,28 +176,28 @@ impl<'a> Search<'a> {
         if let Some(known) = self.mobile.get(key) {
             return *known;
         }
-        let is_bound = !may_ever(&force.service.spec, force.service.mode) || self.needed.contains(key);
+        let is_bound = !allows_moves(&force.service.spec, force.service.mode) || self.needed.contains(key);
         let mobility = if is_bound { Mobility::Never } else { self.mobility_now(key, force) };
         self.mobile.insert(key, mobility);
         mobility
     }
 
-    /// One replica of a service is on the move at a time, whoever came, and none while its revision changes.
+    /// Only one replica of a service moves at a time in the whole cluster, and none during a rollout.
     fn mobility_now(&self, key: &ServiceKey, force: &InForce) -> Mobility {
-        let mut live = self.view.of_service(key).filter(|(node, _, a)| a.phase.is_live() && self.view.stands(*node));
+        let mut live = self.view.of_service(key).filter(|(node, _, a)| a.phase.is_live() && self.view.is_up(*node));
         let mut last = None;
         let is_busy = live.any(|(.., alloc)| {
             let slot = alloc.replica.slot;
             alloc.revision != force.revision || last.replace(slot) == Some(slot)
         });
-        let is_waved = self.view.acted_wave(&key.stack).is_some() || self.view.is_rolled_back(key);
-        if is_busy || is_waved { Mobility::NotNow } else { Mobility::May }
+        let is_rolling = self.view.active_wave(&key.stack).is_some() || self.view.is_rolled_back(key);
+        if is_busy || is_rolling { Mobility::NotNow } else { Mobility::Movable }
     }
 }
 
-/// True if replicas of a specification may move without need: not what would begin its work anew, what may run only once, what
-/// is packed on purpose, what is bound to nodes by name or by data, and what its author wants left alone.
-fn may_ever(spec: &ServiceSpec, mode: Mode) -> bool {
+/// True if a specification allows rebalancing. It excludes jobs and global services, replicas that must not run twice,
+/// binpacked services, services bound to nodes by name or by a volume, and those that opt out.
+fn allows_moves(spec: &ServiceSpec, mode: Mode) -> bool {
     let is_bound = spec.constraints.iter().any(|constraint| {
         let is_by_name = matches!(constraint.attribute.as_str(), "node.id" | "node.hostname");
         let names = is_by_name && matches!(constraint.op, ConstraintOp::Equal | ConstraintOp::In);
@@ -204,21 +210,21 @@ fn may_ever(spec: &ServiceSpec, mode: Mode) -> bool {
         && !is_bound
 }
 
-/// What nodes that came would take for their share, in what a view supposes, after what a ground has given away already.
-pub(crate) fn shares<'a>(
+/// The moves by which these new nodes would rebalance, on top of the assignments in the ledger.
+pub(crate) fn plan_moves<'a>(
     view: &'a View,
     nodes: &'a [Candidate<'a>],
-    ground: &mut Ground<'a>,
-    came: impl Iterator<Item = NodeId>,
-) -> Vec<(Relief, NodeId)> {
+    ledger: &mut PlanLedger<'a>,
+    new_nodes: impl Iterator<Item = NodeId>,
+) -> Vec<(PlannedMove, NodeId)> {
     let (mut search, mut moves) = (Search::new(view, nodes), Vec::new());
     let mut moved: BTreeSet<ReplicaKey> = BTreeSet::new();
-    for node in came {
+    for node in new_nodes {
         let Some(me) = search.index_of(node) else { continue };
         loop {
-            let (mut found, before) = (Found::default(), moved.len());
+            let (mut found, before) = (SearchResult::default(), moved.len());
             for service in view.services() {
-                search.look(service, (me, Epoch(u64::MAX)), &mut found);
+                search.scan_service(service, (me, Epoch(u64::MAX)), &mut found);
             }
             for (_, replica) in &found.best {
                 let Some((known, force)) = view
@@ -228,16 +234,16 @@ pub(crate) fn shares<'a>(
                 else {
                     continue;
                 };
-                let relief = search.still(replica, me, Epoch(u64::MAX)).filter(|_| !moved.contains(replica));
-                let waiting = Waiting { replica: known, spec: &force.service.spec, refused_by: &[] };
-                let Some(relief) = relief.filter(|relief| search.suits(ground, &waiting, relief, me)) else {
+                let planned = search.recheck(replica, me, Epoch(u64::MAX)).filter(|_| !moved.contains(replica));
+                let waiting = WaitingReplica { replica: known, spec: &force.service.spec, refused_by: &[] };
+                let Some(planned) = planned.filter(|planned| search.try_move(ledger, &waiting, planned, me)) else {
                     continue;
                 };
-                search.move_one(&relief, me);
+                search.move_one(&planned, me);
                 moved.insert(replica.clone());
-                moves.push((relief, node));
+                moves.push((planned, node));
             }
-            if !found.is_more || moved.len() == before {
+            if !found.has_more || moved.len() == before {
                 break;
             }
         }
@@ -245,7 +251,7 @@ pub(crate) fn shares<'a>(
     moves
 }
 
-/// Nodes and their mix, as one plan sees them.
-pub(crate) fn ground<'a>(nodes: &'a [Candidate<'a>], mix: &'a crate::placement::Mix) -> Ground<'a> {
-    Ground::new(Scene { nodes, mix })
+/// Creates a ledger for these candidates.
+pub(crate) fn new_ledger<'a>(nodes: &'a [Candidate<'a>], mix: &'a crate::placement::WorkloadMix) -> PlanLedger<'a> {
+    PlanLedger::new(PlanInput { nodes, mix })
 }

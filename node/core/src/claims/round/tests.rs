@@ -5,17 +5,17 @@ use dunlin_gossip::hash::hash64;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::{Actor, Generation, NodeId};
 use dunlin_gossip::model::{
-    Asker, Epoch, Mode, ReplicaKey, RevisionId, Service, ServiceKey, ServiceName, ServiceSpec, Slot, StackName,
+    Epoch, Mode, ReplicaKey, Requester, RevisionId, Service, ServiceKey, ServiceName, ServiceSpec, Slot, StackName,
     Workload,
 };
 use dunlin_gossip::time::Instant;
 use dunlin_gossip::wire::{self, Context, Record, RecordId, codec};
 
 use crate::claims::{Scheduler, rules};
-use crate::test_node::{WALL, alone};
+use crate::test_node::{WALL, single_node};
 use crate::view::InForce;
 
-/// A plan finds out what it must know of a specification once for each place in memory.
+/// A plan caches its facts about a specification by address, so copies would repeat that work.
 #[test]
 fn replicas_waiting_at_an_old_revision_share_one_specification() {
     let (stack, name) = (StackName::new("shop").expect("a name"), ServiceName::new("web").expect("a name"));
@@ -24,21 +24,22 @@ fn replicas_waiting_at_an_old_revision_share_one_specification() {
     let payload = codec::encode(&of("old"));
     let old = RevisionId(hash64(wire::specification(&payload).expect("a service")));
     let (lost, hlc) = (Actor { node: NodeId([2; 16]), generation: Generation(1) }, Hlc::from_wall(WALL));
-    let stamp = Context { author: lost, asker: Asker::default(), seen: Vec::from([(lost, hlc.0)]), below: 0 };
+    let stamp = Context { author: lost, asker: Requester::default(), seen: Vec::from([(lost, hlc.0)]), below: 0 };
     let now = Instant::from_millis(1_000);
-    let mut node = alone([Record::write(RecordId::revision(&service, old), stamp.into(), hlc, Some(&payload))].into());
+    let mut node =
+        single_node([Record::write(RecordId::revision(&service, old), stamp.into(), hlc, Some(&payload))].into());
     node.view.grace = false;
     node.view.suppose(&service, Some(of("new")));
     let before = InForce { service: Arc::new(of("old")), revision: old, hlc, record: 0 };
     let replica = |slot| ReplicaKey { service: service.clone(), slot: Slot::Number(slot) };
     let replicas: Vec<ReplicaKey> = (1..=4).map(replica).collect();
     for replica in &replicas {
-        let (id, claim) = rules::first(lost.node, replica, &before, Vec::new(), Vec::new(), Epoch(1), WALL);
+        let (id, claim) = rules::new_claim(lost.node, replica, &before, Vec::new(), Vec::new(), Epoch(1), WALL);
         node.view.set_allocation(lost.node, id, Some(Arc::new(claim)));
     }
     let open = Scheduler::default().select_unowned(node.snapshot(), replicas, Instant::ZERO, true, now);
     let waiting = open.iter().map(|unowned| &unowned.force).filter(|force| force.revision == old);
     let waiting: Vec<&Arc<Service>> = waiting.map(|force| &force.service).collect();
-    assert_eq!((open.len(), waiting.len()), (4, 3), "the turn of the first has come");
+    assert_eq!((open.len(), waiting.len()), (4, 3), "the first slot is due the new revision");
     assert!(waiting.windows(2).all(|pair| Arc::ptr_eq(pair[0], pair[1])));
 }

@@ -5,7 +5,7 @@ use core::fmt;
 use core::net::IpAddr;
 
 use dunlin_gossip::contract::NoticeLevel;
-use dunlin_gossip::model::{Asker, Phase};
+use dunlin_gossip::model::{Phase, Requester};
 use dunlin_gossip::time::Duration;
 
 use crate::contract::codes::coded_enum;
@@ -34,7 +34,7 @@ coded_enum! {
         /// The replica waits for the container engine to come back.
         "engine-lost" => EngineLost { patience: Duration },
         /// A user runs a command in the replica.
-        "exec" => Exec { by: Asker, via: String, program: String },
+        "exec" => Exec { by: Requester, via: String, program: String },
     }
 }
 
@@ -63,7 +63,7 @@ impl fmt::Display for AllocationEvent {
             Self::Gone => f.write_str("gone"),
             Self::Exited { detail } | Self::Crashed { detail } => f.write_str(detail),
             Self::Finished { detail } => write!(f, "finished: {detail}"),
-            Self::FailedForGood { detail } => write!(f, "failed for good: {detail}"),
+            Self::FailedForGood { detail } => write!(f, "failed permanently: {detail}"),
             Self::AddressChanged { address } => write!(f, "restarts to listen at {address}"),
             Self::WildcardClosed => f.write_str("restarts to stop listening on all addresses"),
             Self::AddressLost { address } => write!(f, "its host has lost the address {address}"),

@@ -44,7 +44,7 @@ impl fmt::Display for ClaimEvent {
         match self {
             Self::Claimed { epoch } => write!(f, "claimed, epoch {}", epoch.0),
             Self::Adopted => f.write_str("found running and adopted"),
-            Self::Restored => f.write_str("claimed before this start"),
+            Self::Restored => f.write_str("claim restored from disk"),
             Self::Rebalanced { detail } => write!(f, "taken {detail}"),
             Self::LeaseGranted => f.write_str("lease granted"),
             Self::GivenUp { detail } => write!(f, "given up: {detail}"),

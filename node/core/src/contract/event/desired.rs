@@ -26,7 +26,7 @@ coded_enum! {
         "service-merged" => ServiceMerged,
         /// All slots of the job succeeded.
         "job-complete" => JobComplete { slots: usize },
-        /// A slot of the job failed for good, so no further slot begins.
+        /// A slot of the job failed permanently, so no further slot starts.
         "job-failed" => JobFailed,
         /// A write lost against a concurrent one.
         "conflict" => Conflict { record: String },
@@ -83,31 +83,30 @@ impl DesiredEvent {
 impl fmt::Display for DesiredEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::ServiceAdded { revision } => write!(f, "wanted, at revision {revision}"),
-            Self::ServiceRemoved => f.write_str("no longer wanted"),
-            Self::ServiceUpdated { from, to } => write!(f, "wanted at revision {to} instead of {from}"),
-            Self::ServiceScaled { from, to } => write!(f, "wanted {to} times instead of {from}"),
+            Self::ServiceAdded { revision } => write!(f, "added at revision {revision}"),
+            Self::ServiceRemoved => f.write_str("removed"),
+            Self::ServiceUpdated { from, to } => write!(f, "updated from revision {from} to {to}"),
+            Self::ServiceScaled { from, to } => write!(f, "scaled from {from} to {to} replicas"),
             Self::ServiceMerged => f.write_str("merged a new version with a concurrent scaling or restart"),
             Self::JobComplete { slots } => write!(f, "complete: {slots} of {slots} finished"),
-            Self::JobFailed => f.write_str("failed: no further slot begins"),
+            Self::JobFailed => f.write_str("failed: no further slot starts"),
             Self::Conflict { record } => write!(f, "concurrent writes of {record}; see `dunlin conflicts`"),
             Self::OrdersChanged { orders } => f.write_str(&orders_text(orders)),
-            Self::WaveStarted { stack, nodes } => write!(
-                f,
-                "stack {stack}: {nodes} nodes act on a new deploy first; the others follow if all is well there"
-            ),
+            Self::WaveStarted { stack, nodes } => {
+                write!(f, "stack {stack}: first wave started on {nodes} nodes; the others follow if it succeeds")
+            }
             Self::WaveReported { stack, outcome } => {
                 write!(f, "first wave of stack {stack}: {} here", outcome_text(*outcome))
             }
             Self::WaveFailed { stack, outcome } => write!(
                 f,
-                "first wave of stack {stack}: {} there; the others stay at the deploy before",
+                "first wave of stack {stack}: {} there; the others keep the previous deploy",
                 outcome_text(*outcome)
             ),
-            Self::WavePassed { stack } => write!(f, "stack {stack}: all is well on the first nodes; the others follow"),
+            Self::WavePassed { stack } => write!(f, "stack {stack}: the first wave succeeded; the others follow"),
             Self::WaveDelayed { stack, error } => write!(f, "stack {stack}: the others cannot follow yet: {error}"),
             Self::WaveSuperseded { stack } => {
-                write!(f, "stack {stack}: a deploy made later than the first wave's stays in force")
+                write!(f, "stack {stack}: a newer deploy superseded the first wave")
             }
             Self::VolumeBound { volume } => write!(f, "the data of volume {volume} is here"),
             Self::VolumeUnbound { volume } => write!(f, "volume {volume} has no home any more"),
@@ -118,21 +117,21 @@ impl fmt::Display for DesiredEvent {
 fn orders_text(orders: &NodeOrders) -> String {
     let mut words = Vec::new();
     words.extend(orders.drain.map(|drain| match drain.deadline {
-        Some(deadline) => format!("drained, for {} s at most", deadline.as_secs()),
+        Some(deadline) => format!("drained with a deadline of {} s", deadline.as_secs()),
         None => "drained".to_string(),
     }));
     words.extend(orders.cordoned.then(|| "cordoned".to_string()));
     words.extend(orders.labels.iter().map(|(label, value)| format!("labelled {label}={value}")));
     words.extend(orders.taints.iter().map(|taint| format!("tainted {taint}")));
-    if words.is_empty() { "under no orders any more".to_string() } else { words.join(", ") }
+    if words.is_empty() { "no drain, cordon, operator label or taint any more".to_string() } else { words.join(", ") }
 }
 
 /// Describes how a first wave went on one node.
 pub(crate) const fn outcome_text(outcome: Outcome) -> &'static str {
     match outcome {
-        Outcome::Well => "all is well",
-        Outcome::Restarted => "the agent was started again",
-        Outcome::LeftOut => "the agent panicked over it",
-        Outcome::Refused => "a replica could not be made to run",
+        Outcome::Well => "healthy",
+        Outcome::Restarted => "the agent restarted",
+        Outcome::LeftOut => "the agent panicked on the deploy",
+        Outcome::Refused => "a replica failed to run",
     }
 }

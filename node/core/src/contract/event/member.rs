@@ -17,11 +17,11 @@ impl MemberEvent {
     /// Each code and its meaning.
     pub const CODES: &[(&str, &str)] = &[
         ("joined", "The member joined."),
-        ("refuted", "The member answered after all."),
+        ("refuted", "The member refuted the suspicion."),
         ("silence", "The member does not answer."),
         ("refusal", "The member's host reports that no agent listens."),
         ("gossip", "Another node reported the new state."),
-        ("left", "The member said goodbye."),
+        ("left", "The member announced that it leaves."),
         ("removed", "An operator removed the member."),
         ("forgotten", "The member was away for too long."),
     ];
@@ -53,11 +53,11 @@ impl fmt::Display for MemberEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let why = match self.reason {
             MemberReason::Joined => "joined",
-            MemberReason::Refuted => "answered after all",
+            MemberReason::Refuted => "refuted the suspicion",
             MemberReason::Silence => "does not answer",
-            MemberReason::Refusal => "its host says that no agent listens",
-            MemberReason::Gossip => "heard from others",
-            MemberReason::Left => "said goodbye",
+            MemberReason::Refusal => "its host reports that no agent listens",
+            MemberReason::Gossip => "reported by another node",
+            MemberReason::Left => "shut down cleanly",
             MemberReason::Removed => "removed by an operator",
             MemberReason::Forgotten => "away for too long, and forgotten",
         };

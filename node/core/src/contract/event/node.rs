@@ -16,11 +16,11 @@ coded_enum! {
     pub enum NodeEvent {
         /// The gossip layer reports something about clocks, peers or replication.
         "gossip-notice" => GossipNotice { notice: Notice },
-        /// A write to disk failed, and the agent ends.
+        /// A write to disk failed, and the agent exits.
         "disk-failed" => DiskFailed { error: String },
-        /// The data directory is out of date, and the agent starts anew.
+        /// The data directory is stale, so the agent discards its state and restarts.
         "state-outdated" => StateOutdated,
-        /// The gossip layer cannot go on, and the agent ends.
+        /// The gossip layer cannot continue, and the agent exits.
         "fatal" => Fatal { error: String },
         /// The watchdog restarted the agent because its loop was stuck.
         "was-stuck" => WasStuck { report: String },
@@ -91,47 +91,47 @@ impl fmt::Display for NodeEvent {
         match self {
             Self::GossipNotice { notice } => f.write_str(&notice.text),
             Self::DiskFailed { error } => write!(f, "this node's disk failed: {error}"),
-            Self::StateOutdated => f.write_str("what this node holds is out of date; it starts anew"),
+            Self::StateOutdated => f.write_str("this node's state is stale; the agent discards it and restarts"),
             Self::Fatal { error } | Self::WasStuck { report: error } => f.write_str(error),
-            Self::EntrySkipped { entry } => write!(f, "an unreadable entry of the state file was left out: {entry}"),
+            Self::EntrySkipped { entry } => write!(f, "skipped an unreadable entry of the state file: {entry}"),
             Self::StrayStopped { allocation } => {
                 write!(f, "allocation {allocation} was found running without a claim and is stopped")
             }
             Self::Flapping { count, hold } => write!(
                 f,
-                "was lost and is back (of late: {count}); it gets no new work for {} s where others have room, \
+                "is flapping (recent outages: {count}); it gets no new work for {} s if other nodes have room, \
                  unless most nodes were lost too",
                 hold.as_secs()
             ),
             Self::Isolated { hold } => {
-                write!(f, "most of the roster is lost at once; nothing is taken over for {} s", hold.as_secs())
+                write!(f, "lost most nodes at once; takeovers are paused for {} s", hold.as_secs())
             }
-            Self::RebalanceDone => f.write_str("has its share of what runs, as far as it can move"),
+            Self::RebalanceDone => f.write_str("finished rebalancing: it takes no more replicas from fuller nodes"),
             Self::VotersChanged { count, version } => {
-                write!(f, "the number of voters is {count} since version {version} of their list")
+                write!(f, "the number of voters is {count} (list version {version})")
             }
-            Self::VotersUnchanged { error } => write!(f, "the voters stay: {error}"),
+            Self::VotersUnchanged { error } => write!(f, "could not change the voters: {error}"),
             Self::RecordUnreadable { record, version } => write!(
                 f,
-                "record {record:?} cannot be read by this version ({version}); it is kept and passed on, \
-                 its meaning is skipped here"
+                "record {record:?} cannot be read by this version ({version}); \
+                 this node skips it, but stores and forwards it"
             ),
             Self::RecordPoisoned { record, version } => write!(
                 f,
-                "{record} made this agent ({version}) panic; its meaning is left out here, \
-                 the record is kept and passed on"
+                "{record} made this agent ({version}) panic; \
+                 this node skips the record, but stores and forwards it"
             ),
             Self::UnknownFields { service, version } => write!(
                 f,
                 "service {service} has fields that this version ({version}) does not know; \
-                 they are kept and passed on, and have no effect here"
+                 this node ignores them, but stores and forwards them"
             ),
             Self::NetworkRepaired { repair } => write!(f, "service network repaired: {repair}"),
             Self::NetworkFailed { part, error } => write!(f, "the service network's {part} fails: {error}"),
             Self::NetworkRecovered { part } => write!(f, "the service network's {part} works again"),
             Self::NetworkRemoved => f.write_str("service network removed; containers are on the default network"),
             Self::NetworkNotRemoved { error } => write!(f, "{error}; the agent's next start tries again"),
-            Self::EventsDropped { count } => write!(f, "{count} events of this moment are not shown"),
+            Self::EventsDropped { count } => write!(f, "dropped {count} events: too many occurred at once"),
         }
     }
 }

@@ -10,7 +10,7 @@ use dunlin_gossip::model::TokenId;
 use crate::contract::codes::coded_enum;
 
 coded_enum! {
-    /// A change of who may be in the cluster.
+    /// A change of the cluster's credentials or trusted peers.
     pub enum TrustEvent {
         /// The node issued a join token.
         "token-created" => TokenCreated { token: TokenId },
@@ -22,7 +22,7 @@ coded_enum! {
         "registry-logout" => RegistryLogout { registry: String },
         /// The node rejected a connection.
         "peer-rejected" => PeerRejected { from: SocketAddr, error: String },
-        /// This node was removed from the cluster, and its agent ends.
+        /// This node was removed from the cluster, and its agent exits.
         "self-removed" => SelfRemoved { by: Option<String> },
         /// The node began a rotation of the certificate authority.
         "authority-created" => AuthorityCreated,
@@ -62,22 +62,22 @@ impl fmt::Display for TrustEvent {
             Self::TokenRemoved { token } => write!(f, "token {:016x} removed", token.0),
             Self::RegistryLogin { registry, username } => write!(f, "logged in to {registry} as {username}"),
             Self::RegistryLogout { registry } => write!(f, "logged out of {registry}"),
-            Self::PeerRejected { from, error } => write!(f, "turned away {from}: {error}"),
+            Self::PeerRejected { from, error } => write!(f, "rejected {from}: {error}"),
             Self::SelfRemoved { by } => {
                 f.write_str("this node was removed from the cluster")?;
-                by.iter().try_for_each(|by| write!(f, ", as {by} says"))?;
+                by.iter().try_for_each(|by| write!(f, ", as {by} reports"))?;
                 f.write_str(
-                    ": it stops what it runs and ends. It cannot come back under its keys; \
+                    ": it stops its replicas and exits. It cannot rejoin with its keys; \
                      to use this host again, join it with a new token and an empty --data-dir",
                 )
             }
             Self::AuthorityCreated => {
-                f.write_str("a new authority was made; the old one is trusted until all nodes have moved")
+                f.write_str("created a new CA; the old one is trusted until all nodes have switched")
             }
-            Self::AuthorityReceived { from } => write!(f, "the authority in force was taken over from {from}"),
+            Self::AuthorityReceived { from } => write!(f, "received the new CA from {from}"),
             Self::CertificateRenewed => f.write_str("the certificate was renewed"),
-            Self::CertificateSwitched => f.write_str("a certificate by the new authority is shown from now on"),
-            Self::AuthorityRetired => f.write_str("the old authority is trusted no more"),
+            Self::CertificateSwitched => f.write_str("switched to a certificate from the new CA"),
+            Self::AuthorityRetired => f.write_str("the old CA is no longer trusted"),
             Self::CertificateFailed { error } => write!(f, "the certificate could not be changed: {error}"),
         }
     }

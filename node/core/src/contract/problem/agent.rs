@@ -1,4 +1,4 @@
-//! Problems of the agent that was asked. The same request may work later, or on another node.
+//! Problems of the agent that got the request. The same request may work later, or on another node.
 
 use alloc::string::String;
 
@@ -11,7 +11,7 @@ problems! {
     pub enum AgentProblem {
         /// The agent has not caught up with the cluster yet.
         "starting" (Unavailable) {
-            Starting => error("this node does not know yet what there is") remedy("ask again in some seconds"),
+            Starting => error("this node has not synced with the cluster yet") remedy("retry in a few seconds"),
         }
         /// The agent is stopping.
         "stopping" (Unavailable) {
@@ -43,18 +43,18 @@ problems! {
         /// Too many clients follow logs or events, or run commands.
         "too-many-streams" (TooMany) {
             TooManyStreams { limit: usize } =>
-                error("{limit} clients follow logs or events, or run commands, here already")
-                remedy("end some, or ask another node"),
+                error("this node already has {limit} log, event or exec streams")
+                remedy("close some, or ask another node"),
         }
         /// Too many requests wait on the node.
         "busy" (Unavailable) {
-            Busy => error("too many requests wait on this node") remedy("try again, or another"),
+            Busy => error("too many requests wait on this node") remedy("retry, or ask another node"),
         }
         /// The disk did not confirm the write in time. The write may still take effect.
         "unconfirmed" (TimedOut) {
             WriteUnconfirmed =>
                 error("the disk did not confirm the write in time, but may do so yet")
-                remedy("look what is in force before you ask for it again"),
+                remedy("check whether it took effect before you retry"),
             AdmissionUnconfirmed => error("the disk did not confirm the admission in time"),
         }
         /// The write that `at_least` names did not reach the node in time.
@@ -66,18 +66,18 @@ problems! {
             NewerFields { record: String, version: String, newer: Option<(String, String)> } =>
                 error("{record} was written by a newer dunlin and has fields that this node's version ({version}) \
                     does not know and would drop")
-                remedy("{}, or deploy the stack's whole file, which replaces them", who_to_ask(newer.as_ref())),
-            NewerRecord => error("a newer version of dunlin wrote this") remedy("settle it there"),
+                remedy("{}, or deploy the stack's whole file, which replaces them", newer_node_remedy(newer.as_ref())),
+            NewerRecord => error("a newer version of dunlin wrote this") remedy("resolve it on an upgraded node"),
         }
         /// The node that has to do the work did not answer, or could not do it.
         "relay-failed" (Unavailable) {
             RelayFailed { error: String } => error("{error}"),
         }
-        /// The agent failed for a reason of its own.
+        /// The agent had an internal error.
         "internal" (Unavailable) {
             Internal { error: String } => error("{error}"),
-            UnexpectedReply => error("the agent has a fault") remedy("its log says more"),
-            Interrupted { error: String } => error("this ended half-way: {error}") remedy("ask for it again"),
+            UnexpectedReply => error("internal error in the agent") remedy("see its log"),
+            Interrupted { error: String } => error("the request was interrupted: {error}") remedy("retry it"),
         }
     }
 }
@@ -95,9 +95,9 @@ impl From<WriteError> for AgentProblem {
 }
 
 /// Names the node with the newer version, given its name and version.
-fn who_to_ask(newer: Option<&(String, String)>) -> String {
+fn newer_node_remedy(newer: Option<&(String, String)>) -> String {
     match newer {
         Some((name, version)) => alloc::format!("ask node {name}, which runs dunlin {version}"),
-        None => "no node that runs here knows them: upgrade one".into(),
+        None => "no live node knows them: upgrade one".into(),
     }
 }

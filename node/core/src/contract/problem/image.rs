@@ -10,11 +10,11 @@ problems! {
     pub enum ImageProblem {
         /// The name, the digest or the content of an image is malformed.
         "invalid-image" (BadRequest) {
-            InvalidName { text: String } => error("{text} is no image name") remedy("write NAME or NAME:TAG"),
-            InvalidDigest { text: String } => error("{text} is no SHA-256 digest"),
+            InvalidName { text: String } => error("{text} is not an image name") remedy("write NAME or NAME:TAG"),
+            InvalidDigest { text: String } => error("{text} is not a SHA-256 digest"),
             InvalidContent { error: String } => error("{error}"),
         }
-        /// No node with a container engine has the image's processor.
+        /// No node with a container engine has the image's CPU architecture.
         "wrong-architecture" (BadRequest) {
             WrongArchitecture { name: String, built_for: String, offered: String } =>
                 error("image {name} is for {built_for}, not for {offered}") remedy("build it with --platform"),

@@ -154,7 +154,7 @@ mod tests {
     #[test]
     fn semicolon_in_the_input_does_not_move_the_remedy() {
         let problem = Problem::from(RequestProblem::NotANumber { key: "tail".into(), text: "1; 2".into() });
-        assert_eq!(problem.message(), Message { error: "tail=1; 2 is no number".into(), remedy: String::new() });
+        assert_eq!(problem.message(), Message { error: "tail=1; 2 is not a number".into(), remedy: String::new() });
     }
 
     #[test]
@@ -164,7 +164,7 @@ mod tests {
         assert_eq!(problem.code(), "invalid-token-request");
         assert_eq!(problem.kind(), ProblemKind::BadRequest);
         let Message { error, remedy } = problem.message();
-        assert_eq!(error, "a token for no use lets nobody in; give at least 1\nthe token's secret is wrong");
+        assert_eq!(error, "a token with 0 uses admits no node; give at least 1\nthe token's secret is wrong");
         assert_eq!(remedy, "copy the whole token");
     }
 }

@@ -14,27 +14,27 @@ problems! {
             NoSuchNode { text: String, known: String } =>
                 error("there is no node {text}") remedy("the nodes are {known}"),
             NeverAdmitted { node: NodeId } =>
-                error("node {node} was never admitted") remedy("`dunlin nodes` lists who was"),
+                error("node {node} was never admitted") remedy("`dunlin nodes` lists the members"),
             NotAMember { node: NodeId } =>
-                error("node {node} does not belong to the cluster") remedy("`dunlin nodes` lists who does"),
+                error("node {node} does not belong to the cluster") remedy("`dunlin nodes` lists the members"),
         }
         /// The fields of an order do not go together.
         "invalid-order" (BadRequest) {
-            OrderNamesNothing => error("the order names nothing") remedy("{LISTS}"),
-            OrderTakesNoLists => error("the order takes no lists") remedy("{LISTS}"),
-            DeadlineWithoutDrain => error("a deadline without a drain") remedy("leave deadline_ms out"),
+            OrderNamesNothing => error("the order has nothing to set or remove") remedy("{LISTS}"),
+            OrderTakesNoLists => error("this order does not take set or remove") remedy("{LISTS}"),
+            DeadlineWithoutDrain => error("only a drain can have a deadline") remedy("omit deadline_ms"),
         }
         /// A label is malformed, or there are too many.
         "invalid-label" (BadRequest) {
             LabelWithoutValue { text: String } =>
-                error("{text} is no label") remedy("write LABEL=VALUE, or LABEL- to take it back"),
+                error("{text} is not a valid label") remedy("write LABEL=VALUE, or LABEL- to remove it"),
             InvalidLabel { label: String, value: String } =>
-                error("{label}={value} is no label")
+                error("{label}={value} is not a valid label")
                 remedy("write letters, digits, '-', '_', '.' or '/', then '=' and a value"),
             InvalidLabelValue { label: String, value: String, remedy: &'static str } =>
-                error("{value:?} is no {label}") remedy("{remedy}"),
+                error("{value:?} is not a valid {label}") remedy("{remedy}"),
             TooManyLabels { count: usize, limit: usize } =>
-                error("{count} labels") remedy("a node can be given {limit}"),
+                error("{count} labels") remedy("a node can have at most {limit}"),
         }
         /// No operator gave the node this label.
         "no-such-label" (BadRequest) {
@@ -43,11 +43,13 @@ problems! {
         }
         /// A taint is malformed, or there are too many.
         "invalid-taint" (BadRequest) {
-            UnreadableTaint { text: String } => error("{text} is no taint") remedy("{TAINT}"),
-            UnknownTaintEffect { text: String } => error("{text}- names no taint") remedy("{TAINT}"),
+            UnreadableTaint { text: String } => error("{text} is not a valid taint") remedy("{TAINT}"),
+            UnknownTaintEffect { text: String } => error("{text}- has an unknown taint effect") remedy("{TAINT}"),
             InvalidTaint { text: String } =>
-                error("{text} is no taint") remedy("write KEY or KEY=VALUE of letters, digits, '-', '_', '.' or '/'"),
-            TooManyTaints { count: usize, limit: usize } => error("{count} taints") remedy("a node can have {limit}"),
+                error("{text} is not a valid taint")
+                remedy("write KEY or KEY=VALUE of letters, digits, '-', '_', '.' or '/'"),
+            TooManyTaints { count: usize, limit: usize } =>
+                error("{count} taints") remedy("a node can have at most {limit}"),
         }
         /// The node does not have this taint.
         "no-such-taint" (BadRequest) {
@@ -62,19 +64,19 @@ problems! {
         "already-removed" (BadRequest) {
             AlreadyRemoved { name: String, node: NodeId } =>
                 error("{name} ({node}) was removed already")
-                remedy("with --compromised, what follows from it is done again"),
+                remedy("use --compromised to repeat the steps for a compromised node"),
         }
         /// A node cannot remove itself.
         "removes-itself" (BadRequest) {
             RemovesItself =>
-                error("a node does not remove itself: its peers could not tell whether it had")
+                error("a node cannot remove itself: its peers could not confirm the removal")
                 remedy("ask another node"),
             IsTheAskedNode { name: String } =>
-                error("{name} is the node that you ask, and it cannot remove itself") remedy("ask another node"),
+                error("{name} received this request, and cannot remove itself") remedy("ask another node"),
         }
-        /// The joining node was removed for good.
+        /// The joining node was removed permanently.
         "revoked" (Denied) {
-            Revoked => error("this node was removed for good") remedy("start it with an empty data directory"),
+            Revoked => error("this node was removed permanently") remedy("start it with an empty data directory"),
         }
         /// Another node has the joining node's name.
         "name-taken" (Denied) {
@@ -84,22 +86,20 @@ problems! {
         /// The cluster can still name voters by itself.
         "voters-not-lost" (BadRequest) {
             FounderNotLost { founder: String } =>
-                error("{founder} has not named any voters yet, as the first node does by itself")
-                remedy("start it, or if it is lost for good remove it before: dunlin node rm"),
+                error("{founder}, the first node, has not named any voters yet and will do so itself")
+                remedy("start it, or if it is permanently lost, remove it first: dunlin node rm"),
             MajorityNotLost { left: usize, of: usize } =>
-                error("{left} of {of} voters belong to the cluster, and name others by themselves once most of them \
-                    are there")
-                remedy("start those that are down, or if they are lost for good remove them before: dunlin node rm"),
+                error("{left} of {of} voters belong to the cluster, and will name new ones once a majority is up")
+                remedy("start those that are down, or if they are permanently lost, remove them first: dunlin node rm"),
         }
         /// New voters need the confirmation that the lost nodes are off.
         "voters-may-run" (BadRequest) {
             LostMayRun { nodes: String } =>
-                error("if any of these still runs where this node does not hear it, what has partition: majority \
-                    can run twice, there and here: {nodes}")
-                remedy("make sure that they are off, and then say so with --lost-are-off"),
+                error("partition: majority services can run twice if any of these nodes still runs: {nodes}")
+                remedy("make sure that they are off, then confirm with --lost-are-off"),
         }
     }
 }
 
-const LISTS: &str = "set and remove belong to label and taint, and one of them must name something";
+const LISTS: &str = "only label and taint take set and remove, and they need at least one entry";
 const TAINT: &str = "write KEY[=VALUE][:EFFECT], where EFFECT is no-schedule (the default) or no-execute";

@@ -10,15 +10,15 @@ problems! {
     pub enum RegistryProblem {
         /// The registry's host, the user's name or the password is malformed.
         "invalid-login" (BadRequest) {
-            InvalidHost => error("that is no registry's host") remedy("write HOST or HOST:PORT, as in ghcr.io"),
-            InvalidUser => error("a user's name has 1 to {} bytes and no control characters", MAX_NAME),
-            InvalidPassword => error("a password has 1 to {} bytes", MAX_PASSWORD),
+            InvalidHost => error("the registry host is invalid") remedy("write HOST or HOST:PORT, as in ghcr.io"),
+            InvalidUser => error("a user name must have 1 to {} bytes and no control characters", MAX_NAME),
+            InvalidPassword => error("a password must have 1 to {} bytes", MAX_PASSWORD),
         }
         /// The request for a digest names no image.
         "missing-image" (BadRequest) {
             MissingImage => error("the request names no image") remedy("add ?image=NAME:TAG"),
         }
-        /// The registry rejected the password, or could not be asked.
+        /// The registry rejected the password, or could not be reached.
         "login-failed" (Denied) {
             LoginFailed { registry: String, error: String } =>
                 error("the login at {registry} failed: {error}")
@@ -26,7 +26,8 @@ problems! {
         }
         /// The node has no container engine to check a login with.
         "login-needs-engine" (Unavailable) {
-            NoEngine => error("this node has no container engine to check the login") remedy("log in on a node that has"),
+            NoEngine =>
+                error("this node has no container engine to check the login") remedy("log in on a node that has one"),
         }
         /// The cluster has no login at the registry.
         "no-such-login" (NotFound) {

@@ -19,27 +19,27 @@ problems! {
         "no-service-named" (BadRequest) {
             NoneNamed => error("no service is named") remedy("dunlin services lists them"),
             IsAReplica { text: String, key: ServiceKey } =>
-                error("{text} is one replica, and they start anew together") remedy("dunlin restart {key}"),
+                error("{text} is one replica, and only whole services restart") remedy("dunlin restart {key}"),
         }
         /// The stack has a service of this name already.
         "service-exists" (BadRequest) {
             Exists { key: ServiceKey } =>
-                error("there is a service {key} already") remedy("name it otherwise, or remove that one first"),
+                error("there is a service {key} already") remedy("choose another name, or remove it first"),
         }
         /// The service's mode does not allow this.
         "wrong-mode" (BadRequest) {
             ScalesGlobal { key: ServiceKey } =>
                 error("{key} is global: it runs once on each node and cannot be scaled"),
             RestartsCron { key: ServiceKey } =>
-                error("{key} has nothing to start anew: its runs begin by their schedule"),
+                error("{key} cannot be restarted: it runs on a schedule"),
         }
         /// The rollout is paused already.
         "already-paused" (BadRequest) {
-            AlreadyPaused => error("it is paused already") remedy("dunlin rollout resume"),
+            AlreadyPaused => error("the rollout is paused already") remedy("dunlin rollout resume"),
         }
         /// The rollout is neither paused nor failed.
         "not-paused" (BadRequest) {
-            NotPaused => error("it is neither paused nor failed") remedy("dunlin rollout status"),
+            NotPaused => error("the rollout is neither paused nor failed") remedy("dunlin rollout status"),
         }
         /// No canaries wait to be promoted.
         "no-canaries" (BadRequest) {
@@ -48,7 +48,7 @@ problems! {
         /// The service has only one revision.
         "no-earlier-revision" (BadRequest) {
             NoEarlierRevision { key: ServiceKey } =>
-                error("{key} has no revision to go back to") remedy("it was deployed once only"),
+                error("{key} has no revision to go back to") remedy("it was deployed only once"),
         }
         /// The service is at this revision already.
         "already-at-revision" (BadRequest) {
@@ -61,20 +61,20 @@ problems! {
                 error("{key} has no revision {text}") remedy("`dunlin rollout history {key}` lists them"),
             RevisionNotKept { key: ServiceKey, revision: RevisionId } =>
                 error("revision {revision} of {key} is not kept")
-                remedy("`dunlin rollout history {key}` lists what is"),
+                remedy("`dunlin rollout history {key}` lists the kept ones"),
         }
         /// The name matches no replica, or several.
         "no-such-replica" (NotFound) {
             NoSuchReplica { text: String } =>
                 error("there is no replica {text}") remedy("`dunlin ps` lists them, as in shop/web.1"),
             NothingRuns { text: String } =>
-                error("nothing runs that is called {text}") remedy("`dunlin ps` lists what runs"),
+                error("no running replica is named {text}") remedy("`dunlin ps` lists them"),
             IsAService { text: String } =>
-                error("{text} is a service, and each replica has its own place")
+                error("{text} is a service; name one of its replicas")
                 remedy("`dunlin ps {text}` lists them"),
             NoRunWaits { key: ServiceKey, calendar: String, zone: String } =>
-                error("{key} is run at '{calendar}' {zone}, and no run waits for a node")
-                remedy("`dunlin services` tells the next and the last ones"),
+                error("{key} runs at '{calendar}' {zone}, and no run waits for a node")
+                remedy("`dunlin services` shows its next and last runs"),
             AmbiguousReplica { text: String, matches: Vec<String> } =>
                 error("{text} could be {}", matches.join(" or ")) remedy("write the stack as well"),
         }

@@ -3,7 +3,7 @@
 use alloc::string::String;
 
 use dunlin_gossip::limits::{MAX_REPLICAS, MAX_SERVICES};
-use dunlin_gossip::model::{Naming, Protocol, ServiceKey, ServiceName, StackName};
+use dunlin_gossip::model::{DnsPolicy, Protocol, ServiceKey, ServiceName, StackName};
 
 use super::table::problems;
 
@@ -23,71 +23,66 @@ problems! {
                 error("{key}: two ports are named {name:?}") remedy("give them different names"),
             TtlTooLong { key: ServiceKey, seconds: u32 } =>
                 error("{key}: a TTL of {seconds} s")
-                remedy("choose {} s at most, what stops waits no longer for clients", Naming::MAX_TTL),
+                remedy("use at most {} s, the longest that a stopping replica waits for clients", DnsPolicy::MAX_TTL),
             JobRestartsAlways { key: ServiceKey } =>
-                error("{key}: a job is not run again once it has finished")
-                remedy("let it restart on-failure, or never"),
-            ZeroTimeout { key: ServiceKey } => error("{key}: a timeout of nothing") remedy("leave it out for none"),
+                error("{key}: a job cannot restart after it succeeds")
+                remedy("set its restart condition to on-failure or none"),
+            ZeroTimeout { key: ServiceKey } => error("{key}: the timeout is 0") remedy("omit it for no timeout"),
             GlobalJobWithParallelism { key: ServiceKey } =>
-                error("{key}: the slots of a global job have no order") remedy("leave 'parallelism' out"),
+                error("{key}: a global job cannot limit its parallelism") remedy("remove 'parallelism'"),
             UnknownTimeZone { key: ServiceKey, zone: String } =>
-                error("{key}: there is no time zone '{zone}'") remedy("write a name of the IANA database"),
+                error("{key}: there is no time zone '{zone}'") remedy("use an IANA time zone name"),
             NeverDue { key: ServiceKey, calendar: String } =>
-                error("{key}: '{calendar}' never comes due") remedy("name a day that there is"),
+                error("{key}: '{calendar}' never comes due") remedy("choose a date that exists"),
             JobWithMajority { key: ServiceKey } =>
-                error("{key}: what runs to completion is done at least once, and where nodes cannot hear each other \
-                    twice, so partition: majority cannot be kept")
-                remedy("remove it, and let the work tell its runs apart by DUNLIN_EPOCH"),
+                error("{key}: a job cannot use partition: majority, because it may run twice during a partition")
+                remedy("remove it, and use DUNLIN_EPOCH to tell the runs apart"),
             GlobalWithMajority { key: ServiceKey } =>
-                error("{key}: a global service runs on each node by name, where no majority decides")
+                error("{key}: a global service runs on every node, so it cannot use a majority lease")
                 remedy("remove partition: majority"),
         }
         /// A `depends_on` can never be met.
         "invalid-dependency" (BadRequest) {
-            DependsOnItself { key: ServiceKey } => error("{key} waits for itself: remove that from its 'depends_on'"),
+            DependsOnItself { key: ServiceKey } => error("{key} depends on itself: remove it from its 'depends_on'"),
             DependsOnUnknown { key: ServiceKey, first: ServiceName } =>
-                error("{key} waits for {first}, which the stack does not have: add it, or remove it from \
-                    'depends_on'"),
+                error("{key} depends on {first}, which is not in the stack: add it, or remove it from 'depends_on'"),
             DependsOnCron { key: ServiceKey, first: ServiceName } =>
-                error("{key} waits for {first}, of which nothing runs but by the calendar: remove it from \
-                    'depends_on'"),
+                error("{key} depends on {first}, which only runs on a schedule: remove it from 'depends_on'"),
             DependsOnEndOfService { key: ServiceKey, first: ServiceName } =>
-                error("{key} waits for the end of {first}, which is no job: make it one, or wait until it is \
+                error("{key} waits for {first} to finish, which is not a job: make it one, or wait until it is \
                     healthy"),
             DependencyCycle { key: ServiceKey, first: ServiceName } =>
-                error("{key} waits for {first}, which cannot begin before it: remove one 'depends_on' or affinity \
-                    of the two"),
+                error("dependency cycle: {key} and {first} wait for each other: remove a 'depends_on' or an affinity"),
         }
         /// A rollout policy or a first wave does not suit the services.
         "invalid-rollout" (BadRequest) {
             PolicyWithoutService { key: ServiceKey } =>
-                error("{key}: a policy of rollouts, and no such service") remedy("remove it"),
+                error("{key}: the rollout policy names an unknown service") remedy("remove it"),
             GlobalWithCanaries { key: ServiceKey } =>
-                error("{key}: a global service has no canaries") remedy("remove them"),
-            JobWithCanaries { key: ServiceKey } => error("{key}: a job has no canaries") remedy("remove them"),
+                error("{key}: a global service cannot have canaries") remedy("remove them"),
+            JobWithCanaries { key: ServiceKey } => error("{key}: a job cannot have canaries") remedy("remove them"),
             TooManyCanaries { key: ServiceKey, count: u32, replicas: u32 } =>
-                error("{key}: {count} canaries of {replicas} replicas") remedy("have fewer canaries or more replicas"),
+                error("{key}: {count} canaries of {replicas} replicas") remedy("use fewer canaries or more replicas"),
             GlobalStartsFirst { key: ServiceKey } =>
-                error("{key}: a global service has its port once on each host, so that none can start before the \
-                    other has stopped")
-                remedy("let it stop first"),
+                error("{key}: a global service with a published port cannot start first: the old one holds the port")
+                remedy("use order: stop-first"),
             JobInWave { key: ServiceKey } =>
-                error("{key}: a job cannot be tried on the nodes of a first wave, since what it did stays")
-                remedy("move it to a stack of its own, or leave 'waves' out"),
+                error("{key}: a job cannot run in a first wave, because its effects cannot be undone")
+                remedy("move it to a stack of its own, or remove 'waves'"),
             WaveTooLarge { nodes: usize, limit: usize } =>
-                error("a first wave of {nodes} nodes") remedy("at most {limit} can be named: ask for fewer"),
+                error("a first wave of {nodes} nodes") remedy("use at most {limit}"),
         }
         /// The stack would have too many services.
         "too-many-services" (BadRequest) {
             TooManyServices { count: usize } =>
                 error("{count} services") remedy("a stack has at most {MAX_SERVICES}: split it"),
             Full { stack: StackName, count: usize } =>
-                error("stack {stack} has {count} services already") remedy("remove what is done with"),
+                error("stack {stack} has {count} services already") remedy("remove some that have finished"),
         }
         /// The path of the project directory is too long.
         "path-too-long" (BadRequest) {
             ProjectPathTooLong { limit: usize } =>
-                error("the project directory has more than {limit} bytes") remedy("deploy from another"),
+                error("the project's path is longer than {limit} bytes") remedy("deploy from a shorter path"),
         }
         /// The deploy would replace a stack of another project, and lacks `--replace`.
         "other-project" (BadRequest) {
@@ -100,7 +95,7 @@ problems! {
         "wave-in-progress" (Unavailable) {
             WaveInProgress { stack: StackName, instead: &'static str } =>
                 error("stack {stack} has a deploy in its first wave, which would undo this")
-                remedy("wait for its end, or {instead}"),
+                remedy("wait for the wave to end, or {instead}"),
         }
         /// The stack does not exist.
         "no-such-stack" (NotFound) {

@@ -9,10 +9,10 @@ problems! {
     pub enum TokenProblem {
         /// The lifetime, label or number of uses is not allowed.
         "invalid-token-request" (BadRequest) {
-            NoUses => error("a token for no use lets nobody in") remedy("give at least 1"),
+            NoUses => error("a token with 0 uses admits no node") remedy("give at least 1"),
             LimitedForTooLong =>
-                error("a token with a limit of uses is good for 720 hours at most")
-                remedy("give fewer hours, or no limit"),
+                error("a token with limited uses can be valid for at most 720 hours")
+                remedy("shorten its lifetime, or remove the limit"),
             InvalidLifetimeOrLabel => error("a token needs a lifetime above 0 s and a label of at most 200 bytes"),
         }
         /// The token does not exist.
@@ -32,7 +32,7 @@ problems! {
         /// The token has admitted as many nodes as it may.
         "token-used-up" (TooMany) {
             UsedUp { limit: u32 } =>
-                error("the token may be used {}, and was", times(*limit))
+                error("the token was already used {}, which is its limit", times(*limit))
                 remedy("make one with `dunlin token create` on any member"),
         }
     }

@@ -19,20 +19,20 @@ problems! {
         /// The name is neither a volume's name nor an absolute path.
         "invalid-volume" (BadRequest) {
             InvalidName { volume: VolumeName } =>
-                error("{volume} names no volume or folder") remedy("write a volume's name, or an absolute path"),
+                error("{volume} is not a volume or folder") remedy("write a volume's name, or an absolute path"),
         }
         /// A service uses the volume.
         "volume-in-use" (BadRequest) {
             RemovesUsed { volume: VolumeName, service: ServiceKey } =>
-                error("{} is in use by service {service}", volume.described()) remedy("remove that first"),
+                error("{} is in use by service {service}", volume.describe()) remedy("remove the service first"),
             MovesUsed { volume: VolumeName, service: ServiceKey } =>
-                error("{} is in use by service {service}", volume.described()) remedy("scale that to 0 first"),
+                error("{} is in use by service {service}", volume.describe()) remedy("scale the service to 0 first"),
         }
         /// The node that holds the data could not remove it.
         "volume-not-removed" (Unavailable) {
             NotRemoved { volume: VolumeName, error: String } =>
-                error("volume {volume} is not removed: {error}")
-                remedy("try again, or let --forget leave its data there"),
+                error("volume {volume} was not removed: {error}")
+                remedy("try again, or use --forget to leave its data on the node"),
         }
         /// Data that the deploy mounts is ambiguous, too large or in use.
         "data-obstacle" (BadRequest) {

@@ -1,12 +1,12 @@
-//! The time by which schedules are due: this host's clock, or the cluster's median where the two differ by seconds.
+//! The clock for schedules: this host's clock, or the cluster's median if the two differ by seconds.
 
 use dunlin_gossip::time::{Duration, Instant, Wall};
 
-/// Clocks that differ by at most so many milliseconds count as equal: a measured offset includes the delay of a packet.
+/// Clocks within this many milliseconds count as equal, because a measured offset includes network delay.
 const TOLERANCE_MS: u64 = 5_000;
-/// The median takes a sort of all members, so an idle node reads it only this often.
+/// Computing the median sorts all members, so an idle node reads it only this often.
 const REFRESH: Duration = Duration::from_secs(1);
-/// After a step of the host's clock the offsets of the others are measured again. That takes a few rounds of probes.
+/// The time to measure the peers' offsets again after a step of the host's clock. That takes a few rounds of probes.
 const REMEASURE: Duration = Duration::from_secs(5);
 
 /// The host's clock with a correction.
@@ -14,7 +14,7 @@ const REMEASURE: Duration = Duration::from_secs(5);
 pub(super) struct ClusterClock {
     /// Milliseconds to add to the host's clock.
     correction: i64,
-    /// Both clocks of the host at the last call.
+    /// The host's monotonic and wall clocks at the last call.
     last: Option<(Instant, Wall)>,
     /// When the median was read last.
     read_at: Option<Instant>,
@@ -28,8 +28,8 @@ impl ClusterClock {
         Wall(wall.0.saturating_add_signed(self.correction))
     }
 
-    /// Follows the host's clock and the median's `offset` from it, which `is_urgent` reads at once. True if the corrected
-    /// time jumps back.
+    /// Updates the correction from the host's clock and the median's `offset` from it. `is_urgent` forces a read of the
+    /// offset. Returns true if the corrected time jumps back.
     pub(super) fn follow(
         &mut self,
         (now, wall): (Instant, Wall),
@@ -40,7 +40,7 @@ impl ClusterClock {
             let expected = shown.0.saturating_add(now.as_millis().saturating_sub(then.as_millis()));
             let step = wall.0.cast_signed().saturating_sub(expected.cast_signed());
             if step.unsigned_abs() > TOLERANCE_MS {
-                // The step counts only once the others have had the time to contradict it.
+                // Cancel the step until the peers' offsets have been measured again.
                 self.correction = self.correction.saturating_sub(step);
                 self.held_until = now + REMEASURE;
             }

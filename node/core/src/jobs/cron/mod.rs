@@ -1,18 +1,18 @@
-//! The calendar: from what an author writes to the moments at which a run is due.
+//! Cron schedules: turns an expression into the times at which runs are due.
 //!
-//! - `parse`: the five fields of cron.
-//! - [`Dates`]: when a calendar is due, in a time zone.
-//! - `tend`: when a node looks at it. What it makes of it is in `view/cron.rs`.
+//! - `parse` reads the five fields of a cron expression.
+//! - [`Dates`] computes when a calendar is due in a time zone.
+//! - `timers` decides when a node evaluates a schedule. The view decides which runs are open.
 //!
-//! The first two are pure functions of a calendar and a moment. The rules of time zones are part of the program and never read from the host: two
-//! nodes must come to the same moments, or each runs what the other does not know of.
+//! `parse` and [`Dates`] are pure. The time zone rules are compiled in and never read from the host. All nodes must
+//! compute the same times, or they would start runs that the others do not know.
 
 mod clock;
 mod dates;
 mod parse;
-mod tend;
+mod timers;
 
-pub(crate) use dates::is_ever;
+pub(crate) use dates::is_ever_due;
 pub use dates::{Dates, zone};
 pub use parse::{Fault, parse};
-pub(crate) use tend::Crons;
+pub(crate) use timers::Crons;

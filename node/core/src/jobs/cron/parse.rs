@@ -1,6 +1,6 @@
-//! Reads the five fields of cron, and says of everything else what to write instead.
+//! Parses the five fields of a cron expression. Every error includes a remedy.
 //!
-//! What other readers of cron take for granted in different ways (seconds, `L`, `#`, `@every`) is refused rather than guessed.
+//! Extensions on which cron implementations disagree (seconds, `L`, `#`, `@every`) are refused.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -10,12 +10,12 @@ use dunlin_gossip::model::Calendar;
 
 use super::dates;
 
-/// What is wrong with an expression.
+/// An error in an expression.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Fault {
-    /// What is wrong.
+    /// The problem.
     pub what: String,
-    /// What to do about it.
+    /// How to fix it.
     pub remedy: String,
 }
 
@@ -51,21 +51,20 @@ fn fault(what: impl Into<String>, remedy: impl Into<String>) -> Fault {
     Fault { what: what.into(), remedy: remedy.into() }
 }
 
-/// Reads an expression: five fields, or `@hourly` and the like.
+/// Parses an expression: five fields, or a shorthand such as `@hourly`.
 ///
 /// # Errors
-/// What is wrong with it; that it never comes due is.
+/// The expression is malformed, or is never due.
 pub fn parse(text: &str) -> Result<Calendar, Fault> {
     let lower = text.trim().to_ascii_lowercase();
-    if let Some(fault) = foreign(&lower) {
+    if let Some(fault) = check_dialect(&lower) {
         return Err(fault);
     }
     let full = SHORT.iter().find(|(short, _)| *short == lower).map_or(lower.as_str(), |(_, full)| full);
     let words: Vec<&str> = full.split_ascii_whitespace().collect();
     let [minute, hour, day, month, weekday] = words.as_slice() else {
         let fields = if words.len() == 1 { "1 field".to_string() } else { format!("{} fields", words.len()) };
-        let remedy =
-            if words.len() > 5 { "there are no seconds and no years: write the five fields of cron" } else { REMEDY };
+        let remedy = if words.len() > 5 { "seconds and years are not supported: write five fields" } else { REMEDY };
         return Err(fault(format!("the expression has {fields} instead of five"), remedy));
     };
     let (mut sets, mut stars) = ([0_u64; 5], [false; 5]);
@@ -87,33 +86,33 @@ pub fn parse(text: &str) -> Result<Calendar, Fault> {
         either: !any_day && !any_weekday,
         floats,
     };
-    if dates::is_ever(&calendar) {
+    if dates::is_ever_due(&calendar) {
         return Ok(calendar);
     }
-    Err(fault("this never comes due: none of these months has such a day", "name a day that there is"))
+    Err(fault("this never comes due: none of these months has such a day", "choose a day that these months have"))
 }
 
-/// What stands in other dialects.
-fn foreign(lower: &str) -> Option<Fault> {
+/// The error for syntax that belongs to another cron dialect.
+fn check_dialect(lower: &str) -> Option<Fault> {
     if lower.starts_with("@every") {
         return Some(fault(
-            "'@every' counts from when it was started, which no two nodes agree on",
+            "'@every' counts from a start time, which differs between nodes",
             "write */N, as in '*/15 * * * *'",
         ));
     }
     if lower.starts_with("@reboot") {
         return Some(fault(
-            "'@reboot' is of one host, and a flock has none",
+            "'@reboot' refers to one host and has no meaning in a cluster",
             "deploy a job: deploy.mode: replicated-job",
         ));
     }
     if lower.starts_with("tz=") || lower.starts_with("cron_tz=") {
-        return Some(fault("a time zone does not belong into the expression", "write {cron: ..., timezone: ...}"));
+        return Some(fault("a time zone does not belong in the expression", "write {cron: ..., timezone: ...}"));
     }
     let is_unknown = lower.starts_with('@') && SHORT.iter().all(|(short, _)| *short != lower);
     is_unknown.then(|| {
         let known: Vec<&str> = SHORT.iter().map(|(short, _)| *short).collect();
-        fault(format!("there is no '{lower}'"), format!("write one of {}, or five fields", known.join(", ")))
+        fault(format!("unknown shorthand '{lower}'"), format!("write one of {}, or five fields", known.join(", ")))
     })
 }
 
@@ -145,7 +144,7 @@ fn range(part: &str, field: &Field) -> Result<u64, Fault> {
         }
         Some((first, last)) => {
             let (first, last) = (value(first, field)?, value(last, field)?);
-            // A week may end with its Sunday.
+            // Sunday at the end of a range means 7.
             let last = if last == 0 && first > 0 && *most == 7 { 7 } else { last };
             if first > last {
                 let remedy = format!("write {first}-{highest},{least}-{last}");
@@ -161,7 +160,9 @@ fn range(part: &str, field: &Field) -> Result<u64, Fault> {
             let what = named(format!("a step of {step} leaves only {first}"));
             return Err(fault(what, format!("write {first}, or a smaller step")));
         }
-        Some((step, Err(_))) => return Err(fault(named(format!("'{step}' is no step")), "write a number after '/'")),
+        Some((step, Err(_))) => {
+            return Err(fault(named(format!("'{step}' is not a valid step")), "write a number after '/'"));
+        }
     };
     Ok((first..=last).filter(|n| (n - first).is_multiple_of(step)).fold(0, |set, n| set | 1 << n))
 }
@@ -174,10 +175,10 @@ fn value(text: &str, field: &Field) -> Result<u32, Fault> {
     word.or(number).ok_or_else(|| {
         let or = words.first().map_or_else(String::new, |first| format!(", or a name, as in {first}"));
         let remedy = match text.bytes().any(|b| matches!(b, b'l' | b'w' | b'#' | b'?')) && !is_number {
-            true => format!("L, W, # and ? are not there: write numbers from {least} to {most}{or}"),
+            true => format!("L, W, # and ? are not supported: write numbers from {least} to {most}{or}"),
             false => format!("write numbers from {least} to {most}{or}"),
         };
-        fault(format!("{name}: '{text}' is no {name}"), remedy)
+        fault(format!("{name}: '{text}' is not a valid {name}"), remedy)
     })
 }
 
@@ -188,7 +189,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_what_is_meant() {
+    fn valid_expressions_parse_and_print_in_canonical_form() {
         for (text, shown) in [
             ("0 3 * * *", "0 3 * * *"),
             ("@daily", "0 0 * * *"),
@@ -216,37 +217,37 @@ mod tests {
     }
 
     #[test]
-    fn what_is_refused_says_what_to_write() {
+    fn invalid_expressions_are_refused_with_a_remedy() {
         for (text, what) in [
             ("", "the expression has 0 fields instead of five; write minute"),
             ("5", "1 field instead of five"),
-            ("0 0 3 * * *", "6 fields instead of five; there are no seconds"),
-            ("60 * * * *", "minute: '60' is no minute; write numbers from 0 to 59"),
+            ("0 0 3 * * *", "6 fields instead of five; seconds and years"),
+            ("60 * * * *", "minute: '60' is not a valid minute; write numbers from 0 to 59"),
             ("0 24 * * *", "hour: '24'"),
             ("0 0 0 * *", "day of the month: '0'"),
-            ("0 0 L * *", "L, W, # and ? are not there"),
-            ("0 0 ? * 1", "'?' is no day of the month"),
-            ("0 0 * * 1#2", "'1#2' is no day of the week"),
-            ("0 0 * foo *", "month: 'foo' is no month; write numbers from 1 to 12, or a name, as in jan"),
+            ("0 0 L * *", "L, W, # and ? are not supported"),
+            ("0 0 ? * 1", "'?' is not a valid day of the month"),
+            ("0 0 * * 1#2", "'1#2' is not a valid day of the week"),
+            ("0 0 * foo *", "month: 'foo' is not a valid month; write numbers from 1 to 12, or a name, as in jan"),
             ("0 22-2 * * *", "hour: '22-2' goes backwards; write 22-23,0-2"),
             ("0/5 * * * *", "minute: '0/5' steps from a single value; write 0-59/N"),
             ("*/90 * * * *", "minute: a step of 90 leaves only 0; write 0"),
             ("*/0 * * * *", "minute: a step of 0 leaves only 0"),
-            ("*/x * * * *", "'x' is no step"),
-            ("*/99999999999 * * * *", "is no step"),
-            ("1,,2 * * * *", "minute: '' is no minute"),
-            ("-5 * * * *", "minute: '' is no minute"),
-            ("+5 * * * *", "minute: '+5' is no minute"),
+            ("*/x * * * *", "'x' is not a valid step"),
+            ("*/99999999999 * * * *", "is not a valid step"),
+            ("1,,2 * * * *", "minute: '' is not a valid minute"),
+            ("-5 * * * *", "minute: '' is not a valid minute"),
+            ("+5 * * * *", "minute: '+5' is not a valid minute"),
             ("0 0 30 2 *", "this never comes due"),
             ("0 0 31 4,6,9,11 *", "this never comes due"),
             ("@every 5m", "'@every' counts from"),
             ("@reboot", "deploy a job"),
-            ("@often", "there is no '@often'; write one of @yearly"),
+            ("@often", "unknown shorthand '@often'; write one of @yearly"),
             ("TZ=UTC 0 0 * * *", "timezone"),
         ] {
-            let Fault { what: said, remedy } = parse(text).expect_err(text);
-            let said = alloc::format!("{said}; {remedy}");
-            assert!(said.contains(what), "{text}: {said}");
+            let Fault { what: message, remedy } = parse(text).expect_err(text);
+            let message = alloc::format!("{message}; {remedy}");
+            assert!(message.contains(what), "{text}: {message}");
         }
     }
 }

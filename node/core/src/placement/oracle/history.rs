@@ -1,13 +1,13 @@
-//! Random histories: what happens is told to the naive world at once, and to a node's view as records tell it, one change after the
-//! other. After each step everything that waits is placed by both.
+//! Generates random cluster histories. Each change is applied to the naive model and, as a record would be, to a node's
+//! view. After each step both place all waiting replicas.
 
 use super::*;
 use alloc::sync::Arc;
 
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::model::{
-    DeviceGroup, DeviceRequest, Drain, Further, Mode, PortRange, Preemptible, RefusalReason, Resources, Service, Skew,
-    Strategy, Supply, Taint, Toleration,
+    DeviceGroup, DeviceRequest, Drain, ExtraCapacity, ExtraResources, Mode, PortRange, Preemptible, RefusalReason,
+    Resources, Service, Skew, Strategy, Taint, Toleration,
 };
 use dunlin_gossip::rng::{Rng, Seed};
 use dunlin_gossip::time::Duration;
@@ -19,7 +19,7 @@ use crate::view::{RefusalView, View};
 /// How many services there are.
 const SERVICES: u64 = 4;
 
-/// What services may ask of a node's nature.
+/// The constraints that generated services may have.
 const CONSTRAINTS: [(&str, ConstraintOp, &str); 10] = [
     ("node.labels.disk", ConstraintOp::Equal, "ssd"),
     ("node.labels.zone", ConstraintOp::NotEqual, "a"),
@@ -38,17 +38,17 @@ struct History {
     world: World,
     view: View,
     waiting: Vec<ReplicaKey>,
-    /// How many nodes came so far.
-    came: u8,
-    /// For how many replicas something would have ended.
-    served: usize,
+    /// The number of nodes added so far.
+    nodes_added: u8,
+    /// The number of replicas that would have preempted others.
+    preempting: usize,
 }
 
 fn service(n: u64) -> ServiceKey {
     service_key(&alloc::format!("s{n}"))
 }
 
-fn drawn_node(n: u8, rng: &mut Rng) -> NodeHeader {
+fn random_node(n: u8, rng: &mut Rng) -> NodeHeader {
     let mut header = header_of(n);
     let size = 1 + rng.below(4);
     header.allocatable = Resources { cpu_milli: 2_000 * size, memory_bytes: (4 + rng.below(3) * 4) << 30 };
@@ -63,17 +63,18 @@ fn drawn_node(n: u8, rng: &mut Rng) -> NodeHeader {
     }
     let model = ["T4", "A10"][rng.below(2) as usize].into();
     let devices = vec![DeviceGroup { kind: "gpu".into(), model, count: rng.below(4) as u32 }];
-    header.supply = Supply { further: Further { pids: 100 + rng.below(200), disk_bytes: 1 << 30 }, devices };
+    header.supply =
+        ExtraCapacity { further: ExtraResources { pids: 100 + rng.below(200), disk_bytes: 1 << 30 }, devices };
     header
 }
 
-fn drawn_orders(rng: &mut Rng) -> NodeOrders {
+fn random_orders(rng: &mut Rng) -> NodeOrders {
     let mut orders = NodeOrders::default();
     match rng.below(7) {
         0 => orders.cordoned = true,
         1 => orders.drain = Some(Drain { since: Wall(0), deadline: None }),
-        2 => orders.taints.extend(Taint::read("old")),
-        3 => orders.taints.extend(["hot=very:no-execute", "old"].into_iter().filter_map(Taint::read)),
+        2 => orders.taints.extend(Taint::parse("old")),
+        3 => orders.taints.extend(["hot=very:no-execute", "old"].into_iter().filter_map(Taint::parse)),
         4 => drop(orders.labels.insert("zone".into(), "c".into())),
         5 => drop(orders.labels.insert("disk".into(), "nvme".into())),
         _ => {}
@@ -81,8 +82,8 @@ fn drawn_orders(rng: &mut Rng) -> NodeOrders {
     orders
 }
 
-/// What a service asks of a node by itself.
-fn drawn_needs(rng: &mut Rng) -> ServiceSpec {
+/// A random specification without affinity, skew or spread rules.
+fn random_spec(rng: &mut Rng) -> ServiceSpec {
     let mut spec = spec();
     spec.reservation = Resources { cpu_milli: 100 * (1 + rng.below(12)), memory_bytes: (1 + rng.below(20)) << 27 };
     spec.priority = rng.below(3) as i32;
@@ -103,7 +104,7 @@ fn drawn_needs(rng: &mut Rng) -> ServiceSpec {
         }
         _ => {}
     }
-    placing.tolerations.extend((rng.below(4) == 0).then(|| Toleration::read("old")).flatten());
+    placing.tolerations.extend((rng.below(4) == 0).then(|| Toleration::parse("old")).flatten());
     placing.strategy = [Strategy::Apart, Strategy::Spread, Strategy::Binpack][rng.below(3) as usize];
     placing.further.pids = rng.below(40);
     if rng.below(2) == 0 {
@@ -121,8 +122,8 @@ fn drawn_needs(rng: &mut Rng) -> ServiceSpec {
     spec
 }
 
-/// What it says of others besides.
-fn drawn_company(mut spec: ServiceSpec, rng: &mut Rng) -> ServiceSpec {
+/// Adds random affinity, skew and spread rules.
+fn with_random_rules(mut spec: ServiceSpec, rng: &mut Rng) -> ServiceSpec {
     let placing = &mut spec.placing;
     placing.skews.extend((rng.below(4) == 0).then(|| Skew { label: "zone".into(), most: 1 + rng.below(2) as u32 }));
     let labels = [1, 2].get(rng.below(8) as usize).copied().unwrap_or(0);
@@ -139,27 +140,27 @@ fn drawn_company(mut spec: ServiceSpec, rng: &mut Rng) -> ServiceSpec {
 impl History {
     fn new(seed: u64) -> Self {
         let view = View::empty(NodeId([0; 16]));
-        Self { rng: Seed(seed).rng(), world: World::default(), view, waiting: vec![], came: 0, served: 0 }
+        Self { rng: Seed(seed).rng(), world: World::default(), view, waiting: vec![], nodes_added: 0, preempting: 0 }
     }
 
-    fn comes(&mut self) {
-        self.came += 1;
-        let (id, header) = (NodeId([self.came; 16]), drawn_node(self.came, &mut self.rng));
+    fn add_node(&mut self) {
+        self.nodes_added += 1;
+        let (id, header) = (NodeId([self.nodes_added; 16]), random_node(self.nodes_added, &mut self.rng));
         self.view.set_member(id, MemberState::Alive);
         self.view.set_header(id, Some(Arc::new(header.clone())));
         self.world.nodes.push(Node { id, stated: header.clone(), header, orders: NodeOrders::default() });
     }
 
-    /// A service is wanted, or wanted otherwise; what runs of it keeps what it has.
+    /// Creates or updates a service. Its running replicas keep their reservations.
     fn deploy(&mut self, n: u64, spec: ServiceSpec) {
         self.view.suppose(&service(n), Some(Service { mode: Mode::Replicated(10_000), spec }));
         self.world.services = self.view.services().clone();
     }
 
-    fn wants(&mut self, round: u32, replicas: u64) {
+    fn add_replicas(&mut self, round: u32, replicas: u64) {
         for n in 0..replicas as u32 {
             let slot = match self.rng.below(10) {
-                0 => Slot::Node(NodeId([1 + self.rng.below(u64::from(self.came)) as u8; 16])),
+                0 => Slot::Node(NodeId([1 + self.rng.below(u64::from(self.nodes_added)) as u8; 16])),
                 _ => Slot::Number(round * 1_000 + n + 1),
             };
             let replica = ReplicaKey { service: service(self.rng.below(SERVICES)), slot };
@@ -170,8 +171,8 @@ impl History {
         }
     }
 
-    /// A node goes, and with it what it ran. Its claims stay in the view.
-    fn goes(&mut self) {
+    /// Fails a node. Its live replicas wait again, and its claims stay in the view.
+    fn fail_node(&mut self) {
         let at = self.rng.below(self.world.nodes.len() as u64) as usize;
         let gone = self.world.nodes.remove(at).id;
         self.view.set_member(gone, MemberState::Down);
@@ -179,8 +180,8 @@ impl History {
         self.waiting.extend(lost.filter(|claim| claim.alloc.phase.is_live()).map(|claim| claim.alloc.replica));
     }
 
-    /// A replica is about to end, or has ended.
-    fn ends(&mut self) {
+    /// Moves a random allocation to `Stopping`, or removes it.
+    fn stop_replica(&mut self) {
         let at = self.rng.below(self.world.claims.len() as u64) as usize;
         let Claim { node, id, alloc } = &mut self.world.claims[at];
         if alloc.phase.is_live() && self.rng.below(2) == 0 {
@@ -192,9 +193,9 @@ impl History {
         }
     }
 
-    fn is_ordered(&mut self) {
+    fn change_orders(&mut self) {
         let at = self.rng.below(self.world.nodes.len() as u64) as usize;
-        let (node, orders) = (&mut self.world.nodes[at], drawn_orders(&mut self.rng));
+        let (node, orders) = (&mut self.world.nodes[at], random_orders(&mut self.rng));
         node.header.labels = node.stated.labels.clone();
         for (label, value) in &orders.labels {
             node.header.labels.insert(label.clone(), value.clone());
@@ -203,7 +204,7 @@ impl History {
         self.view.set_orders(node.id, Some(orders));
     }
 
-    fn refuses(&mut self) {
+    fn add_refusal(&mut self) {
         let (Some(node), Some(replica)) = (self.rng.pick(&self.world.nodes), self.rng.pick(&self.waiting)) else {
             return;
         };
@@ -216,55 +217,56 @@ impl History {
         self.world.refusals.push(Refusal { node, replica, revision, of_service, until });
     }
 
-    fn something_happens(&mut self) {
+    fn apply_random_change(&mut self) {
         match self.rng.below(8) {
-            0 if self.world.nodes.len() > 1 => self.goes(),
-            1 => self.comes(),
-            2 | 3 if !self.world.claims.is_empty() => self.ends(),
+            0 if self.world.nodes.len() > 1 => self.fail_node(),
+            1 => self.add_node(),
+            2 | 3 if !self.world.claims.is_empty() => self.stop_replica(),
             4 => {
-                let (n, spec) = (self.rng.below(SERVICES), drawn_needs(&mut self.rng));
-                let spec = drawn_company(spec, &mut self.rng);
+                let (n, spec) = (self.rng.below(SERVICES), random_spec(&mut self.rng));
+                let spec = with_random_rules(spec, &mut self.rng);
                 self.deploy(n, spec);
             }
-            5 => self.refuses(),
-            _ => self.is_ordered(),
+            5 => self.add_refusal(),
+            _ => self.change_orders(),
         }
     }
 
-    /// All that waits is placed by both. What has a place is claimed there, and the view hears of it.
-    fn decide(&mut self) {
-        let Self { rng, world, view, waiting: wanted, served, .. } = self;
+    /// Places all waiting replicas with both implementations, compares the results, and adds the new claims to the
+    /// view.
+    fn place_and_compare(&mut self) {
+        let Self { rng, world, view, waiting: wanted, preempting, .. } = self;
         let services = world.services.clone();
         let refused = wanted.iter().map(|replica| {
             let revision = services[&replica.service].revision;
             view.refused_by(replica, revision, world.now)
         });
         let refused: Vec<Arc<[NodeId]>> = refused.collect();
-        let waiting = wanted.iter().zip(&refused).map(|(replica, refused_by)| Waiting {
+        let waiting = wanted.iter().zip(&refused).map(|(replica, refused_by)| WaitingReplica {
             replica,
             spec: &services[&replica.service].service.spec,
             refused_by,
         });
-        let mut waiting: Vec<Waiting<'_>> = waiting.collect();
+        let mut waiting: Vec<WaitingReplica<'_>> = waiting.collect();
         waiting.sort_by_cached_key(order_key);
-        assert!(waiting.is_sorted_by_key(|waiting| turn(waiting.replica, waiting.spec)), "{waiting:?}");
+        assert!(waiting.is_sorted_by_key(|waiting| sort_key(waiting.replica, waiting.spec)), "{waiting:?}");
         let (candidates, mix) = (view.candidates(), view.mix());
-        let scene = Scene { nodes: &candidates, mix: &mix };
-        waiting.first().into_iter().for_each(|first| tell(world, first, (scene, view), rng));
+        let input = PlanInput { nodes: &candidates, mix: &mix };
+        waiting.first().into_iter().for_each(|first| check_explanations(world, first, (input, view), rng));
         let me = candidates[rng.below(candidates.len() as u64) as usize].node;
         let part = 1 + rng.below(9);
         let held: BTreeSet<NodeId> = candidates.iter().map(|c| c.node).filter(|_| rng.below(part) > 4).collect();
-        let plan = plan_without(me, &waiting, scene, &held, |_| true);
+        let plan = plan_without(me, &waiting, input, &held, |_| true);
         let is_free = |candidate: &Candidate<'_>| !held.contains(&candidate.node);
         let mine = candidates.iter().find(|candidate| candidate.node == me && is_free(candidate));
         let others = candidates.iter().copied().filter(is_free);
-        if let Some(short) = mine.and_then(|mine| aside(mine, others, &waiting, &mix.avoided)) {
-            assert_eq!(short, plan_without(me, &waiting, scene, &held, |_| false), "{me:?} {waiting:?}, {held:?}");
+        if let Some(short) = mine.and_then(|mine| bystander_plan(mine, others, &waiting, &mix.avoided)) {
+            assert_eq!(short, plan_without(me, &waiting, input, &held, |_| false), "{me:?} {waiting:?}, {held:?}");
         }
-        let heads = heads(&waiting, scene);
-        // A few, since the oracle tries whatever could end for each.
-        let nowhere: Vec<Waiting<'_>> = plan.nowhere.iter().take(3).map(|at| waiting[*at]).collect();
-        *served += ends::compare(world, &nowhere, scene, view);
+        let heads = planned_owners(&waiting, input);
+        // Compare only a few: the oracle tries all possible victims for each.
+        let nowhere: Vec<WaitingReplica<'_>> = plan.nowhere.iter().take(3).map(|at| waiting[*at]).collect();
+        *preempting += preemption::compare(world, &nowhere, input, view);
         let before = world.claims.len();
         let ladders = world.plan(&waiting, &mix, &held);
         for (at, (waiting, ladder)) in waiting.iter().zip(&ladders).enumerate() {
@@ -279,43 +281,48 @@ impl History {
     }
 }
 
-/// What people are told of a replica is what is decided; also of what would be if one that runs had gone.
-fn tell(world: &mut World, waiting: &Waiting<'_>, (scene, view): (Scene<'_>, &View), rng: &mut Rng) {
-    let (Waiting { replica, spec, .. }, nobody) = (*waiting, BTreeSet::new());
+/// Asserts that the ladder and misfits shown to users match the oracle, also after a running replica is removed.
+fn check_explanations(
+    world: &mut World,
+    waiting: &WaitingReplica<'_>,
+    (input, view): (PlanInput<'_>, &View),
+    rng: &mut Rng,
+) {
+    let (WaitingReplica { replica, spec, .. }, nobody) = (*waiting, BTreeSet::new());
     let at = rng.below(world.claims.len() as u64 + 1) as usize;
     let going = world.claims.get(at).cloned().filter(|claim| claim.alloc.phase.is_live());
-    let mut ground = Ground::new(scene);
+    let mut ledger = PlanLedger::new(input);
     let nodes = |ladder: Vec<(NodeId, rank::Rank, Option<Score>)>| ladder.into_iter().map(|(node, ..)| node);
-    assert!(nodes(ground.ladder(waiting)).eq(world.ladder(replica, spec, scene.mix, &nobody)), "{waiting:?}");
-    for (candidate, misfit) in scene.nodes.iter().zip(ground.misfits(waiting)) {
-        let node = world.node(candidate.node).expect("it is there");
-        let fits = world.score(replica, spec, node, scene.mix).is_some();
+    assert!(nodes(ledger.ladder(waiting)).eq(world.ladder(replica, spec, input.mix, &nobody)), "{waiting:?}");
+    for (candidate, misfit) in input.nodes.iter().zip(ledger.misfits(waiting)) {
+        let node = world.node(candidate.node).expect("it exists");
+        let fits = world.score(replica, spec, node, input.mix).is_some();
         assert_eq!(misfit.is_none(), fits, "{waiting:?} on {:?}: {misfit:?}", node.id);
     }
     let Some(Claim { node, id, alloc }) = &going else { return };
-    let index = scene.nodes.iter().position(|candidate| candidate.node == *node).expect("it is there");
+    let index = input.nodes.iter().position(|candidate| candidate.node == *node).expect("it exists");
     let tenants = view.tenants(*node);
-    ground.leave(index, tenants.iter().find(|tenant| tenant.id == Some(*id)).expect("it is there"));
+    ledger.remove_tenant(index, tenants.iter().find(|tenant| tenant.id == Some(*id)).expect("it exists"));
     let gone = world.claims.remove(at);
-    let naive = world.ladder(replica, spec, scene.mix, &nobody);
-    assert!(nodes(ground.ladder(waiting)).eq(naive), "{waiting:?} without {:?}", alloc.replica);
+    let naive = world.ladder(replica, spec, input.mix, &nobody);
+    assert!(nodes(ledger.ladder(waiting)).eq(naive), "{waiting:?} without {:?}", alloc.replica);
     world.claims.insert(at, gone);
 }
 
-/// Ten times something is wanted, and something happens.
+/// Runs ten rounds of new replicas, placement and one random change.
 fn history(seed: u64) -> History {
     let mut history = History::new(seed);
-    (0..=history.rng.below(20)).for_each(|_| history.comes());
+    (0..=history.rng.below(20)).for_each(|_| history.add_node());
     for n in 0..SERVICES {
-        let spec = drawn_needs(&mut history.rng);
-        let spec = drawn_company(spec, &mut history.rng);
+        let spec = random_spec(&mut history.rng);
+        let spec = with_random_rules(spec, &mut history.rng);
         history.deploy(n, spec);
     }
     for round in 0..10 {
         let more = history.rng.below(9);
-        history.wants(round, more);
-        history.decide();
-        history.something_happens();
+        history.add_replicas(round, more);
+        history.place_and_compare();
+        history.apply_random_change();
         history.world.now += Duration::from_secs(5);
     }
     history
@@ -324,35 +331,35 @@ fn history(seed: u64) -> History {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
     #[test]
-    fn the_fast_path_is_the_naive_one_over_random_histories(seed in any::<u64>()) {
+    fn placement_matches_oracle_over_random_histories(seed in any::<u64>()) {
         history(seed);
     }
 }
 
 #[test]
-fn in_histories_less_important_replicas_make_way() {
-    let served: usize = (0..20).map(|seed| history(seed).served).sum();
-    assert!(served > 0, "nothing was held against the oracle");
+fn random_histories_include_preemptions() {
+    let preempting: usize = (0..20).map(|seed| history(seed).preempting).sum();
+    assert!(preempting > 0, "no preemption was compared with the oracle");
 }
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: 6, ..ProptestConfig::default() })]
-    /// Large enough for all that is left out of the search to matter, and full in the end. Rules about others, which the other
-    /// histories have, would take the oracle minutes here.
+    /// The clusters are large enough for the search to skip nodes, and end up full. They have no affinity rules, which
+    /// would take the oracle minutes at this size.
     #[test]
-    fn the_fast_path_is_the_naive_one_in_flocks_that_fill_up(seed in any::<u64>()) {
+    fn placement_matches_oracle_in_large_clusters_that_fill_up(seed in any::<u64>()) {
         let mut history = History::new(seed);
-        (0..100 + history.rng.below(60)).for_each(|_| history.comes());
+        (0..100 + history.rng.below(60)).for_each(|_| history.add_node());
         for n in 0..SERVICES {
-            let mut spec = drawn_needs(&mut history.rng);
+            let mut spec = random_spec(&mut history.rng);
             spec.reservation.cpu_milli *= 4;
             history.deploy(n, spec);
         }
         for round in 0..3 {
-            (0..9).for_each(|_| history.is_ordered());
+            (0..9).for_each(|_| history.change_orders());
             let more = 40 + history.rng.below(60);
-            history.wants(round, more);
-            history.decide();
+            history.add_replicas(round, more);
+            history.place_and_compare();
         }
     }
 }

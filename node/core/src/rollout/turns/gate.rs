@@ -1,4 +1,5 @@
-//! Answers the scheduler's questions about rollouts: which revision a replica is due to run, and whether its turn has come.
+//! Answers the scheduler's questions about rollouts: which revision a replica is due to run, and whether its turn has
+//! come.
 
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::model::{ReplicaKey, ServiceKey, Slot, UpdateOrder};
@@ -12,26 +13,26 @@ impl Turns {
     /// that lost its node does not go first. None if the replica must not run now.
     pub(crate) fn due_revision(&mut self, view: &View, replica: &ReplicaKey, now: Instant) -> Option<InForce> {
         let force = view.wanted(replica)?.clone();
-        if view.awaited(&replica.service).is_some() {
-            return view.meanwhile(replica);
+        if view.unmet_dependency(&replica.service).is_some() {
+            return view.interim_version(replica);
         }
         if force.service.mode.job().is_some() {
-            return view.opens(replica, &force).then_some(force);
+            return view.is_open_slot(replica, &force).then_some(force);
         }
         let may_roll = matches!(replica.slot, Slot::Number(_)) && view.kept(&replica.service).next().is_some();
         if !may_roll || self.has_turn(view, replica, &force, now) {
             return Some(force);
         }
-        Some(view.before_of(replica).unwrap_or(force))
+        Some(view.previous_version(replica).unwrap_or(force))
     }
 
     /// True if a replica may leave its old revision now.
     pub(crate) fn has_turn(&mut self, view: &View, replica: &ReplicaKey, force: &InForce, now: Instant) -> bool {
         match replica.slot {
-            _ if view.awaited(&replica.service).is_some() => false,
+            _ if view.unmet_dependency(&replica.service).is_some() => false,
             _ if planted(Bug::RolloutAllAtOnce) || force.service.mode.job().is_some() => true,
             Slot::Number(slot) => self.is_open(view, &replica.service, slot, now),
-            Slot::Node(_) | Slot::Run(..) => self.is_open_here(view, replica, force.revision, now),
+            Slot::Node(_) | Slot::Run(..) => self.is_global_slot_open(view, replica, force.revision, now),
         }
     }
 

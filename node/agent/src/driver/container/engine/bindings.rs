@@ -1,4 +1,4 @@
-//! Published ports in the words of the engine's API.
+//! Converts published ports to and from the engine's API.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};

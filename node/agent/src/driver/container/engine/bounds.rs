@@ -1,4 +1,4 @@
-//! A container's resource limits and GPUs in the words of the engine's API.
+//! Converts a container's resource limits and GPUs to the engine's API.
 
 use bollard::models::{DeviceMapping, DeviceRequest, HostConfig};
 use dunlin_core::contract::StartSpec;
@@ -8,7 +8,7 @@ use crate::driver::cgroup;
 use crate::host::gpus::{self, Access};
 
 impl Engine {
-    /// Limits, and the devices that it got.
+    /// The host configuration with a container's limits and assigned GPUs.
     pub(super) fn bounds(&self, spec: &StartSpec) -> HostConfig {
         let some = |amount: u64| i64::try_from(amount).ok().filter(|amount| *amount > 0);
         let quota = some(spec.limits.cpu_milli).and_then(|_| some(cgroup::quota(spec.limits.cpu_milli)));

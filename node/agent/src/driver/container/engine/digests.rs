@@ -1,4 +1,4 @@
-//! Digests of tags, and the tags that keep an image which was pulled by its digest.
+//! Resolves tags to digests, and manages the retention tags that protect images pulled by digest.
 //!
 //! `docker image prune` deletes an image that has no tag. So a node tags what it runs by digest, and removes that tag
 //! once no revision names the digest any more.
@@ -16,32 +16,32 @@ use tokio::time::timeout;
 use super::{Engine, call, text};
 use crate::driver::Drivers;
 
-/// How long a registry gets for one answer. A guess: the engine needs several round trips to Docker Hub for it.
-pub(crate) const LOOKUP: Duration = Duration::from_secs(5);
+/// Timeout of a registry lookup. A guess: the engine needs several round trips to Docker Hub for one.
+pub(crate) const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Digits of a digest in a tag, as many as `docker images` shows of an id.
 const SHORT_DIGEST: usize = 12;
-/// Characters of the original tag in a keeping tag. A tag has 128 at most.
+/// Characters of the original tag in a retention tag. A tag has 128 at most.
 const MAX_TAG_PREFIX: usize = 96;
 
 impl Drivers {
-    /// The digest that a tag stands for; none if neither the engine nor its registry tells within [`LOOKUP`].
+    /// Resolves a tag to its digest. None if neither the engine nor the registry answers within [`LOOKUP_TIMEOUT`].
     pub async fn resolve_image(&self, lookup: &Lookup) -> Option<Resolved> {
         let engine = &self.shared.engine;
         let (docker, credentials) = engine.logins.authorize(engine.client().ok()?, &lookup.image);
-        let resolved = timeout(LOOKUP, resolve(&docker, lookup, credentials)).await;
-        let resolved = resolved.unwrap_or_else(|_| Err(format!("no answer within {LOOKUP:?}")));
-        resolved.inspect_err(|why| tracing::info!(image = lookup.image, why, "no registry tells the digest")).ok()
+        let resolved = timeout(LOOKUP_TIMEOUT, resolve(&docker, lookup, credentials)).await;
+        let resolved = resolved.unwrap_or_else(|_| Err(format!("no answer within {LOOKUP_TIMEOUT:?}")));
+        resolved.inspect_err(|why| tracing::info!(image = lookup.image, why, "cannot resolve the image's digest")).ok()
     }
 
-    /// Removes this cluster's keeping tags from images that `in_use` does not name. The engine deletes an image with its
-    /// last tag, unless a container has it.
+    /// Removes this cluster's retention tags from images that `in_use` does not name. The engine deletes an image with
+    /// its last tag, unless a container uses it.
     pub async fn release_images(&self, in_use: impl Future<Output = Option<BTreeSet<String>>>) {
         let engine = &self.shared.engine;
         let Ok(docker) = engine.client() else { return };
-        // The list comes first: a deploy in between must not lose the tag that it has just got.
+        // List first, so that a concurrent deploy does not lose its new tag.
         let Ok(images) = call(docker.list_images(None::<ListImagesOptions>)).await else { return };
         let Some(in_use) = in_use.await else { return };
-        let kept: BTreeSet<String> = in_use.iter().filter_map(|image| engine.keeping_tag(image)).collect();
+        let kept: BTreeSet<String> = in_use.iter().filter_map(|image| engine.retention_tag(image)).collect();
         let is_kept = |name: &str| Reference::parse(name).tag.is_some_and(|tag| kept.contains(tag));
         let suffix = engine.tag_suffix();
         for name in images.iter().flat_map(|image| &image.repo_tags).filter(|name| name.ends_with(&suffix)) {
@@ -74,37 +74,37 @@ async fn resolve(
     found.descriptor.digest.map(Resolved::Digest).ok_or_else(|| "the answer has no digest".to_owned())
 }
 
-/// A reference for messages: 64 digits of a digest would push the rest out of a refusal.
+/// Shortens a reference for messages. A full digest of 64 digits would crowd the rest out of a refusal.
 pub(super) fn abbreviate(image: &str) -> &str {
     let digits = image.find('@').and_then(|_| image.rfind(':')).map(|colon| colon + 1 + SHORT_DIGEST);
     digits.and_then(|end| image.get(..end)).unwrap_or(image)
 }
 
 impl Engine {
-    /// Ends every keeping tag of this cluster. Agents of other clusters may use the same engine.
+    /// The suffix of this cluster's retention tags. Agents of other clusters may use the same engine.
     fn tag_suffix(&self) -> String {
         let [a, b, ..] = self.cluster.0;
         format!("-dunlin{a:02x}{b:02x}")
     }
 
-    /// The tag that keeps an image; none if its reference has no digest.
-    pub(super) fn keeping_tag(&self, image: &str) -> Option<String> {
+    /// The retention tag of an image. None if its reference has no digest.
+    pub(super) fn retention_tag(&self, image: &str) -> Option<String> {
         let Reference { tag, digest, .. } = Reference::parse(image);
         let (_, digits) = digest?.split_once(':')?;
         let tag = tag.unwrap_or("sha");
         Some(format!("{tag:.MAX_TAG_PREFIX$}-{digits:.SHORT_DIGEST$}{}", self.tag_suffix()))
     }
 
-    /// Tags an image that this node has by its digest. A failure only costs a pull later.
-    pub(super) async fn keep_image(&self, image: &str) {
+    /// Adds the retention tag to an image that is referenced by digest. A failure only costs a pull later.
+    pub(super) async fn retain_image(&self, image: &str) {
         // A stored image has no other name in the engine than this tag.
-        if let Some(tag) = self.keeping_tag(image).filter(|_| StoredImage::parse(image).is_none()) {
+        if let Some(tag) = self.retention_tag(image).filter(|_| StoredImage::parse(image).is_none()) {
             self.tag_image(image, &tag).await;
         }
     }
 
-    /// Gives an image that was just pulled by digest the tag from the file, as a pull by tag would, so that a deploy
-    /// without a registry finds it. An image that dunlin does not keep never loses that tag.
+    /// Gives an image that was just pulled by digest the tag from the Compose file, as a pull by tag would, so that a
+    /// deploy without a registry finds it. The tag is never taken from an image without a retention tag.
     pub(super) async fn move_plain_tag(&self, image: &str) {
         let Reference { repository, tag: Some(tag), digest: Some(_) } = Reference::parse(image) else { return };
         let Ok(docker) = self.client() else { return };

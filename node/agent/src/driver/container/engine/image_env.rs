@@ -4,22 +4,22 @@ use bollard::Docker;
 use bollard::models::ContainerCreateBody;
 use dunlin_core::contract::{StartFailure, StartSpec};
 
-use super::{NotStarted, call, status, unanswered};
+use super::{CreateError, call, describe_error, status};
 
 /// Removes each default variable from the request that the image sets itself.
 pub(super) async fn drop_defaults(
     docker: &Docker,
     spec: &StartSpec,
     body: &mut ContainerCreateBody,
-) -> Result<(), NotStarted> {
+) -> Result<(), CreateError> {
     let Some(image) = body.image.as_deref().filter(|_| !spec.default_variables.is_empty()) else { return Ok(()) };
     let of_image = match call(docker.inspect_image(image)).await {
         Ok(image) => image.config.and_then(|config| config.env).unwrap_or_default(),
         // Creating the container fails too, and the image is pulled before the next try.
         Err(error) if status(&error) == Some(404) => return Ok(()),
-        // The engine has the image, and describes it in words that the client library does not know.
+        // The engine has the image, but the client library cannot parse its description.
         Err(bollard::errors::Error::JsonDataError { .. }) => return Ok(()),
-        Err(error) => return Err(NotStarted::Failed(StartFailure::Other(unanswered(&error)))),
+        Err(error) => return Err(CreateError::Failed(StartFailure::Other(describe_error(&error)))),
     };
     let yields = |line: &str| {
         spec.default_variables.contains(name_of(line)) && of_image.iter().any(|own| name_of(own) == name_of(line))

@@ -1,4 +1,4 @@
-//! The cluster's registry logins as the engine takes them: with each pull and each lookup of a digest.
+//! Passes the cluster's registry logins to the engine, with each pull and each digest lookup.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -15,13 +15,13 @@ use crate::driver::Drivers;
 
 const HEADER: &str = "x-registry-auth";
 
-/// The logins that this node can open.
+/// The logins that this node can decrypt.
 #[derive(Debug, Default)]
 pub(super) struct Logins(Mutex<Vec<LoginBody>>);
 
 impl Logins {
     fn lock(&self) -> MutexGuard<'_, Vec<LoginBody>> {
-        // The list is only ever replaced whole.
+        // A poisoned lock is safe to use: the list is only ever replaced as a whole.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -61,7 +61,7 @@ impl Drivers {
         *self.shared.engine.logins.lock() = logins;
     }
 
-    /// Has the engine try a login at its registry. The engine keeps nothing of it.
+    /// Asks the engine to verify a login with its registry. The engine does not store it.
     pub(crate) async fn check_login(&self, login: &LoginBody) -> Result<(), RegistryProblem> {
         let engine = &self.shared.engine;
         let docker = engine.client().map_err(|_| RegistryProblem::NoEngine)?;

@@ -1,7 +1,7 @@
 //! Calls that the client library cannot always make, with plain JSON as the fallback.
 //!
-//! - Podman has the states `stopped`, `initialized` and others. The library fails on such a word, and loses the whole
-//!   answer with it. The answer is then fetched again, and the word is replaced by Docker's nearest.
+//! - Podman has the states `stopped`, `initialized` and others, which make the library reject the whole answer. The
+//!   answer is then fetched again, and the state is replaced by Docker's nearest.
 //! - The library has no call that checks a registry login.
 //! - Engines before Docker 25 read a MAC address from a field that the library no longer has.
 
@@ -111,7 +111,7 @@ impl Engine {
     }
 }
 
-/// Replaces the state at a JSON pointer by one that Docker has. An unknown state counts as running, which harms nothing.
+/// Replaces the state at a JSON pointer by one that Docker has. An unknown state counts as running, which is harmless.
 fn with_known_state(mut container: Value, pointer: &str) -> Value {
     if let Some(state) = container.pointer_mut(pointer) {
         *state = match state.as_str().unwrap_or_default() {

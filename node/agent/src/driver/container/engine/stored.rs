@@ -1,7 +1,7 @@
 //! Gets images from this node's store into the engine.
 //!
 //! The engine pulls by digest from the store's loopback port, and so skips the layers that it has. The image then gets
-//! its keeping tag, by which containers are created. An engine that cannot reach the port gets a whole archive.
+//! its retention tag, by which containers are created. An engine that cannot reach the port gets a whole archive.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -20,8 +20,8 @@ use dunlin_store::{Digest, Password, archive};
 use futures_util::{Stream, StreamExt as _};
 use tokio::time::timeout;
 
-use super::pulls::SILENT;
-use super::{Engine, call, reference, status, text};
+use super::pulls::STALL_TIMEOUT;
+use super::{Engine, call, status, text, with_default_tag};
 use crate::driver::Drivers;
 use crate::host;
 use crate::images::{ImageStore, parse_digest, read_pieces};
@@ -39,9 +39,9 @@ impl Drivers {
         self.shared.engine.image_store()
     }
 
-    /// True if the engine has an image under this name. None if no engine says.
+    /// True if the engine has an image under this name. None if the engine does not answer.
     pub(crate) async fn has_image(&self, image: &str) -> Option<bool> {
-        match call(self.shared.engine.client().ok()?.inspect_image(&reference(image))).await {
+        match call(self.shared.engine.client().ok()?.inspect_image(&with_default_tag(image))).await {
             Ok(_) | Err(Error::JsonDataError { .. }) => Some(true),
             Err(error) => (status(&error) == Some(404)).then_some(false),
         }
@@ -56,7 +56,7 @@ impl Engine {
 
     /// The name under which the engine has the image of a specification.
     pub(super) fn local_name(&self, image: &str) -> String {
-        match StoredImage::parse(image).and_then(|_| self.keeping_tag(image)) {
+        match StoredImage::parse(image).and_then(|_| self.retention_tag(image)) {
             Some(tag) => format!("{}:{tag}", Reference::parse(image).repository),
             None => image.to_owned(),
         }
@@ -114,11 +114,11 @@ async fn pull(store: &Arc<ImageStore>, docker: &Docker, digest: &Digest, local_n
 async fn await_end<T>(reports: impl Stream<Item = Result<T, Error>>) -> Result<(), String> {
     let mut reports = pin!(reports);
     loop {
-        match timeout(SILENT, reports.next()).await {
+        match timeout(STALL_TIMEOUT, reports.next()).await {
             Ok(Some(Ok(_))) => {}
             Ok(Some(Err(error))) => return Err(text(&error)),
             Ok(None) => return Ok(()),
-            Err(_) => return Err(format!("the container engine has said nothing for {SILENT:?}")),
+            Err(_) => return Err(format!("the container engine has said nothing for {STALL_TIMEOUT:?}")),
         }
     }
 }

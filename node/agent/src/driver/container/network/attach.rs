@@ -1,8 +1,8 @@
 //! Gives a running container an address in the service network.
 //!
-//! A container on the engine's default network keeps that interface, with its default route, its published ports and its
-//! open connections. Only the pools are routed through the new one. A container whose subnet was lost leaves the old
-//! network, since another host now has its address.
+//! A container on the engine's default network keeps that interface, with its default route, its published ports and
+//! its open connections. Only the pools are routed through the new one. A container whose subnet was lost leaves the
+//! old network, since another host now has its address.
 
 use std::net::Ipv4Addr;
 
@@ -12,7 +12,7 @@ use dunlin_gossip::model::AllocId;
 use dunlin_network::{NetworkMap, gateway, subnet_of};
 
 use super::{endpoint_at, routes};
-use crate::driver::container::engine::{Engine, State, call, unanswered};
+use crate::driver::container::engine::{Engine, State, call, describe_error};
 use crate::driver::process::runner::blocking;
 use crate::network::Footprint;
 
@@ -73,7 +73,7 @@ impl Engine {
         let found = found.into_iter().find(|found| found.attempt == attempt && found.state == State::Running);
         let found = found.ok_or("its container does not run")?;
         let network = self.provide_network(&docker, subnet).await?;
-        let refused = |error: Error| unanswered(&error);
+        let refused = |error: Error| describe_error(&error);
         let disconnect = async |old: &Ipv4Addr| {
             let request = NetworkDisconnectRequest { container: found.id.clone(), force: None };
             let network = link.footprint.docker_network(subnet_of(*old));
@@ -109,7 +109,7 @@ impl Engine {
     /// Routes both pools through a container's interface in the service network, if it has other interfaces too.
     async fn add_routes(&self, id: &str) -> Result<(), String> {
         let docker = self.client().map_err(|_| "the container engine does not answer")?;
-        let container = call(self.inspect(&docker, id)).await.map_err(|error| unanswered(&error))?;
+        let container = call(self.inspect(&docker, id)).await.map_err(|error| describe_error(&error))?;
         let networks = container.network_settings.and_then(|settings| settings.networks).unwrap_or_default();
         let interfaces = Interfaces::read(networks.iter());
         let Some(address) = interfaces.address().filter(|_| interfaces.needs_routes()) else { return Ok(()) };

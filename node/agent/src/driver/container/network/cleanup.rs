@@ -1,4 +1,4 @@
-//! Removes Docker networks: those whose subnet this host has no more, or all of them.
+//! Removes Docker networks: those whose subnet this host no longer has, or all of them.
 
 use std::path::Path;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use bollard::{API_DEFAULT_VERSION, Docker};
 use ipnet::Ipv4Net;
 
 use super::{NODE_LABEL, NetworkLink, TUNNEL_LABEL};
-use crate::driver::container::engine::{CALL, Engine, call, host_from_environment, status, unanswered};
+use crate::driver::container::engine::{CALL_TIMEOUT, Engine, call, describe_error, host_from_environment, status};
 use crate::network::Footprint;
 
 /// The pause before the next try, if the engine is away or a network still has containers.
@@ -42,7 +42,7 @@ impl Engine {
         }
     }
 
-    /// Returns none if a network may be left.
+    /// Makes one cleanup pass. Returns none if an unused network may remain.
     async fn remove_unused_once(&self, link: &NetworkLink) -> Option<()> {
         let docker = self.client().ok()?;
         let networks = list(&docker, link.footprint).await.ok()?;
@@ -54,7 +54,7 @@ impl Engine {
         for Network { name, labels, .. } in networks {
             let name = name?;
             let removed = if labels?.get(NODE_LABEL) != Some(&link.node.to_string()) {
-                // The host was wiped and has joined as a new node. Nobody moves the containers of its former self.
+                // The host was wiped and has joined as a new node. No agent manages the former node's containers.
                 empty_and_remove(&docker, &name).await
             } else if needed.contains(&name) {
                 Ok(())
@@ -74,14 +74,14 @@ pub(crate) async fn remove_docker_networks(footprint: Footprint) -> Result<(), S
         return Ok(());
     }
     let removal = async {
-        let docker = Docker::connect_with_unix(&host, CALL.as_secs(), API_DEFAULT_VERSION)?;
+        let docker = Docker::connect_with_unix(&host, CALL_TIMEOUT.as_secs(), API_DEFAULT_VERSION)?;
         let docker = call(docker.negotiate_version()).await?;
         for name in list(&docker, footprint).await?.into_iter().filter_map(|network| network.name) {
             empty_and_remove(&docker, &name).await?;
         }
         Ok(())
     };
-    removal.await.map_err(|error: Error| unanswered(&error))
+    removal.await.map_err(|error: Error| describe_error(&error))
 }
 
 async fn list(docker: &Docker, footprint: Footprint) -> Result<Vec<Network>, Error> {

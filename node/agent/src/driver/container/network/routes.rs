@@ -19,11 +19,11 @@ nix::ioctl_write_ptr_bad!(
 /// Routes the destinations through a gateway, in the container with this id and main process. Existing routes stay.
 pub(super) fn add(id: &str, pid: i64, destinations: &[Ipv4Net], gateway: Ipv4Addr) -> io::Result<()> {
     let namespace = File::open(format!("/proc/{pid}/ns/net"))?;
-    // The number is another process's if the container has just ended, or if the agent has its own PID namespace.
+    // The id belongs to another process if the container has just exited or the agent has its own PID namespace.
     if !fs::read_to_string(format!("/proc/{pid}/cgroup"))?.contains(id) {
         return Err(io::Error::other("the agent does not see the container's process"));
     }
-    // A socket stays in the namespace in which it was made, and the thread that went there ends.
+    // A socket stays in the namespace in which it was created, so a short-lived thread enters it.
     let open = std::thread::Builder::new().spawn(move || {
         setns(namespace, CloneFlags::CLONE_NEWNET)?;
         UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))

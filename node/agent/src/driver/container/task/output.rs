@@ -1,4 +1,4 @@
-//! Reads the output of an allocation's containers from the engine, and saves its end before they are removed.
+//! Reads the output of an allocation's containers from the engine, and saves its tail before they are removed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,28 +12,28 @@ use tokio::time::{sleep, timeout};
 use crate::driver::container::engine::{Engine, State};
 use crate::driver::process::runner::blocking;
 
-/// How often a follower of output looks for the next attempt.
-const LOOK: Duration = Duration::from_millis(200);
-/// The lines of each run that outlive its container.
+/// How often a follower polls for the next attempt.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The number of lines of each run that are saved when its container is removed.
 const SAVED_LINES: usize = 1_000;
-/// The bytes of an allocation that outlive its containers.
+/// The maximum number of bytes that are saved per allocation.
 const SAVED_BYTES: usize = 1 << 20;
-/// How long saving them may delay the removal.
-const SAVE_PATIENCE: Duration = Duration::from_secs(5);
+/// How long saving the output may delay the removal.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Sends the output of an allocation's containers, in the order of their attempts; while it `goes_on`, also what comes.
+/// Sends the output of an allocation's containers in attempt order, and follows it while `is_following` is true.
 pub(in crate::driver) async fn send(
     engine: Arc<Engine>,
     alloc: AllocId,
-    goes_on: impl Fn() -> bool + Send,
+    is_following: impl Fn() -> bool + Send,
     tail: Option<usize>,
     to: mpsc::Sender<Bytes>,
 ) {
     let mut sent = 0;
     let mut tail = tail;
     loop {
-        // Asked before looking: what is written before an allocation has ended is read.
-        let follow = goes_on();
+        // Check before listing, so that output written before the allocation ends is not missed.
+        let follow = is_following();
         let mut found = match engine.list(Some(alloc)).await {
             Ok(found) => found,
             Err(failure) => {
@@ -42,15 +42,15 @@ pub(in crate::driver) async fn send(
             }
         };
         let known = !found.is_empty();
-        // What has not begun has said nothing, and its output would end at once.
-        found.retain(|found| found.state != State::Made);
+        // A container that has not started has no output, and its stream would end at once.
+        found.retain(|found| found.state != State::Created);
         let newest = found.last().map_or(0, |found| found.attempt);
-        // The last lines are the last attempt's.
+        // `tail` applies to the last attempt only.
         found.retain(|found| found.attempt > sent && (tail.is_none() || found.attempt == newest));
         for container in found {
             let last = container.attempt == newest;
             let Some(output) = engine.output(&container.id, follow && last, tail.take()) else { return };
-            if !pass_on(output, &to).await {
+            if !forward(output, &to).await {
                 return;
             }
             sent = container.attempt;
@@ -60,7 +60,7 @@ pub(in crate::driver) async fn send(
         }
         tokio::select! {
             () = to.closed() => return,
-            () = sleep(LOOK) => {}
+            () = sleep(POLL_INTERVAL) => {}
         }
     }
 }
@@ -78,18 +78,18 @@ pub(super) async fn save(engine: &Engine, alloc: AllocId) {
             }
         }
     };
-    let _partial = timeout(SAVE_PATIENCE, read).await;
+    let _partial = timeout(SAVE_TIMEOUT, read).await;
     if saved.is_empty() {
         return;
     }
-    let path = engine.place.log(alloc);
+    let path = engine.dirs.log(alloc);
     if let Err(error) = blocking(move || std::fs::write(path, saved)).await {
         tracing::warn!(%alloc, %error, "the output of a removed container could not be saved");
     }
 }
 
-/// True once all is sent, false if nobody listens any more.
-async fn pass_on(output: impl Stream<Item = Bytes>, to: &mpsc::Sender<Bytes>) -> bool {
+/// Forwards all output. Returns false if the receiver was dropped.
+async fn forward(output: impl Stream<Item = Bytes>, to: &mpsc::Sender<Bytes>) -> bool {
     let mut output = std::pin::pin!(output);
     loop {
         tokio::select! {

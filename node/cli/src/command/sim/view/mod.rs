@@ -1,5 +1,5 @@
-//! `dunlin sim view`: a report for a terminal, in eighty columns. What it shows comes from the document alone, so that a report of
-//! another day, of another machine or of a run that is made now looks the same.
+//! `dunlin sim view`: shows a report in an 80-column terminal. The view depends only on the report's JSON, so a saved
+//! report looks the same as a fresh run.
 
 mod hosts;
 mod parts;
@@ -11,26 +11,26 @@ use std::process::ExitCode;
 use dunlin_sim::cli::RunOptions;
 use serde_json::{Value, json};
 
-use crate::command::{Done, sim};
+use crate::command::{CommandResult, sim};
 use crate::failure::Failure;
 use crate::render;
 
-/// Columns of a terminal that everybody has.
+/// The width of the view in columns.
 const WIDTH: usize = 80;
-/// Columns that are drawings, behind a name.
+/// The width of a plot, which follows a label.
 const PLOT: usize = 56;
 
-/// A page that is being written, with or without colours.
+/// The text of the view while it is built, with or without colours.
 struct Page {
     text: String,
     has_colour: bool,
-    /// What hosts are called, by their numbers.
+    /// Host names by host number.
     hosts: Vec<String>,
 }
 
-/// Colours mean the same everywhere: what is bad, what is good, what stands back.
+/// A text style: red for bad, green for good, faint for secondary text, bold for headings.
 #[derive(Clone, Copy)]
-enum Ink {
+enum Style {
     Red,
     Green,
     Faint,
@@ -38,12 +38,12 @@ enum Ink {
 }
 
 impl Page {
-    fn ink(&self, ink: Ink, text: &str) -> String {
-        let code = match ink {
-            Ink::Red => 31,
-            Ink::Green => 32,
-            Ink::Faint => 2,
-            Ink::Bold => 1,
+    fn styled(&self, style: Style, text: &str) -> String {
+        let code = match style {
+            Style::Red => 31,
+            Style::Green => 32,
+            Style::Faint => 2,
+            Style::Bold => 1,
         };
         if self.has_colour { format!("\x1b[{code}m{text}\x1b[0m") } else { text.to_owned() }
     }
@@ -54,12 +54,12 @@ impl Page {
     }
 
     fn head(&mut self, title: &str, about: &str) {
-        let line = format!("\n{}{}", self.ink(Ink::Bold, title), self.ink(Ink::Faint, &format!("  {about}")));
+        let line = format!("\n{}{}", self.styled(Style::Bold, title), self.styled(Style::Faint, &format!("  {about}")));
         self.line(&line);
     }
 }
 
-pub(in crate::command) fn run(what: &str, nodes: Option<u32>, seed: Option<u64>, json: bool) -> Done {
+pub(in crate::command) fn run(what: &str, nodes: Option<u32>, seed: Option<u64>, json: bool) -> CommandResult {
     let document = document(what, nodes, seed)?;
     if json {
         render::json(&document)?;
@@ -69,25 +69,28 @@ pub(in crate::command) fn run(what: &str, nodes: Option<u32>, seed: Option<u64>,
     Ok(ExitCode::SUCCESS)
 }
 
-/// The report that is meant: a document that is there, or that of a run that is made now.
+/// Loads a saved report, or runs the scenario and returns its report.
 fn document(what: &str, nodes: Option<u32>, seed: Option<u64>) -> Result<Value, Failure> {
-    if let Some(document) = stored(what)? {
+    if let Some(document) = load_report(what)? {
         if nodes.is_some() || seed.is_some() {
-            let remedy = "give a scenario to have one run with other nodes or another seed";
-            return Err(Failure::usage(format!("{what} is the document of a run that is over"), remedy));
+            let remedy = "give a scenario to run with --nodes or --seed";
+            return Err(Failure::usage(
+                format!("{what} is a saved report, so --nodes and --seed do not apply"),
+                remedy,
+            ));
         }
         return Ok(document);
     }
     let recorded = dunlin_sim::cli::load(what).ok().and_then(|scenario| scenario.recorded);
     let seed = seed.or_else(|| recorded.map(|recorded| recorded.seed)).unwrap_or(1);
     let options = RunOptions { scenario: what.to_owned(), nodes, seeds: seed..=seed, jobs: 1, json: false };
-    let (_, report) = sim::watched(&options, |watch| dunlin_sim::cli::run_reported(&options, watch))?;
-    serde_json::from_str(&report.json).map_err(|e| Failure::failed(format!("the report cannot be read: {e}")))
+    let (_, report) = sim::run_with_progress(&options, |watch| dunlin_sim::cli::run_reported(&options, watch))?;
+    serde_json::from_str(&report.json).map_err(|e| Failure::failed(format!("cannot parse the report: {e}")))
 }
 
-/// The document in a file, or in the folder of a report; none if it is something else. What `sim run --json` prints becomes a
-/// report without anything that happened over time.
-pub(in crate::command) fn stored(what: &str) -> Result<Option<Value>, Failure> {
+/// Loads a report from a file or a report folder. Returns `None` if `what` is neither a folder nor a JSON file. The
+/// output of `sim run --json` becomes a report without time series.
+pub(in crate::command) fn load_report(what: &str) -> Result<Option<Value>, Failure> {
     let path = Path::new(what);
     let folder = path.is_dir();
     let path = if folder { path.join("report.json") } else { path.to_path_buf() };
@@ -110,20 +113,20 @@ pub(in crate::command) fn stored(what: &str) -> Result<Option<Value>, Failure> {
         one => vec![one.clone()],
     };
     if runs.is_empty() || runs.iter().any(|run| run.get("trace_hash").is_none()) {
-        return Err(bad(&"this is no document of a run"));
+        return Err(bad(&"this is not a simulation result"));
     }
     let seed = runs.first().and_then(|run| run.get("seed")).cloned();
     Ok(Some(json!({"runs": runs, "shown_seed": seed})))
 }
 
-/// The whole page.
+/// Renders the whole view.
 fn view(document: &Value, has_colour: bool) -> String {
     let mut page = Page { text: String::new(), has_colour, hosts: parts::names(document) };
     parts::summary(&mut page, document);
     parts::timeline(&mut page, document);
-    hosts::pasts(&mut page, document);
+    hosts::causes(&mut page, document);
     parts::convergence(&mut page, document);
-    hosts::heat(&mut page, document);
+    hosts::divergence(&mut page, document);
     hosts::accusations(&mut page, document);
     parts::failovers(&mut page, document);
     parts::traffic(&mut page, document);
@@ -140,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_view_fits_a_terminal_and_has_colours_only_there() {
+    fn view_fits_80_columns_and_has_colours_only_on_terminal() {
         let document = of("kill-one", 9);
         let plain = view(&document, false);
         for part in
@@ -155,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn what_never_came_back_is_the_slowest_failover_and_its_reason_is_told_whole() {
+    fn unfinished_failover_is_slowest_and_shows_full_reason() {
         let why =
             "waits: 3 nodes: not enough memory: asks 6 GiB, 1 GiB left; 2 nodes: a port is taken there by another one";
         let text = view(
@@ -174,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn hosts_have_their_names_and_a_slower_seed_is_told_besides() {
+    fn view_uses_host_names_and_shows_slower_seed() {
         let text = view(
             &json!({
                 "runs": [{"simulated_s": 60.0}],
@@ -198,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_broken_promise_is_told_whole_and_what_led_to_it_message_by_message() {
+    fn broken_promise_is_shown_in_full_with_its_messages() {
         let why =
             "not settled in time: sim/web.3 does not run at version 1 though host oslo has room, which says: nothing;";
         let (what, again) = (format!("{why} {}", "q".repeat(100)), "dunlin sim run a.yaml --seed 7");
@@ -225,7 +228,7 @@ mod tests {
             "p3-progress at 12.50 s, seed 7 not settled",
             why,
             "dunlin sim run a.yaml --seed 7",
-            "5.000 s bergen: crash-hosts 5.500 s oslo -> bergen: push, lost 6.000 s turku -> oslo: probes, there after 1.0 ms",
+            "5.000 s bergen: crash-hosts 5.500 s oslo -> bergen: push, lost 6.000 s turku -> oslo: probes, arrived after 1.0 ms",
             "turku ··███··",
             "6.500 s turku by oslo",
         ] {
@@ -236,46 +239,46 @@ mod tests {
     }
 
     #[test]
-    fn a_second_process_for_a_moment_is_no_move() {
+    fn brief_second_process_is_not_drawn_as_move() {
         let stay = |on: u32, at: f64, to: Option<f64>| json!({"host": on, "from_s": at, "ready_s": at, "to_s": to});
         let drawn = |stays: &[Value]| {
             let placements = json!([{"replica": "sim/web.1", "stays": stays}]);
             let text = view(&json!({"runs": [{"simulated_s": 55.0}], "placements": placements}), false);
             text.lines().find_map(|line| line.trim().strip_prefix("sim/web.1")).unwrap_or_default().trim().to_owned()
         };
-        // The node that was lost is back, and runs for half a second what has long been elsewhere.
+        // The lost node returns and runs its stale replica for half a second.
         let back = drawn(&[stay(2, 0.0, Some(10.0)), stay(7, 12.0, None), stay(2, 40.0, Some(40.5))]);
         assert_eq!(back, format!("n2{}  n7{}═{}", "─".repeat(8), "─".repeat(26), "─".repeat(15)));
-        // A move is one also where the old process ends after the new one has begun.
+        // It is still a move if the old process stops after the new one has started.
         let moved = drawn(&[stay(1, 0.0, Some(30.0)), stay(2, 26.0, Some(50.0))]);
         assert_eq!(moved, format!("n1{}n2══{}", "─".repeat(24), "─".repeat(20)));
     }
 
     #[test]
-    fn nodes_for_which_the_document_has_no_room_are_counted() {
+    fn nodes_omitted_from_report_are_counted() {
         let states = json!({"hosts": (0..40).collect::<Vec<u32>>(), "letters": vec![".x"; 40], "left_out": 60});
         let text = view(&json!({"runs": [{"simulated_s": 60.0}], "states": states}), false);
         assert!(text.contains("... and 88 more nodes"), "{text}");
     }
 
     #[test]
-    fn documents_of_runs_are_shown_without_what_they_do_not_have() {
+    fn run_output_is_shown_without_time_series() {
         let document = of("kill-one", 5);
         let file = std::env::temp_dir().join(format!("dunlin-view-{}.json", std::process::id()));
         let name = file.display().to_string();
         std::fs::write(&file, document["runs"].to_string()).expect("a file");
-        let runs = stored(&name).expect("it can be read").expect("a document");
+        let runs = load_report(&name).expect("it can be read").expect("a document");
         let text = view(&runs, false);
         assert!(text.contains("failover") && !text.contains("Placements"), "{text}");
         std::fs::write(&file, "{\"nodes\": 3}").expect("a file");
-        let other = stored(&name).expect_err("no run");
-        std::fs::remove_file(&file).expect("it was made");
-        assert!(format!("{other:?}").contains("no document of a run"), "{other:?}");
-        assert_eq!(stored("kill-one").expect("no file"), None);
+        let other = load_report(&name).expect_err("no run");
+        std::fs::remove_file(&file).expect("cleanup");
+        assert!(format!("{other:?}").contains("not a simulation result"), "{other:?}");
+        assert_eq!(load_report("kill-one").expect("no file"), None);
     }
 
     #[test]
-    fn what_a_document_lacks_or_has_wrong_is_left_out() {
+    fn missing_or_malformed_fields_are_skipped() {
         for odd in [
             json!({"runs": [{"trace_hash": "x", "violations": [{}, 3]}], "timeline": 7, "series": {"at_s": [], "agree": [1]}}),
             json!({"runs": [{"trace_hash": "x"}], "timeline": [{"at_s": 1e300}], "placements": [{"replica": "a", "stays": [{"host": -1}]}]}),

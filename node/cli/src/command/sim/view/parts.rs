@@ -1,15 +1,15 @@
-//! The parts of a view. Each reads of the document what it needs, and is silent where that is not there.
+//! The sections of the view. Each one prints nothing if the report lacks its data.
 
 use serde_json::Value;
 
-use super::{Ink, PLOT, Page, WIDTH};
+use super::{PLOT, Page, Style, WIDTH};
 use crate::render;
 
-/// So many lines of a list are shown.
+/// The maximum number of lines per list.
 pub(super) const MAX_LINES: usize = 12;
-/// So many broken promises are told.
-pub(super) const MAX_TOLD: usize = 3;
-/// The figures that are times, in the order in which things happen.
+/// The maximum number of broken promises shown.
+pub(super) const MAX_VIOLATIONS: usize = 3;
+/// The figures that are durations, with their labels, in chronological order.
 const TIMES: [(&str, &str); 8] = [
     ("detect_s", "detected"),
     ("membership_converge_s", "members agree"),
@@ -20,7 +20,7 @@ const TIMES: [(&str, &str); 8] = [
     ("state_converge_s", "states agree"),
     ("duplicate_s", "ran twice"),
 ];
-/// The steps of a failover, each from the one before.
+/// The steps of a failover, in order, with their labels.
 const STEPS: [(&str, &str); 9] = [
     ("suspected_s", "suspected"),
     ("known_s", "known down"),
@@ -45,13 +45,13 @@ pub(super) fn text<'a>(value: &'a Value, key: &str) -> &'a str {
     value.get(key).and_then(Value::as_str).unwrap_or_default()
 }
 
-/// The run that is shown.
-pub(super) fn shown(document: &Value) -> Option<&Value> {
+/// The run that the view shows in detail.
+pub(super) fn shown_run(document: &Value) -> Option<&Value> {
     let runs = list(document, "runs");
     runs.iter().find(|run| run.get("seed") == document.get("shown_seed")).or_else(|| runs.first())
 }
 
-/// Cut to so many characters.
+/// Truncates text to `most` characters and replaces control characters.
 fn cut(text: &str, most: usize) -> String {
     let text: String = text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
     if text.chars().count() <= most {
@@ -69,7 +69,7 @@ fn seconds(s: f64) -> String {
     }
 }
 
-/// A bar of so many columns at most, to an eighth of one.
+/// Draws a bar of at most `columns` columns, with a resolution of an eighth of a column.
 fn bar(share: f64, columns: usize) -> String {
     #[allow(
         clippy::cast_possible_truncation,
@@ -84,7 +84,7 @@ fn bar(share: f64, columns: usize) -> String {
 
 pub(super) fn summary(page: &mut Page, document: &Value) {
     let runs = list(document, "runs");
-    let Some(run) = shown(document) else { return page.line("no run") };
+    let Some(run) = shown_run(document) else { return page.line("no run") };
     let whole = |key: &str| run.get(key).and_then(Value::as_u64).unwrap_or(0);
     let seeds = if runs.len() == 1 { format!("seed {}", whole("seed")) } else { format!("{} seeds", runs.len()) };
     let head = format!(
@@ -94,12 +94,12 @@ pub(super) fn summary(page: &mut Page, document: &Value) {
         whole("replicas"),
         number(run, "simulated_s").unwrap_or(0.0).min(1e9)
     );
-    let head = page.ink(Ink::Bold, &cut(&head, WIDTH));
+    let head = page.styled(Style::Bold, &cut(&head, WIDTH));
     page.line(&head);
     let broken = runs.iter().filter(|run| !list(run, "violations").is_empty()).count();
     let verdict = match broken {
-        0 => page.ink(Ink::Green, "every promise was kept"),
-        n => page.ink(Ink::Red, &format!("{n} of {} runs broke a promise", runs.len())),
+        0 => page.styled(Style::Green, "every promise was kept"),
+        n => page.styled(Style::Red, &format!("{n} of {} runs broke a promise", runs.len())),
     };
     page.line(&verdict);
     violations(page, runs);
@@ -108,7 +108,7 @@ pub(super) fn summary(page: &mut Page, document: &Value) {
         page.line(&format!("  {name:<14}{times}"));
     }
     let moves = format!(
-        "  {:<14}{} of {} that faults made necessary; {} nodes held down wrongly",
+        "  {:<14}{} of {} needed; {} nodes wrongly declared down",
         "moves",
         whole("moves"),
         whole("moves_minimum"),
@@ -116,44 +116,44 @@ pub(super) fn summary(page: &mut Page, document: &Value) {
     );
     page.line(&cut(&moves, WIDTH));
     if whole("unready") > 0 {
-        let line = page.ink(Ink::Red, &format!("  {} replicas were ready nowhere at the end", whole("unready")));
+        let line = page.styled(Style::Red, &format!("  {} replicas were not ready at the end", whole("unready")));
         page.line(&line);
     }
 }
 
-/// The first broken promises, each told whole.
+/// Prints the first broken promises in full.
 fn violations(page: &mut Page, runs: &[Value]) {
     let all = runs.iter().flat_map(|run| list(run, "violations").iter().map(move |violation| (run, violation)));
-    for (run, violation) in all.clone().take(MAX_TOLD) {
+    for (run, violation) in all.clone().take(MAX_VIOLATIONS) {
         let at = number(violation, "at_s").unwrap_or(0.0).min(1e9);
         let seed = run.get("seed").and_then(Value::as_u64).unwrap_or(0);
         let line =
-            page.ink(Ink::Red, &format!("  {} at {at:.2} s, seed {seed}", cut(text(violation, "invariant"), 30)));
+            page.styled(Style::Red, &format!("  {} at {at:.2} s, seed {seed}", cut(text(violation, "invariant"), 30)));
         page.line(&line);
         // A report of the first version has only `detail`, which includes seed, time and command.
         let what = violation.get("what").and_then(Value::as_str).unwrap_or_else(|| text(violation, "detail"));
         let again = violation.get("again").and_then(Value::as_str).unwrap_or_default();
-        for line in wrapped(what, WIDTH - 4).iter().chain(&wrapped(again, WIDTH - 4)) {
+        for line in wrap(what, WIDTH - 4).iter().chain(&wrap(again, WIDTH - 4)) {
             page.line(&format!("    {line}"));
         }
     }
-    let left_out = all.count().saturating_sub(MAX_TOLD);
+    let left_out = all.count().saturating_sub(MAX_VIOLATIONS);
     if left_out > 0 {
-        let line = page.ink(Ink::Faint, &format!("  ... and {left_out} more, which the report tells"));
+        let line = page.styled(Style::Faint, &format!("  ... and {left_out} more, listed in the report"));
         page.line(&line);
     }
 }
 
-/// Quantiles of a figure: over all runs where the document has them.
+/// Formats the quantiles of a figure, over all runs if the report has them.
 fn times(document: &Value, run: &Value, key: &str) -> Option<String> {
     let all = document.get("distributions").and_then(|all| all.get(key));
     let of = all.or_else(|| run.get(key))?;
     let quantile = |name: &str| number(of, name).map(|s| format!("{name} {:<9}", seconds(s)));
-    let told: Vec<String> = ["p50", "p90", "p99", "max"].into_iter().filter_map(quantile).collect();
-    (!told.is_empty()).then(|| told.join(" ").trim_end().to_owned())
+    let quantiles: Vec<String> = ["p50", "p90", "p99", "max"].into_iter().filter_map(quantile).collect();
+    (!quantiles.is_empty()).then(|| quantiles.join(" ").trim_end().to_owned())
 }
 
-/// The column of a moment.
+/// The plot column for a point in time.
 #[allow(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,
@@ -165,7 +165,7 @@ fn column(at: f64, end: f64) -> usize {
 }
 
 fn end(document: &Value) -> f64 {
-    shown(document).and_then(|run| number(run, "simulated_s")).unwrap_or(1.0).max(1e-3)
+    shown_run(document).and_then(|run| number(run, "simulated_s")).unwrap_or(1.0).max(1e-3)
 }
 
 pub(super) fn timeline(page: &mut Page, document: &Value) {
@@ -186,27 +186,27 @@ pub(super) fn timeline(page: &mut Page, document: &Value) {
     for mark in marks.iter().take(MAX_LINES) {
         let at = number(mark, "at_s").unwrap_or(0.0).min(1e9);
         let until = number(mark, "until_s").map_or_else(String::new, |s| format!(", until {:.1} s", s.min(1e9)));
-        let line = format!("  {at:>7.1} s  {} {}", text(mark, "action"), told(mark));
+        let line = format!("  {at:>7.1} s  {} {}", text(mark, "action"), event_target(mark));
         page.line(&format!("{}{until}", cut(line.trim_end(), WIDTH - until.chars().count())));
     }
     more(page, marks.len(), "events");
 }
 
-/// To whom something happened, by name where the document has the names.
-fn told(mark: &Value) -> &str {
+/// The target of a timeline event, with host names if the report has them.
+fn event_target(mark: &Value) -> &str {
     let named = text(mark, "told");
     if named.is_empty() { text(mark, "argument") } else { named }
 }
 
 pub(super) fn more(page: &mut Page, all: usize, what: &str) {
     if all > MAX_LINES {
-        let line = page.ink(Ink::Faint, &format!("  ... and {} more {what}", all - MAX_LINES));
+        let line = page.styled(Style::Faint, &format!("  ... and {} more {what}", all - MAX_LINES));
         page.line(&line);
     }
 }
 
-/// A column of the series, squeezed to the plot's width by taking the worst of each part.
-fn squeezed(values: &[f64], worst: fn(f64, f64) -> f64) -> Vec<f64> {
+/// Downsamples a series to the plot's width, keeping the worst value of each bucket.
+fn downsample(values: &[f64], worst: fn(f64, f64) -> f64) -> Vec<f64> {
     let size = values.len().div_ceil(PLOT).max(1);
     values.chunks(size).filter_map(|part| part.iter().copied().reduce(worst)).collect()
 }
@@ -216,7 +216,7 @@ fn series(document: &Value, key: &str) -> Vec<f64> {
     values.iter().map(|v| v.as_f64().unwrap_or(0.0)).collect()
 }
 
-/// A line of blocks, a block a value from 0 to 1.
+/// Draws a sparkline with one block per value from 0 to 1.
 fn blocks(values: impl Iterator<Item = f64>) -> String {
     const BLOCKS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
     #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "between 0 and 7")]
@@ -229,15 +229,15 @@ pub(super) fn convergence(page: &mut Page, document: &Value) {
     if up.is_empty() {
         return;
     }
-    page.head("Convergence", "full height: all; each column shows the worst moment in it");
+    page.head("Convergence", "full height is 100 %; each column shows its worst moment");
     let share = |part: &[f64], all: &[f64]| -> Vec<f64> {
         let each = part.iter().zip(all).map(|(part, all)| if *all > 0.0 { part / all } else { 1.0 });
-        squeezed(&each.collect::<Vec<_>>(), f64::min)
+        downsample(&each.collect::<Vec<_>>(), f64::min)
     };
     let most = up.iter().copied().fold(1.0, f64::max);
     let up_share: Vec<f64> = up.iter().map(|n| n / most).collect();
     for (name, values) in [
-        ("nodes up", squeezed(&up_share, f64::min)),
+        ("nodes up", downsample(&up_share, f64::min)),
         ("same state", share(&agree, &up)),
         ("replicas ready", share(&ready, &wanted)),
     ] {
@@ -268,11 +268,11 @@ pub(super) fn failovers(page: &mut Page, document: &Value) {
     }
     let lost = all.len() - ready.len();
     if lost > 0 {
-        let line = page.ink(Ink::Red, &format!("  {lost} were not ready anywhere at the end"));
+        let line = page.styled(Style::Red, &format!("  {lost} were not ready anywhere at the end"));
         page.line(&line);
     }
     slowest(page, all, end(document));
-    // Of several seeds the one that broke a promise is shown, and another one may have been slower.
+    // With several seeds, the view shows one that broke a promise. Another seed may have had a slower failover.
     if let Some(of) = of_another {
         let seed = of.get("seed").and_then(Value::as_u64).unwrap_or(0);
         page.line(&format!("  seed {seed} had a slower one:"));
@@ -281,7 +281,7 @@ pub(super) fn failovers(page: &mut Page, document: &Value) {
 }
 
 fn slowest(page: &mut Page, all: &[Value], end: f64) {
-    // What never came back took longest: until the end of the run.
+    // A replica that never became ready counts as the slowest.
     let until = |of: &Value| number(of, "ready_s").unwrap_or(f64::MAX);
     let earliest = |of: &Value| -number(of, "died_s").unwrap_or(0.0);
     let order = |a: &&Value, b: &&Value| until(a).total_cmp(&until(b)).then(earliest(a).total_cmp(&earliest(b)));
@@ -290,7 +290,7 @@ fn slowest(page: &mut Page, all: &[Value], end: f64) {
     }
 }
 
-/// One failover, step by step, and what was said on its way.
+/// Prints one failover step by step, with its notes.
 fn steps(page: &mut Page, of: &Value, end: f64) {
     let (replica, died) = (cut(text(of, "replica"), 30), number(of, "died_s").unwrap_or(0.0));
     let how = match number(of, "ready_s") {
@@ -298,11 +298,11 @@ fn steps(page: &mut Page, of: &Value, end: f64) {
         None => format!("not back after {}", seconds((end - died).max(0.0))),
     };
     let head = format!("the slowest: {replica}, from {} {how}", host(page, of, "from"));
-    page.line(&format!("  {}", wrapped(&head, WIDTH - 4).join("\n    ")));
+    page.line(&format!("  {}", wrap(&head, WIDTH - 4).join("\n    ")));
     let most = STEPS.iter().filter_map(|(key, _)| number(of, key)).fold(1e-3, f64::max);
     let mut before = 0.0;
     for (key, name) in STEPS {
-        // A step that was over before the one above it took no time of its own.
+        // Skip a step that finished before the previous one, since it added no time.
         let Some(at) = number(of, key).filter(|at| *at >= before) else { continue };
         let step = at - before;
         page.line(format!("    {name:<20}+{:<9}{}", seconds(step), bar(step / most, 40)).trim_end());
@@ -310,30 +310,30 @@ fn steps(page: &mut Page, of: &Value, end: f64) {
     }
     for note in list(of, "notes") {
         let after = (number(note, "at_s").unwrap_or(0.0) - died).clamp(-1e9, 1e9);
-        let said = wrapped(&format!("{after:+.1} s, {}: {}", host(page, note, "host"), text(note, "text")), WIDTH - 6);
-        page.line(&format!("    {}", said.join("\n      ")));
+        let lines = wrap(&format!("{after:+.1} s, {}: {}", host(page, note, "host"), text(note, "text")), WIDTH - 6);
+        page.line(&format!("    {}", lines.join("\n      ")));
     }
 }
 
-/// What hosts are called. Documents of earlier builds do not say it: there each has its number.
+/// Reads the host names. Reports of older builds have none, and hosts are then shown by number.
 pub(super) fn names(document: &Value) -> Vec<String> {
     list(document, "hosts").iter().map(|name| cut(name.as_str().unwrap_or("?"), 30)).collect()
 }
 
-/// The name of a host that is a number in the document.
+/// The name of the host whose number is in the field `key`.
 pub(super) fn host(page: &Page, of: &Value, key: &str) -> String {
-    called(page, of.get(key).unwrap_or(&Value::Null))
+    host_name(page, of.get(key).unwrap_or(&Value::Null))
 }
 
-/// The same, of the number itself.
-pub(super) fn called(page: &Page, no: &Value) -> String {
+/// The name of the host with this number.
+pub(super) fn host_name(page: &Page, no: &Value) -> String {
     let Some(no) = no.as_u64() else { return "?".to_owned() };
     let known = usize::try_from(no).ok().and_then(|no| page.hosts.get(no));
     known.cloned().unwrap_or_else(|| format!("n{no}"))
 }
 
-/// Lines of at most so many characters, broken between words, and within those that are longer.
-pub(super) fn wrapped(text: &str, most: usize) -> Vec<String> {
+/// Wraps text between words at `most` characters, and splits longer words.
+pub(super) fn wrap(text: &str, most: usize) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     let letters = text.split_whitespace().map(|word| word.chars().filter(|c| !c.is_control()).collect::<Vec<_>>());
     let words = letters.flat_map(|word| word.chunks(most.max(1)).map(String::from_iter).collect::<Vec<_>>());
@@ -347,7 +347,7 @@ pub(super) fn wrapped(text: &str, most: usize) -> Vec<String> {
 }
 
 pub(super) fn traffic(page: &mut Page, document: &Value) {
-    let nodes = shown(document).and_then(|run| number(run, "nodes")).unwrap_or(1.0).max(1.0);
+    let nodes = shown_run(document).and_then(|run| number(run, "nodes")).unwrap_or(1.0).max(1.0);
     let kinds = [
         ("probes", "probe_bytes_per_s"),
         ("control", "control_bytes_per_s"),
@@ -362,14 +362,14 @@ pub(super) fn traffic(page: &mut Page, document: &Value) {
     if all <= 0.0 {
         return;
     }
-    page.head("Traffic", "bytes that a node sends in a second, by what for; its course");
+    page.head("Traffic", "bytes sent per node and second, by kind and over time");
     for (name, values) in means {
         let (of, peak) = (mean(&values), values.iter().copied().fold(0.0, f64::max).max(1.0));
-        let course = squeezed(&values, f64::max);
+        let course = downsample(&values, f64::max);
         let course = blocks(course.chunks(2).map(|pair| pair.iter().copied().fold(0.0, f64::max) / peak));
         #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "bytes a second")]
-        let told = render::bytes(of.round().clamp(0.0, 1e15) as u64);
-        page.line(&format!("  {name:<9}{told:>10}/s {:>4.0}%  {:<15} {course}", of / all * 100.0, bar(of / all, 14)));
+        let rate = render::bytes(of.round().clamp(0.0, 1e15) as u64);
+        page.line(&format!("  {name:<9}{rate:>10}/s {:>4.0}%  {:<15} {course}", of / all * 100.0, bar(of / all, 14)));
     }
 }
 
@@ -391,8 +391,8 @@ pub(super) fn placements(page: &mut Page, document: &Value) {
     more(page, rows.len() + usize::try_from(left_out).unwrap_or(0), "replicas");
 }
 
-/// Where a replica ran, over time. A process that ends before one that began earlier is no move: it has no name here,
-/// and only shows for how long there were two.
+/// Draws where a replica ran over time. A process that exits before an earlier one is not a move: it gets no host name,
+/// and only marks the time in which two ran.
 fn stays(page: &Page, all: &[Value], end: f64) -> String {
     let mut strip = vec![' '; PLOT];
     let mut latest = f64::MIN;
@@ -403,7 +403,7 @@ fn stays(page: &Page, all: &[Value], end: f64) -> String {
         let from = column(number(stay, "from_s").unwrap_or(0.0), end);
         let ready = number(stay, "ready_s").map_or(PLOT, |at| column(at, end));
         let to = number(stay, "to_s").map_or(PLOT, |at| column(at, end));
-        // What was over at once is seen as well.
+        // Give even the shortest stay one column.
         let seen = to.max(from + 1);
         if is_second {
             strip.iter_mut().take(seen).skip(from).filter(|c| !c.is_alphanumeric()).for_each(|c| *c = '═');

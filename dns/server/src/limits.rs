@@ -1,0 +1,262 @@
+//! Access control and limits: allowed networks, token buckets for UDP clients, and concurrency limits.
+//!
+//! A client outside the allowed networks gets REFUSED, in no more bytes than it sent. For a client over its rate, every
+//! second query gets a truncated reply that redirects it to TCP, and the rest are dropped. A spoofed address thus
+//! receives less than the attacker sent, and a real client still gets through. This host is never rate limited.
+
+use std::collections::{BTreeSet, HashMap};
+use std::fmt;
+use std::net::{IpAddr, Ipv6Addr};
+use std::str::FromStr;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Instant;
+
+use dunlin_gossip::hash::hash64_with;
+
+/// Buckets per thread. A secret hash seed decides which clients share one.
+const BUCKETS: usize = 4_096;
+/// The burst size, in seconds of the rate.
+const BURST_SECONDS: u64 = 1;
+
+/// An IP network such as `10.0.0.0/8`. Without a prefix length it is a single address.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Network {
+    address: IpAddr,
+    length: u8,
+}
+
+impl Network {
+    /// Returns `None` if the prefix `length` is longer than the address.
+    #[must_use]
+    pub fn new(address: IpAddr, length: u8) -> Option<Self> {
+        (length <= Self::only(address).length).then_some(Self { address, length })
+    }
+
+    /// The non-public networks: loopback, private (RFC 1918, RFC 6598, RFC 4193) and link-local.
+    #[must_use]
+    pub fn private() -> Vec<Self> {
+        let texts = [
+            "127.0.0.0/8",
+            "10.0.0.0/8",
+            "172.16.0.0/12",
+            "192.168.0.0/16",
+            "169.254.0.0/16",
+            "100.64.0.0/10",
+            "::1",
+            "fc00::/7",
+            "fe80::/10",
+        ];
+        texts.iter().filter_map(|text| text.parse().ok()).collect()
+    }
+
+    /// The network that holds only `address`.
+    #[must_use]
+    pub const fn only(address: IpAddr) -> Self {
+        Self { address, length: if address.is_ipv4() { 32 } else { 128 } }
+    }
+
+    /// True if the network contains `address`.
+    #[must_use]
+    pub fn contains(&self, address: IpAddr) -> bool {
+        match (self.address, address) {
+            (IpAddr::V4(net), IpAddr::V4(at)) => {
+                let differ = net.to_bits() ^ at.to_bits();
+                differ.leading_zeros() >= u32::from(self.length)
+            }
+            (IpAddr::V6(net), IpAddr::V6(at)) => {
+                (net.to_bits() ^ at.to_bits()).leading_zeros() >= u32::from(self.length)
+            }
+            (IpAddr::V4(_), IpAddr::V6(_)) | (IpAddr::V6(_), IpAddr::V4(_)) => false,
+        }
+    }
+}
+
+impl FromStr for Network {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let wrong = || format!("{text} is not a network: expected ADDRESS or ADDRESS/LENGTH, such as 192.0.2.0/24");
+        let (address, length) = text.split_once('/').map_or((text, None), |(address, length)| (address, Some(length)));
+        let only = Self::only(address.parse().map_err(|_| wrong())?);
+        let length = length.map_or(Ok(only.length), |length| length.parse().map_err(|_| wrong()))?;
+        Self::new(only.address, length).ok_or_else(wrong)
+    }
+}
+
+impl fmt::Display for Network {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.address, self.length)
+    }
+}
+
+/// The key for per-client limits: an IPv4 address, or an IPv6 /64, which is what one customer gets.
+fn client_key(client: IpAddr) -> IpAddr {
+    match client {
+        IpAddr::V4(_) => client,
+        IpAddr::V6(v6) => Ipv6Addr::from_bits(v6.to_bits() >> 64 << 64).into(),
+    }
+}
+
+/// A global concurrency limit with a smaller limit per client.
+#[derive(Debug)]
+pub(crate) struct ConcurrencyLimit {
+    all: usize,
+    per_client: usize,
+    held: Mutex<HashMap<IpAddr, usize>>,
+}
+
+impl ConcurrencyLimit {
+    pub(crate) fn new(all: usize, per_client: usize) -> Arc<Self> {
+        Arc::new(Self { all, per_client, held: Mutex::default() })
+    }
+}
+
+/// A client's share of a [`ConcurrencyLimit`]. Dropping it releases it.
+#[derive(Debug)]
+pub(crate) struct Permit(Arc<ConcurrencyLimit>, IpAddr);
+
+impl Permit {
+    pub(crate) fn take(permits: &Arc<ConcurrencyLimit>, client: IpAddr) -> Option<Self> {
+        let client = client_key(client);
+        let mut held = permits.held.lock().unwrap_or_else(PoisonError::into_inner);
+        let all: usize = held.values().sum();
+        let own = held.get(&client).copied().unwrap_or(0);
+        if all >= permits.all || own >= permits.per_client {
+            return None;
+        }
+        held.insert(client, own + 1);
+        Some(Self(Arc::clone(permits), client))
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        let mut held = self.0.held.lock().unwrap_or_else(PoisonError::into_inner);
+        match held.get_mut(&self.1) {
+            Some(count) if *count > 1 => *count -= 1,
+            Some(_) | None => drop(held.remove(&self.1)),
+        }
+    }
+}
+
+/// The rate limiter's decision about a datagram.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Verdict {
+    /// Answer the query.
+    Answer,
+    /// Send a truncated reply, so that the client retries over TCP.
+    RedirectToTcp,
+    /// Send nothing.
+    Drop,
+}
+
+/// The token buckets of one thread.
+#[derive(Debug)]
+pub(crate) struct Buckets {
+    /// Queries per second, or `None` for no limit.
+    rate: Option<u64>,
+    /// This host's addresses besides loopback.
+    own: BTreeSet<IpAddr>,
+    seed: u64,
+    start: Instant,
+    table: Vec<Bucket>,
+}
+
+/// Clients that hash to the same bucket share its rate. A change of client does not refill it, or an attacker could
+/// refill a victim's bucket by spoofing many addresses.
+#[derive(Clone, Copy, Debug, Default)]
+struct Bucket {
+    /// Tokens taken and not yet refilled, in thousandths.
+    spent: u64,
+    /// The time of the last update, in milliseconds since the start.
+    at: u64,
+    refused: u32,
+}
+
+impl Buckets {
+    pub(crate) fn new(rate: Option<u32>, own: BTreeSet<IpAddr>, seed: u64) -> Self {
+        let rate = rate.map(u64::from);
+        let table = if rate.is_some() { vec![Bucket::default(); BUCKETS] } else { Vec::new() };
+        Self { rate, own, seed, start: Instant::now(), table }
+    }
+
+    /// Takes a token for a datagram from `client`.
+    pub(crate) fn take(&mut self, client: IpAddr, now: Instant) -> Verdict {
+        let is_limited = |_: &u64| !client.is_loopback() && !self.own.contains(&client);
+        let Some(rate) = self.rate.filter(is_limited) else { return Verdict::Answer };
+        let hash = match client_key(client) {
+            IpAddr::V4(v4) => hash64_with(&v4.octets(), self.seed),
+            IpAddr::V6(v6) => hash64_with(&v6.octets(), self.seed),
+        };
+        let now = u64::try_from(now.saturating_duration_since(self.start).as_millis()).unwrap_or(u64::MAX);
+        let at = usize::try_from(hash % BUCKETS as u64).unwrap_or(0);
+        let bucket = &mut self.table[at];
+        bucket.spent = bucket.spent.saturating_sub(now.saturating_sub(bucket.at).saturating_mul(rate));
+        bucket.at = now;
+        if bucket.spent + 1_000 <= rate * BURST_SECONDS * 1_000 {
+            bucket.spent += 1_000;
+            return Verdict::Answer;
+        }
+        bucket.refused = bucket.refused.wrapping_add(1);
+        if bucket.refused.is_multiple_of(2) { Verdict::RedirectToTcp } else { Verdict::Drop }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::Duration;
+
+    #[test]
+    fn network_contains_addresses_with_its_prefix() {
+        let holds = |net: &str, at: &str| net.parse::<Network>().unwrap().contains(at.parse().unwrap());
+        assert!(holds("10.0.0.0/8", "10.255.0.1") && !holds("10.0.0.0/8", "11.0.0.1"));
+        assert!(holds("0.0.0.0/0", "203.0.113.9") && !holds("0.0.0.0/0", "::1"));
+        assert!(holds("2001:db8::/32", "2001:db8:ffff::1") && !holds("2001:db8::/33", "2001:db8:ffff::1"));
+        assert!(holds("192.0.2.1", "192.0.2.1") && !holds("192.0.2.1", "192.0.2.2"));
+        for wrong in ["", "10.0.0.0/33", "10.0.0/8", "::/129", "host/8", "10.0.0.0/"] {
+            assert!(wrong.parse::<Network>().is_err(), "{wrong}");
+        }
+        assert_eq!(Network::private().len(), 9);
+    }
+
+    #[test]
+    fn ipv6_prefix_counts_as_one_client_for_permits() {
+        let permits = ConcurrencyLimit::new(100, 32);
+        let take = |text: String| Permit::take(&permits, text.parse().unwrap());
+        let taken: Vec<_> = (0..=32).map(|n| take(format!("2001:db8:0:1:{n:x}::1"))).collect();
+        assert_eq!(taken.iter().flatten().count(), 32);
+        assert!(take("2001:db8:0:2::1".into()).is_some() && take("192.0.2.1".into()).is_some());
+        drop(taken);
+        assert!(permits.held.lock().unwrap().is_empty());
+    }
+
+    #[test]
+    fn client_over_its_rate_is_limited_without_affecting_others() {
+        let [loud, quiet, here, own] =
+            ["10.0.0.1", "10.0.0.2", "127.0.0.1", "10.0.0.3"].map(|text| text.parse().unwrap());
+        let mut buckets = Buckets::new(Some(10), BTreeSet::from([own]), 1);
+        let now = Instant::now();
+        let verdicts: Vec<Verdict> = (0..14).map(|_| buckets.take(loud, now)).collect();
+        assert!(verdicts[..10].iter().all(|v| *v == Verdict::Answer));
+        assert_eq!(verdicts[10..], [Verdict::Drop, Verdict::RedirectToTcp, Verdict::Drop, Verdict::RedirectToTcp]);
+        assert_eq!(buckets.take(quiet, now), Verdict::Answer);
+        assert!((0..100).all(|_| [here, own].iter().all(|ip| buckets.take(*ip, now) == Verdict::Answer)));
+        assert_eq!(buckets.take(loud, now + Duration::from_millis(100)), Verdict::Answer);
+        assert_ne!(buckets.take(loud, now + Duration::from_millis(100)), Verdict::Answer);
+    }
+
+    #[test]
+    fn spoofed_addresses_do_not_refill_a_client_bucket() {
+        let [victim, quiet] = ["10.0.0.1", "10.0.0.2"].map(|text| text.parse().unwrap());
+        let mut buckets = Buckets::new(Some(1_000), BTreeSet::new(), 1);
+        let now = Instant::now();
+        assert!((0..1_000).all(|_| buckets.take(victim, now) == Verdict::Answer));
+        // About ten addresses per bucket.
+        for n in 0..40_960_u32 {
+            buckets.take((0xc612_0000 + n).to_be_bytes().into(), now);
+        }
+        assert_ne!(buckets.take(victim, now), Verdict::Answer);
+        assert_eq!(buckets.take(quiet, now), Verdict::Answer);
+    }
+}

@@ -1,0 +1,45 @@
+//! The options of `dunlin plan`, `whatif` and `explain`.
+
+use clap::Args;
+
+use super::{Listing, StackSource};
+
+/// `dunlin plan`
+#[derive(Debug, Args)]
+pub(crate) struct Plan {
+    #[command(flatten)]
+    pub(crate) source: StackSource,
+    #[command(flatten)]
+    pub(crate) listing: Listing,
+}
+
+/// `dunlin whatif`
+#[derive(Debug, Args)]
+#[group(required = true, multiple = true, args = ["lose", "drain", "add", "label"])]
+pub(crate) struct Whatif {
+    /// Assume that these nodes fail, selected by name or label (repeatable)
+    #[arg(long, value_name = "node=A,B|LABEL=VALUE")]
+    pub(crate) lose: Vec<String>,
+    /// Assume that these nodes are drained, selected by name or label (repeatable)
+    #[arg(long, value_name = "node=A,B|LABEL=VALUE")]
+    pub(crate) drain: Vec<String>,
+    /// Assume that COUNT copies of an existing node join (repeatable)
+    #[arg(long, value_name = "like=NODE[,COUNT]")]
+    pub(crate) add: Vec<String>,
+    /// Assume that a label changes on one node, or on all nodes with a label (repeatable)
+    ///
+    /// An empty value removes the label.
+    #[arg(long, value_name = "NODE|LABEL=VALUE:KEY=[VALUE]")]
+    pub(crate) label: Vec<String>,
+    #[command(flatten)]
+    pub(crate) listing: Listing,
+}
+
+/// `dunlin explain`
+#[derive(Debug, Args)]
+pub(crate) struct Explain {
+    /// The replica, such as shop/web.3, or web.3 if that is unambiguous
+    pub(crate) replica: String,
+    #[command(flatten)]
+    pub(crate) listing: Listing,
+}

@@ -1,0 +1,254 @@
+//! `dunlin node drain`, `cordon`, `label`, `taint` and their reverse commands.
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use dunlin_agent::api::types::{OrderNodeBody, OrderWord, OrderedNode};
+use dunlin_core::amount::{Dialect, parse_duration};
+use dunlin_gossip::model::Taint;
+
+use super::output::get_with_retry;
+use super::{CommandResult, write};
+use crate::args::{NodeEditOptions, NodeEntries};
+use crate::client::Client;
+use crate::failure::{Failure, Kind};
+use crate::render;
+use crate::render::progress;
+use crate::rows::{AllocationRow, NodeRow};
+
+/// The polling interval of `--wait`.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The longest deadline of a drain.
+const MAX_DEADLINE: Duration = Duration::from_secs(30 * 86_400);
+
+/// Sends a change that has no arguments: undrain, cordon or uncordon.
+pub(super) fn send_simple(client: &Client, node: &str, order: OrderWord, options: &NodeEditOptions) -> CommandResult {
+    let ordered = send(client, body(node, order, options)?, options)?;
+    let word = match order {
+        OrderWord::Undrain => "is no longer draining",
+        OrderWord::Cordon => "is cordoned: it accepts no new replicas",
+        OrderWord::Uncordon => "is uncordoned",
+        OrderWord::Drain | OrderWord::Label | OrderWord::Taint => "is updated",
+    };
+    report(&ordered, word, options.json)
+}
+
+/// `dunlin node drain`
+pub(super) fn drain(
+    client: &Client,
+    node: &str,
+    deadline: Option<&str>,
+    wait: bool,
+    options: &NodeEditOptions,
+) -> CommandResult {
+    let deadline = deadline.map(parse_deadline).transpose()?;
+    let mut body = body(node, OrderWord::Drain, options)?;
+    body.deadline_ms = deadline.map(|deadline| u64::try_from(deadline.as_millis()).unwrap_or(u64::MAX));
+    let started = Instant::now();
+    let ordered = send(client, body, options)?;
+    let code = report(&ordered, "is draining: its replicas move to other nodes", options.json)?;
+    if wait {
+        let within = write::timeout(&options.durability) + deadline.unwrap_or_default();
+        wait_until_empty(client, &ordered, started, within)?;
+    }
+    Ok(code)
+}
+
+/// `dunlin node label` and `taint`
+pub(super) fn edit_entries(client: &Client, order: OrderWord, args: &NodeEntries) -> CommandResult {
+    let mut body = body(&args.node, order, &args.options)?;
+    for what in &args.what {
+        match what.strip_suffix('-').map(|back| (back, back.split_once('='))) {
+            None => body.set.push(what.clone()),
+            Some((name, None)) => body.remove.push(name.to_owned()),
+            Some((taint, Some(_))) if order == OrderWord::Taint => {
+                let nodes: Vec<NodeRow> = client.get("nodes")?;
+                body.remove.push(taint_to_remove(&nodes, &args.node, taint)?);
+            }
+            Some((_, Some((label, _)))) => {
+                let remedy = format!("dunlin node label {} {label}-", args.node);
+                return Err(Failure::usage(format!("{what}: omit the value to remove a label"), remedy));
+            }
+        }
+    }
+    let ordered = send(client, body, &args.options)?;
+    report(&ordered, if order == OrderWord::Label { "labels updated" } else { "taints updated" }, args.options.json)
+}
+
+/// Converts `KEY=VALUE[:EFFECT]` to `KEY:EFFECT`, the form that removes a taint. A node has at most one taint per key
+/// and effect.
+///
+/// # Errors
+/// The taint is invalid, or the node does not have exactly this taint.
+fn taint_to_remove(nodes: &[NodeRow], node: &str, text: &str) -> Result<String, Failure> {
+    let remedy = "dunlin nodes --json shows taints; KEY- removes all taints with that key";
+    let taint = Taint::parse(text).ok_or_else(|| Failure::usage(format!("{text} is not a valid taint"), remedy))?;
+    let written = taint.to_string();
+    let has = |row: &NodeRow| row.taints.contains(&written);
+    let is_selected = |row: &&NodeRow| row.name == node || row.id.starts_with(node);
+    let matching: Vec<&NodeRow> = nodes.iter().filter(is_selected).collect();
+    // If no node matches, the agent reports that.
+    if !matching.is_empty() && !matching.into_iter().any(has) {
+        return Err(Failure::usage(format!("node {node} has no taint {written}"), remedy));
+    }
+    Ok(format!("{}:{}", taint.key, taint.effect.as_str()))
+}
+
+fn body(node: &str, order: OrderWord, options: &NodeEditOptions) -> Result<OrderNodeBody, Failure> {
+    Ok(OrderNodeBody {
+        node: node.to_owned(),
+        order,
+        deadline_ms: None,
+        set: Vec::new(),
+        remove: Vec::new(),
+        ack: write::ack(&options.durability)?,
+        timeout_ms: write::timeout_ms(&options.durability),
+    })
+}
+
+fn send(client: &Client, body: OrderNodeBody, options: &NodeEditOptions) -> Result<OrderedNode, Failure> {
+    client.post("nodes/order", &body, write::timeout(&options.durability))
+}
+
+fn report(ordered: &OrderedNode, word: &str, json: bool) -> CommandResult {
+    if json {
+        render::json(ordered)?;
+        return Ok(write::code(&ordered.written));
+    }
+    write::report(&ordered.written, &format!("node {} {word}", ordered.name), false)
+}
+
+/// Waits until nothing runs on a node.
+fn wait_until_empty(client: &Client, node: &OrderedNode, started: Instant, within: Duration) -> Result<(), Failure> {
+    let line = Mutex::new(String::new());
+    let progress_text = || line.lock().map(|line| line.clone()).unwrap_or_default();
+    progress::with_progress(progress_text, || {
+        loop {
+            let rows: Vec<AllocationRow> =
+                get_with_retry(client, &format!("allocations?at_least={}", node.written.hlc))?;
+            let left = remaining_replicas(&rows, &node.id);
+            if left.is_empty() {
+                let nodes: Vec<NodeRow> = get_with_retry(client, "nodes")?;
+                if is_down(&nodes, &node.id) {
+                    let text = format!("node {} is down; its replicas may still be running", node.name);
+                    return Err(Failure::new(Kind::Failed, text, "restart its agent, or power off that host"));
+                }
+                eprintln!("node {} is empty after {:.1} s", node.name, started.elapsed().as_secs_f64());
+                return Ok(());
+            }
+            let text = left.iter().map(|(replica, why)| format!("{replica}: {why}")).collect::<Vec<_>>().join("\n");
+            if started.elapsed() > within {
+                let text = format!("node {} is not empty yet:\n{text}", node.name);
+                return Err(Failure::new(
+                    Kind::TimedOut,
+                    text,
+                    "dunlin ps shows why; --deadline stops replicas that cannot move",
+                ));
+            }
+            if let Ok(mut line) = line.lock() {
+                *line = format!("{} left on {}: {}", left.len(), node.name, text.lines().next().unwrap_or_default());
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        }
+    })
+}
+
+/// True if the node is down. Its replicas restart elsewhere, but nothing confirms that they have stopped on it.
+fn is_down(nodes: &[NodeRow], id: &str) -> bool {
+    nodes.iter().any(|row| row.id == id && row.state == "down")
+}
+
+/// The replicas that still run on a node, each with its phase and detail.
+fn remaining_replicas(rows: &[AllocationRow], id: &str) -> BTreeMap<String, String> {
+    let is_live = |row: &&AllocationRow| !matches!(row.phase.as_str(), "exited" | "failed" | "lost" | "waiting");
+    let describe = |row: &AllocationRow| match row.detail.as_str() {
+        "" => row.phase.clone(),
+        detail => format!("{}, {detail}", row.phase),
+    };
+    rows.iter()
+        .filter(|row| row.node_id == id)
+        .filter(is_live)
+        .map(|row| (row.replica.clone(), describe(row)))
+        .collect()
+}
+
+/// Parses `--deadline`: at most 30 days.
+fn parse_deadline(text: &str) -> Result<Duration, Failure> {
+    let wrong = || {
+        Failure::usage(format!("--deadline {text}: expected a duration of at most 30d"), "--deadline 90s, 10m or 2h")
+    };
+    parse_duration(text, Dialect::Dunlin).filter(|deadline| *deadline <= MAX_DEADLINE).ok_or_else(wrong)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use dunlin_agent::api::types::WrittenBody;
+    use serde_json::json;
+
+    use super::*;
+    use crate::command::tests::agent;
+    use crate::rows::FromJson as _;
+
+    #[test]
+    fn deadline_needs_unit_and_is_at_most_30_days() {
+        let seconds = |text| parse_deadline(text).ok().map(|d| d.as_secs());
+        assert_eq!(
+            [seconds("90s"), seconds("10m"), seconds("2h"), seconds("0s")],
+            [Some(90), Some(600), Some(7_200), Some(0)]
+        );
+        for not in ["", "90", "m", "-1s", "10µ", "99999h"] {
+            assert!(parse_deadline(not).is_err(), "{not}");
+        }
+    }
+
+    #[test]
+    fn taint_is_removed_with_the_text_that_added_it() {
+        let nodes = [
+            json!({"name": "oslo", "id": "8c69", "taints": ["gpu=old:no-execute", "gpu=old:no-schedule"]}),
+            json!({"name": "rome", "id": "77aa", "taints": ["gpu=new:no-schedule"]}),
+        ];
+        let nodes = nodes.each_ref().map(NodeRow::from_json);
+        let back = |node: &str, text: &str| {
+            taint_to_remove(&nodes, node, text).map_err(|failure| failure.message().to_owned())
+        };
+        for node in ["oslo", "8c69", "nowhere"] {
+            assert_eq!(back(node, "gpu=old").as_deref(), Ok("gpu:no-schedule"), "{node}");
+            assert_eq!(back(node, "gpu=old:NoExecute").as_deref(), Ok("gpu:no-execute"), "{node}");
+        }
+        assert!(back("rome", "gpu=old").is_err_and(|what| what == "node rome has no taint gpu=old:no-schedule"));
+        for not in ["gpu=", "=old", "gpu=old:never"] {
+            assert!(back("oslo", not).is_err(), "{not}");
+        }
+    }
+
+    #[test]
+    fn only_node_in_state_down_counts_as_down() {
+        let nodes = [json!({"id": "1", "state": "down"}), json!({"id": "2", "state": "alive"}), json!({"id": "3"})];
+        let nodes = nodes.each_ref().map(NodeRow::from_json);
+        assert_eq!(["1", "2", "3"].map(|id| is_down(&nodes, id)), [true, false, false]);
+    }
+
+    #[test]
+    fn drain_wait_survives_agent_restart() {
+        let dir = std::env::temp_dir().join(format!("dunlin-empty-{}", std::process::id()));
+        let mut seen = BTreeSet::new();
+        let _requests = agent(&dir, move |request| (!seen.insert(request.to_owned())).then(|| "[]".to_owned()));
+        let written =
+            WrittenBody { hlc: 7, durable_on: Vec::new(), wanted: 0, warnings: Vec::new(), revisions: [].into() };
+        let node = OrderedNode { id: "1".to_owned(), name: "oslo".to_owned(), written };
+        let waited = wait_until_empty(&Client::new(&dir), &node, Instant::now(), Duration::from_secs(60));
+        assert!(waited.is_ok(), "{waited:?}");
+        std::fs::remove_dir_all(&dir).expect("cleanup");
+    }
+
+    #[test]
+    fn exited_replicas_do_not_count_as_remaining() {
+        let row = |replica: &str, node: &str, phase: &str| json!({"replica": replica, "node_id": node, "phase": phase, "detail": ""});
+        let rows = [row("a/b.1", "1", "healthy"), row("a/b.2", "2", "healthy"), row("a/b.3", "1", "exited")];
+        let rows = rows.each_ref().map(AllocationRow::from_json);
+        assert_eq!(remaining_replicas(&rows, "1").into_keys().collect::<Vec<_>>(), ["a/b.1"]);
+    }
+}

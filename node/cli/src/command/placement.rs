@@ -1,0 +1,158 @@
+//! `dunlin plan`, `whatif` and `explain`: read-only queries about placement.
+
+use dunlin_agent::api::types::WhatIfBody;
+use dunlin_core::query::ask::Change;
+use serde_json::Value;
+
+use super::listing::{fetch, show, with_at_least};
+use super::{CommandResult, deploy, image};
+use crate::args::{Explain, Plan, Whatif};
+use crate::client::{Client, percent_encode};
+use crate::failure::Failure;
+use crate::render::table::{Table, cell};
+use crate::render::{self, bytes};
+use crate::rows::{CandidateRow, Explanation, Headroom, Move, PlanResult, WhatIfResult};
+
+/// The request timeout. These queries do not wait for other nodes.
+const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
+
+pub(super) fn plan(client: &Client, args: &Plan) -> CommandResult {
+    let (stack, project) = deploy::read_project(&args.source)?;
+    let body = deploy::build_body(stack, project, &args.source, None)?;
+    let answer: Value = client.post(&with_at_least("plan", args.listing.at_least), &body, TIMEOUT)?;
+    show(&answer, &args.listing, |planned: PlanResult| {
+        planned.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
+        print_changes(&planned.changes)?;
+        render::print_line(&summarize(&planned))?;
+        print_headroom(&planned.headroom)
+    })
+}
+
+/// Counts the unchanged and the waiting replicas. A replica that stays for lack of room counts as unchanged.
+fn summarize(planned: &PlanResult) -> String {
+    let stay = planned.changes.iter().filter(|row| row.action == "stay").count() as u64;
+    format!("{} unchanged, {} would wait", planned.keep + stay, planned.waiting.saturating_sub(stay))
+}
+
+pub(super) fn whatif(client: &Client, args: &Whatif) -> CommandResult {
+    let body = WhatIfBody { changes: parse_changes(args)? };
+    let answer: Value = client.post(&with_at_least("whatif", args.listing.at_least), &body, TIMEOUT)?;
+    show(&answer, &args.listing, print_whatif)
+}
+
+fn print_whatif(answer: WhatIfResult) -> Result<(), Failure> {
+    print_changes(&answer.changes)?;
+    render::print_line(&format!("{} would move or start, {} would fit on no node", answer.moves, answer.unplaceable))?;
+    if !answer.names_empty.is_empty() {
+        render::print_line(&format!("DNS names that would be empty meanwhile: {}", answer.names_empty.join(",")))?;
+    }
+    if !answer.names_change.is_empty() {
+        render::print_line(&format!("DNS names that would change: {}", answer.names_change.join(",")))?;
+    }
+    print_headroom(&answer.headroom)
+}
+
+pub(super) fn explain(client: &Client, args: &Explain) -> CommandResult {
+    let answer = fetch(client, &format!("explain?replica={}", percent_encode(&args.replica)), &args.listing)?;
+    show(&answer, &args.listing, |answer: Explanation| {
+        print_explained(&answer)?;
+        for transfer in image::fetch_transfers(client).iter().filter(|transfer| transfer.replica == answer.replica) {
+            render::print_line(&image::describe(transfer))?;
+        }
+        super::last_lines::show_replica(client, answer.replica);
+        Ok(())
+    })
+}
+
+fn print_explained(answer: &Explanation) -> Result<(), Failure> {
+    render::print_line(&format!("{}: {}", answer.replica, cell(&answer.asks.join(", "))))?;
+    if let Some(waits) = &answer.waits {
+        render::print_line(&format!("the current revision {waits}"))?;
+    }
+    if let Some(taken) = &answer.taken {
+        render::print_line(&format!(
+            "rebalanced to {} from {}, which was {} % full; eligible nodes averaged {} %",
+            taken.by, taken.from, taken.full_pct, taken.mean_pct
+        ))?;
+    }
+    // A rank is a hash. The table shows its position among all ranks, counted from 0 like `PLACE`.
+    let mut ranks: Vec<u64> = answer.nodes.iter().filter_map(|row| row.rank).collect();
+    ranks.sort_unstable();
+    let mut table = Table::new(&["PLACE", "RANK", "NODE", "HERE", "CPU LEFT", "MEMORY LEFT", "WHY"]);
+    for row in &answer.nodes {
+        table.row(vec![
+            row.place.map_or_else(|| cell(""), |place| place.to_string()),
+            row.rank.and_then(|rank| ranks.binary_search(&rank).ok()).map_or_else(String::new, |n| n.to_string()),
+            cell(&row.node),
+            if row.here { "*".to_owned() } else { String::new() },
+            format!("{:.1}", row.cpu_left_milli as f64 / 1_000.0),
+            bytes(row.memory_left_bytes),
+            score_or_reason(row),
+        ]);
+    }
+    table.print("no nodes")
+}
+
+/// Formats a node's score, or the reason why it cannot run the replica.
+fn score_or_reason(row: &CandidateRow) -> String {
+    if let Some(refused) = &row.refused {
+        return refused.clone();
+    }
+    let Some(score) = &row.score else { return "not scored: ranked too low".to_owned() };
+    let parts = score.iter().filter(|(_, value)| value.as_i64() != Some(0));
+    let parts: Vec<String> = parts.map(|(key, value)| format!("{key} {value}")).collect();
+    format!("score: {}", parts.join(", "))
+}
+
+fn print_changes(changes: &[Move]) -> Result<(), Failure> {
+    let mut table = Table::new(&["ACTION", "REPLICA", "FROM", "TO", "WHY"]);
+    for row in changes {
+        table.row(vec![
+            cell(&row.action),
+            cell(&row.replica),
+            cell(&row.from),
+            cell(&row.to),
+            cell(&row.why.join(",")),
+        ]);
+    }
+    table.print("nothing would change")
+}
+
+fn print_headroom(left: &Headroom) -> Result<(), Failure> {
+    let (cpus, memory) = (left.cpu_milli as f64 / 1_000.0, bytes(left.memory_bytes));
+    render::print_line(&format!("remaining capacity: {cpus:.1} CPUs, {memory} of memory on {} nodes", left.nodes))
+}
+
+/// Parses the options of `whatif` into changes.
+fn parse_changes(args: &Whatif) -> Result<Vec<Change>, Failure> {
+    let mut changes: Vec<Change> = args.lose.iter().cloned().map(Change::Lose).collect();
+    changes.extend(args.drain.iter().cloned().map(Change::Drain));
+    for text in &args.add {
+        let wrong = || Failure::usage(format!("--add {text}: expected like=NODE[,COUNT]"), "--add like=oslo,2");
+        let rest = text.strip_prefix("like=").ok_or_else(wrong)?;
+        let (like, count) = rest.split_once(',').unwrap_or((rest, "1"));
+        changes.push(Change::Add { like: like.to_owned(), count: count.parse().map_err(|_| wrong())? });
+    }
+    for text in &args.label {
+        let wrong = || Failure::usage(format!("--label {text}: expected NODE:KEY=VALUE"), "--label oslo:disk=ssd");
+        let (node, pair) = text.split_once(':').ok_or_else(wrong)?;
+        let (label, value) = pair.split_once('=').filter(|(label, _)| !label.is_empty()).ok_or_else(wrong)?;
+        changes.push(Change::Label { node: node.to_owned(), label: label.to_owned(), value: value.to_owned() });
+    }
+    Ok(changes)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::rows::FromJson as _;
+
+    #[test]
+    fn replica_that_stays_for_lack_of_room_counts_as_unchanged() {
+        let changes = json!([{"action": "stay"}, {"action": "stay"}, {"action": "wait"}, {"action": "start"}]);
+        let planned = json!({"keep": 1, "waiting": 3, "changes": changes});
+        assert_eq!(summarize(&PlanResult::from_json(&planned)), "3 unchanged, 1 would wait");
+    }
+}

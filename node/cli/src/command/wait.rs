@@ -1,0 +1,310 @@
+//! `--wait` of `deploy` and `restart`: polls the agent until every replica is ready and every job is complete.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::IsTerminal as _;
+use std::time::{Duration, Instant};
+
+use dunlin_agent::api::types::WrittenBody;
+use dunlin_compose::Project;
+use dunlin_gossip::model::{FailureAction, ServiceName};
+
+use super::listing::with_at_least;
+use super::output::get_with_retry;
+use super::{image, rollout};
+use crate::client::Client;
+use crate::failure::{Failure, Kind};
+use crate::render::table::cell;
+use crate::rows::{RolloutRow, ServiceRow, StackRow};
+
+/// The shortest polling interval.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The polling interval for image transfers. Each poll queries other nodes.
+const IMAGE_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The longest pause between two polls, however slow they are.
+const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+
+/// A deploy or restart of one stack to wait for.
+#[derive(Debug)]
+pub(super) struct StackWait {
+    stack: String,
+    /// The `monitor` period of each service: how long it can still fail once it is ready. Zero if failures do not
+    /// count.
+    services: BTreeMap<String, Duration>,
+}
+
+/// A condition that is not met yet.
+#[derive(Debug)]
+struct Pending {
+    /// The condition and its progress.
+    text: String,
+    /// The `dunlin` subcommand that shows the cause.
+    see: &'static str,
+}
+
+impl StackWait {
+    pub(super) fn new(stack: &str, project: &Project) -> Self {
+        let monitor = |name: &ServiceName| {
+            let update = project.policies.get(name).map(|policy| policy.update);
+            let update = update.filter(|update| update.on_failure != FailureAction::Retry);
+            update.map_or(Duration::ZERO, |update| update.monitor)
+        };
+        let services = project.services.keys().map(|name| (format!("{stack}/{name}"), monitor(name))).collect();
+        Self { stack: stack.to_owned(), services }
+    }
+
+    /// Creates one wait per stack for the services of a restart.
+    ///
+    /// # Errors
+    /// The agent does not return the services' rollouts.
+    pub(super) fn for_restart(client: &Client, hlc: u64, services: &[String]) -> Result<Vec<Self>, Failure> {
+        let rollouts = fetch_rollouts(client, hlc)?;
+        let mut stacks: BTreeMap<&str, BTreeMap<String, Duration>> = BTreeMap::new();
+        for service in services {
+            let stack = service.split_once('/').map_or("", |(stack, _)| stack);
+            let monitor = rollouts.get(service).map_or(0, |row| row.monitor_ms);
+            stacks.entry(stack).or_default().insert(service.clone(), Duration::from_millis(monitor));
+        }
+        Ok(stacks.into_iter().map(|(stack, services)| Self { stack: stack.to_owned(), services }).collect())
+    }
+
+    /// Waits until every replica is ready at the new revision, the `monitor` period is over, and every job is complete.
+    ///
+    /// # Errors
+    /// A job or rollout failed or was rolled back, another write superseded this one, or the timeout expired.
+    pub(super) fn wait(
+        &self,
+        client: &Client,
+        written: &WrittenBody,
+        started: Instant,
+        within: Duration,
+    ) -> Result<(), Failure> {
+        let show = std::io::stderr().is_terminal();
+        let (mut shown, mut ready_at) = (String::new(), None);
+        let (mut images, mut images_at) = (Vec::new(), Instant::now());
+        loop {
+            let looked = Instant::now();
+            let (open, monitor) = self.poll(client, written)?;
+            // Poll less often if the agent is slow, as it is with many services.
+            let pause = (looked.elapsed() * 4).clamp(POLL_INTERVAL, LONGEST_PAUSE);
+            ready_at = if open.is_empty() { ready_at.or_else(|| Some(Instant::now())) } else { None };
+            if ready_at.is_some_and(|at| at.elapsed() >= monitor) {
+                eprintln!("all ready or complete after {:.2} s", started.elapsed().as_secs_f64());
+                return Ok(());
+            }
+            if (show && images_at.elapsed() >= IMAGE_POLL_INTERVAL) || started.elapsed() > within {
+                (images, images_at) = (self.describe_transfers(client), Instant::now());
+            }
+            let texts: Vec<&str> = open.iter().map(|open| &open.text).chain(&images).map(String::as_str).collect();
+            let line = if open.is_empty() { format!("{monitor:?} without a failure") } else { texts.join(", ") };
+            // The `monitor` period has a known length and does not count against the timeout.
+            if !open.is_empty() && started.elapsed() > within {
+                let what = format!("not ready in time: {line}");
+                return Err(Failure::new(Kind::TimedOut, what, self.suggest_commands(&open)));
+            }
+            if show && line != shown {
+                eprintln!("waiting for {line}");
+                shown = line;
+            }
+            std::thread::sleep(pause);
+        }
+    }
+
+    /// Returns the unmet conditions, and the `monitor` period that starts once there are none.
+    ///
+    /// # Errors
+    /// A job or rollout failed, was rolled back, or cannot continue by itself.
+    fn poll(&self, client: &Client, written: &WrittenBody) -> Result<(Vec<Pending>, Duration), Failure> {
+        // Check the first wave first: until it ends, the previous revisions may still be active.
+        if let Some(text) = describe_wave(client, &self.stack)? {
+            return Ok((vec![Pending { text, see: "ps" }], Duration::ZERO));
+        }
+        let hlc = written.hlc;
+        let services: Vec<ServiceRow> = get_with_retry(client, &with_at_least("services", Some(hlc)))?;
+        let services: BTreeMap<&String, &ServiceRow> = services.iter().map(|row| (&row.service, row)).collect();
+        let rollouts = fetch_rollouts(client, hlc)?;
+        let (mut open, mut longest) = (Vec::new(), Duration::ZERO);
+        for (service, monitor) in &self.services {
+            // An older agent does not report which revisions it wrote.
+            let is_in_force = match written.revisions.get(service) {
+                Some(revision) => check_revision(service, revision, hlc, rollouts.get(service))?,
+                None => true,
+            };
+            let Some((row, rollout)) = services.get(service).zip(rollouts.get(service)).filter(|_| is_in_force) else {
+                open.push(Pending { text: format!("{service} not seen yet"), see: "ps" });
+                continue;
+            };
+            open.extend(pending_condition(row, rollout)?);
+            // The period applies even if the deploy changes nothing, since the rows do not say since when a service is
+            // ready.
+            longest = longest.max(*monitor);
+        }
+        Ok((open, longest))
+    }
+
+    /// Describes the image transfers that this stack's replicas wait for.
+    fn describe_transfers(&self, client: &Client) -> Vec<String> {
+        let transfers = image::fetch_transfers(client);
+        let own =
+            transfers.iter().filter(|row| row.replica.split_once('/').is_some_and(|(stack, _)| stack == self.stack));
+        own.map(image::describe).collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
+    /// Suggests the commands that show why the conditions are not met.
+    fn suggest_commands(&self, open: &[Pending]) -> String {
+        let commands: BTreeSet<&str> = open.iter().map(|open| open.see).collect();
+        let commands = commands.into_iter().map(|command| format!("dunlin {command} {} shows why", self.stack));
+        commands.collect::<Vec<_>>().join("; ")
+    }
+}
+
+/// Fetches the rollouts by service, once the agent has the write with timestamp `hlc`.
+fn fetch_rollouts(client: &Client, hlc: u64) -> Result<BTreeMap<String, RolloutRow>, Failure> {
+    let rows: Vec<RolloutRow> = get_with_retry(client, &with_at_least("rollouts", Some(hlc)))?;
+    Ok(rows.into_iter().map(|row| (row.service.clone(), row)).collect())
+}
+
+/// True if the service's desired revision is the one that the write with timestamp `hlc` set. False if that write has
+/// not taken effect yet.
+///
+/// # Errors
+/// A later write has replaced or removed the service.
+fn check_revision(service: &str, revision: &str, hlc: u64, rollout: Option<&RolloutRow>) -> Result<bool, Failure> {
+    let remedy = "dunlin conflicts shows concurrent writes; deploy again if this version should run";
+    let Some(rollout) = rollout else {
+        let what = format!("{service} was removed by another deploy or by `dunlin rm`");
+        return Err(Failure::new(Kind::Failed, what, remedy));
+    };
+    let asked = &rollout.asked;
+    let Some(written) = rollout.written.as_ref().filter(|written| asked != revision && written.hlc >= hlc) else {
+        return Ok(asked == revision);
+    };
+    let by = if written.author.is_empty() { String::new() } else { format!(" by {}", written.author) };
+    let what = format!("{service} was superseded by revision {asked}, written{by} on {}", written.node);
+    Err(Failure::new(Kind::Failed, what, remedy))
+}
+
+/// Returns the unmet condition of a service, if there is one.
+///
+/// # Errors
+/// The service has failed or was rolled back.
+fn pending_condition(row: &ServiceRow, rollout: &RolloutRow) -> Result<Option<Pending>, Failure> {
+    match row.kind.as_str() {
+        // A cron service starts its runs on schedule, so there is nothing to wait for.
+        "cron" => Ok(None),
+        "job" | "global-job" => pending_job(row),
+        _ => pending_rollout(rollout),
+    }
+}
+
+/// Returns the progress of a job that is not complete.
+fn pending_job(row: &ServiceRow) -> Result<Option<Pending>, Failure> {
+    let (service, state) = (&row.service, &row.state);
+    let (wanted, done, failed) = (row.replicas_wanted, row.succeeded, row.failed);
+    if state == "failed" {
+        let what = format!("{service} has failed: {failed} of {wanted} slots failed, {done} finished");
+        let remedy = format!("dunlin ps and dunlin logs {service} show why; deploy again to retry");
+        return Err(Failure::new(Kind::Failed, what, remedy));
+    }
+    Ok((state != "complete").then(|| Pending { text: format!("{service} {done}/{wanted} finished"), see: "ps" }))
+}
+
+/// Returns the progress of an unfinished rollout. Ready replicas of the old revision do not count.
+fn pending_rollout(rollout: &RolloutRow) -> Result<Option<Pending>, Failure> {
+    let service = &rollout.service;
+    if rollout::has_failed(rollout) {
+        let what = format!("{service} {}: {}", rollout.state, cell(&rollout.detail));
+        return Err(Failure::new(Kind::Failed, what, format!("dunlin rollout status {service}")));
+    }
+    // A paused rollout counts as finished if all replicas are updated.
+    if rollout.updated >= rollout.replicas {
+        return Ok(None);
+    }
+    let text = rollout::line(rollout);
+    Ok(Some(match rollout.detail.as_str() {
+        "" => Pending { text, see: "ps" },
+        why => Pending { text: format!("{text} ({why})"), see: "rollout status" },
+    }))
+}
+
+/// Describes the stack's first wave, or the full deploy after it if this node has not received all of that yet.
+///
+/// # Errors
+/// The wave cannot continue by itself.
+fn describe_wave(client: &Client, stack: &str) -> Result<Option<String>, Failure> {
+    let rows: Vec<StackRow> = get_with_retry(client, "stacks")?;
+    let Some(row) = rows.into_iter().find(|row| row.stack == stack) else { return Ok(None) };
+    let Some(wave) = row.wave else {
+        // Another node has ended the wave and written the full deploy.
+        return Ok((!row.in_force).then(|| format!("the rest of stack {stack}")));
+    };
+    if wave.stays {
+        return Err(Failure::new(
+            Kind::Failed,
+            wave.text,
+            "deploy a corrected file, or apply this one everywhere with --activate",
+        ));
+    }
+    Ok(Some(wave.text))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::rows::FromJson as _;
+
+    /// Converts a result to the condition's text and suggested command, or to the error message.
+    fn simplify(open: Result<Option<Pending>, Failure>) -> Result<Option<(String, &'static str)>, String> {
+        open.map(|open| open.map(|open| (open.text, open.see))).map_err(|failure| failure.message().to_owned())
+    }
+
+    #[test]
+    fn wait_fails_only_once_a_later_write_replaces_or_removes_the_revision() {
+        let check = |asked: &str, written: Value| {
+            let rollout = RolloutRow::from_json(&json!({"asked": asked, "written": written}));
+            check_revision("s/w", "ours", 7, Some(&rollout)).map_err(|failure| failure.message().to_owned())
+        };
+        let by_bob = |hlc: u64| json!({"hlc": hlc, "author": "bob", "node": "n2"});
+        assert_eq!(check("ours", by_bob(9)), Ok(true), "a scaling keeps the revision");
+        assert_eq!(check("old", by_bob(5)), Ok(false), "the end of a first wave is on its way");
+        assert_eq!(check("old", Value::Null), Ok(false), "a merge is on its way");
+        let overtaken = "s/w was superseded by revision theirs, written by bob on n2";
+        assert_eq!(check("theirs", by_bob(9)), Err(overtaken.to_owned()));
+        assert!(check_revision("s/w", "ours", 7, None).is_err_and(|failure| failure.message().contains("removed")));
+    }
+
+    #[test]
+    fn wait_for_job_ends_when_it_completes_or_fails() {
+        let open = |kind: &str, state: &str| {
+            let row = json!({
+                "service": "s/j", "kind": kind, "state": state,
+                "replicas_wanted": 3, "succeeded": 2, "failed": 1,
+            });
+            simplify(pending_condition(&ServiceRow::from_json(&row), &RolloutRow::default()))
+        };
+        assert_eq!(open("job", "running"), Ok(Some(("s/j 2/3 finished".to_owned(), "ps"))));
+        assert_eq!(open("global-job", "complete"), Ok(None));
+        assert!(open("job", "failed").is_err_and(|what| what.contains("1 of 3 slots failed")));
+        assert_eq!(open("cron", "running"), Ok(None));
+    }
+
+    #[test]
+    fn wait_for_service_ends_with_its_rollout() {
+        let open = |state: &str, updated: u32, detail: &str| {
+            let rollout =
+                json!({"service": "s/w", "state": state, "updated": updated, "replicas": 2, "detail": detail});
+            let row = json!({"service": "s/w", "kind": "service", "ready": 2, "updated": 2});
+            simplify(pending_condition(&ServiceRow::from_json(&row), &RolloutRow::from_json(&rollout)))
+        };
+        // Two are ready and two are new, but only one is both.
+        assert_eq!(open("updating", 1, ""), Ok(Some(("s/w updating 1/2".to_owned(), "ps"))));
+        let waits = ("s/w canary 1/2 (promote it)".to_owned(), "rollout status");
+        assert_eq!(open("canary", 1, "promote it"), Ok(Some(waits)));
+        assert!(open("rolling-back", 1, "it failed").is_ok_and(|open| open.is_some()));
+        assert_eq!([open("done", 2, ""), open("paused", 2, "by hand")], [Ok(None), Ok(None)]);
+        for state in ["rolled-back", "failed"] {
+            assert!(open(state, 2, "code 1").is_err_and(|what| what.contains("code 1")), "{state}");
+        }
+    }
+}

@@ -1,0 +1,152 @@
+//! The messages between owners and voters. A packet has a version byte, followed by encoded messages.
+//!
+//! Messages may be lost, duplicated or reordered, so each is complete in itself. A request names the version of the
+//! list of voters, and a reply names the ballot of its request. A packet of another version is dropped.
+
+use alloc::vec::Vec;
+
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::limits::MAX_WORD;
+use dunlin_gossip::model::{Accepted, Ballot, VoterList};
+use dunlin_gossip::wire::codec;
+use serde::{Deserialize, Serialize};
+
+/// The packet version of this release.
+const VERSION: u8 = 1;
+
+/// Identifies a lease: the hash of a replica's name. Two replicas with the same hash exclude each other, which is safe.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub(crate) struct Key(pub(crate) u64);
+
+/// Why a voter refuses a request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum RefuseReason {
+    /// It booted less than a lease ago, and does not know what it granted before.
+    Booted,
+    /// This node has an unexpired grant.
+    Held(NodeId),
+    /// It has seen a higher ballot with this number.
+    Ballot(u64),
+    /// Its list of voters has this version.
+    List(u64),
+    /// It has reached its limit of grants.
+    Full,
+}
+
+/// A message about a lease or about the list of voters.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum Message {
+    /// Owner to voter: requests a promise.
+    Prepare { list: u64, key: Key, ballot: Ballot },
+    /// Owner to voter: requests a grant for epochs up to `bound`.
+    Propose { list: u64, key: Key, ballot: Ballot, bound: u64 },
+    /// Owner to voter: releases the grant.
+    Release { key: Key, ballot: Ballot },
+    /// Voter to owner: promises. `bound` is the highest epoch granted before.
+    Promise { key: Key, ballot: Ballot, bound: u64 },
+    /// Voter to owner: grants the lease from now on.
+    Accept { key: Key, ballot: Ballot },
+    /// Voter to owner: refuses.
+    Refuse { key: Key, ballot: Ballot, why: RefuseReason },
+    /// To an owner whose node is drained: the sender wants to take the replica over.
+    Yield { key: Key },
+    /// To past, current and future voters: requests a promise about the list that follows `version`.
+    ListPrepare { version: u64, ballot: Ballot },
+    /// To past, current and future voters: proposes the next list.
+    ListPropose { ballot: Ballot, list: VoterList },
+    /// Promises. `known` is the version of the sender's list, and `accepted` a following list that it has accepted.
+    ListPromise { ballot: Ballot, known: u64, accepted: Option<Accepted> },
+    /// The sender has accepted the list of this version, and has it on disk.
+    ListAccept { ballot: Ballot, version: u64 },
+    /// Refuses. `known` is the version of the sender's list.
+    ListRefuse { ballot: Ballot, known: u64, why: RefuseReason },
+}
+
+/// Encodes messages into packets, in order.
+pub(crate) fn encode_packets(messages: &[Message]) -> Vec<Vec<u8>> {
+    let mut packets: Vec<Vec<u8>> = Vec::new();
+    for message in messages {
+        let bytes = codec::encode(message);
+        match packets.last_mut().filter(|packet| packet.len() + bytes.len() <= MAX_WORD) {
+            Some(packet) => packet.extend_from_slice(&bytes),
+            None => {
+                let mut packet = Vec::from([VERSION]);
+                packet.extend_from_slice(&bytes);
+                packets.push(packet);
+            }
+        }
+    }
+    packets
+}
+
+/// Decodes the messages of a packet, up to the first invalid one.
+pub(crate) fn decode_packet(packet: &[u8]) -> Vec<Message> {
+    let Some((&VERSION, mut rest)) = packet.split_first() else { return Vec::new() };
+    let mut messages = Vec::new();
+    while !rest.is_empty() {
+        let Ok((message, after)) = codec::decode_known::<Message>(rest) else { break };
+        messages.push(message);
+        rest = after;
+    }
+    messages
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dunlin_gossip::id::{Generation, hex};
+
+    const NODE: NodeId = NodeId([0x11; 16]);
+    const BALLOT: Ballot = Ballot { number: 9, node: NODE, generation: Generation(7) };
+    const KEY: Key = Key(0x0102_0304_0506_0708);
+
+    fn golden(message: Message, expected: &str) {
+        let messages = [message];
+        let packets = encode_packets(&messages);
+        assert_eq!(packets.iter().map(|packet| hex(packet)).collect::<Vec<_>>(), [expected], "{messages:?}");
+        assert_eq!(decode_packet(&packets[0]), messages);
+    }
+
+    #[test]
+    fn message_bytes_never_change() {
+        const B: &str = "091111111111111111111111111111111107";
+        const K: &str = "fd0807060504030201";
+        golden(Message::Prepare { list: 3, key: KEY, ballot: BALLOT }, &alloc::format!("010003{K}{B}"));
+        golden(Message::Propose { list: 3, key: KEY, ballot: BALLOT, bound: 5 }, &alloc::format!("010103{K}{B}05"));
+        golden(Message::Release { key: KEY, ballot: BALLOT }, &alloc::format!("0102{K}{B}"));
+        golden(Message::Promise { key: KEY, ballot: BALLOT, bound: 5 }, &alloc::format!("0103{K}{B}05"));
+        golden(Message::Accept { key: KEY, ballot: BALLOT }, &alloc::format!("0104{K}{B}"));
+        golden(
+            Message::Refuse { key: KEY, ballot: BALLOT, why: RefuseReason::Booted },
+            &alloc::format!("0105{K}{B}00"),
+        );
+        golden(
+            Message::Refuse { key: KEY, ballot: BALLOT, why: RefuseReason::List(4) },
+            &alloc::format!("0105{K}{B}0304"),
+        );
+        golden(Message::Yield { key: KEY }, &alloc::format!("0106{K}"));
+        golden(Message::ListPrepare { version: 2, ballot: BALLOT }, &alloc::format!("010702{B}"));
+        let list = VoterList::first(NODE);
+        let l = "01011111111111111111111111111111111100";
+        golden(Message::ListPropose { ballot: BALLOT, list: list.clone() }, &alloc::format!("0108{B}{l}"));
+        let accepted = Some(Accepted { ballot: BALLOT, list });
+        golden(Message::ListPromise { ballot: BALLOT, known: 1, accepted }, &alloc::format!("0109{B}0101{B}{l}"));
+        golden(Message::ListAccept { ballot: BALLOT, version: 2 }, &alloc::format!("010a{B}02"));
+        golden(
+            Message::ListRefuse { ballot: BALLOT, known: 1, why: RefuseReason::Full },
+            &alloc::format!("010b{B}0104"),
+        );
+    }
+
+    #[test]
+    fn messages_fill_packets_and_truncated_packets_do_not_panic() {
+        let messages: Vec<Message> = (0..100).map(|n| Message::Accept { key: Key(n << 40), ballot: BALLOT }).collect();
+        let packets = encode_packets(&messages);
+        assert!(packets.len() > 1 && packets.iter().all(|packet| packet.len() <= MAX_WORD));
+        assert_eq!(packets.iter().flat_map(|packet| decode_packet(packet)).collect::<Vec<_>>(), messages);
+        for cut in 0..packets[0].len() {
+            let _some = decode_packet(&packets[0][..cut]);
+        }
+        assert_eq!(decode_packet(&[2, 6, 1]), [], "another version");
+    }
+}

@@ -1,0 +1,88 @@
+//! A shortcut for a node that is not among the first on any ladder, which is the usual case in a large cluster.
+//!
+//! Once [`K`] nodes with room for all waiting replicas rank before this node, the remaining nodes need not be examined
+//! or indexed. The result always equals that of the full plan.
+
+use alloc::vec::Vec;
+
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{NodeHeader, NodeOrders, Slot};
+
+use super::affinity::{self, AntiAffinities};
+use super::filter::{Candidate, driver_of, misfit, orders_misfit};
+use super::rank::{pair_hash, rank_of, replica_hash};
+use super::room::Room;
+use super::{K, Plan, WaitingReplica};
+
+/// The initial capacity of the list of other nodes. About this many are examined, and growing in steps costs more.
+const EXPECTED_NODES: usize = 16 * K;
+
+/// The plan for replicas that are not `old` (see [`plan`](super::plan)), if this node is certainly not among the first
+/// [`K`] for any of them. None if it may be, or if more than room and eligibility matters. `others` yields all
+/// candidates in any order.
+pub(crate) fn bystander_plan<'a>(
+    me: &Candidate<'_>,
+    mut others: impl Iterator<Item = Candidate<'a>>,
+    waiting: &[WaitingReplica<'_>],
+    avoided: &AntiAffinities,
+) -> Option<Plan> {
+    let all = waiting.iter().fold(Room::default(), |sum, w| sum.plus(&Room::needed(w.spec)));
+    let (mut roomy, mut plan) = (Vec::with_capacity(EXPECTED_NODES), Plan::default());
+    for w in waiting {
+        if !is_plain(w, avoided) {
+            return None;
+        }
+        let replica = replica_hash(w.replica);
+        let mine = pair_hash(replica, me.hash);
+        let (my_rank, mut before, mut at) = (rank_of(mine, me.weight), 0, 0);
+        while before < K {
+            if at == roomy.len() {
+                roomy.push(others.find_map(|other| other.room.holds(&all).then(|| NodeWithRoom::of(&other)))?);
+            }
+            let other = roomy.get(at)?;
+            let hash = pair_hash(replica, other.hash);
+            // A node with no more weight and no higher hash ranks later. This settles most nodes without a rank.
+            let may_precede = hash > mine || other.weight > me.weight;
+            before += usize::from(may_precede && rank_of(hash, other.weight) < my_rank && other.accepts(w));
+            at += 1;
+        }
+        plan.places.push(misfit(w, me).is_none().then_some(K));
+    }
+    Some(plan)
+}
+
+/// A node with room for all waiting replicas, reduced to the fields that a plain replica needs. Many are kept at once,
+/// and a whole candidate is large.
+struct NodeWithRoom<'a> {
+    node: NodeId,
+    header: &'a NodeHeader,
+    orders: &'a NodeOrders,
+    hash: u64,
+    weight: u64,
+}
+
+impl<'a> NodeWithRoom<'a> {
+    const fn of(candidate: &Candidate<'a>) -> Self {
+        let Candidate { node, header, orders, hash, weight, .. } = *candidate;
+        Self { node, header, orders, hash, weight }
+    }
+
+    /// True if [`misfit`] would accept this node for a plain replica.
+    fn accepts(&self, waiting: &WaitingReplica<'_>) -> bool {
+        self.header.drivers.contains(&driver_of(waiting.spec))
+            && orders_misfit(waiting.spec, self.orders).is_none()
+            && waiting.refused_by.binary_search(&self.node).is_err()
+    }
+}
+
+/// True if any eligible node with room for all waiting replicas can take this one, whatever the plan assigned before.
+fn is_plain(waiting: &WaitingReplica<'_>, avoided: &AntiAffinities) -> bool {
+    let (spec, replica) = (waiting.spec, waiting.replica);
+    !matches!(replica.slot, Slot::Node(_))
+        && spec.constraints.is_empty()
+        && spec.placing.devices.is_empty()
+        && spec.ports.iter().all(|port| port.published.is_none())
+        && spec.port_ranges.is_empty()
+        && !affinity::has_rules(&spec.placing)
+        && avoided.against(&replica.service).is_empty()
+}
