@@ -375,6 +375,9 @@ impl Gossip {
             self.on_left_behind(out);
             return;
         }
+        if self.is_header_of_duplicate(&record) {
+            return self.on_same_generation(out);
+        }
         if self.state.reveals_stale_copy(&record) {
             return self.restart_copy(link_id, out);
         }

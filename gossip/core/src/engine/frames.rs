@@ -12,7 +12,7 @@ use crate::limits::{MAX_FRAME, MAX_LINK_QUEUE};
 use crate::time::{Duration, Wall};
 use crate::wire::codec::DecodeError;
 use crate::wire::message::{Head, Hello, MEMBERS_PART, frame, open, record_at, with_records};
-use crate::wire::{Record, RecordError, RecordId, WireVersion};
+use crate::wire::{Kind, Record, RecordError, RecordId, WireVersion};
 
 use super::writes::AfterPersist;
 
@@ -393,6 +393,32 @@ impl Gossip {
         let text = alloc::format!("stale disk: it is at generation {}, but a peer knows {newest}", self.generation);
         Self::notice(NoticeLevel::Warn, text, out);
         self.wipe_and_restart(newest, out);
+    }
+
+    /// True if `record` and the stored header of this node are both from this generation, but name different
+    /// addresses. One boot never changes its addresses, so two agents wrote them.
+    pub(super) fn is_header_of_duplicate(&self, record: &Record) -> bool {
+        let id = record.id();
+        if id.kind != Kind::HEADER || id.writer() != Some(self.config.me) {
+            return false;
+        }
+        let of_this_boot = |record: &Record| {
+            record.sequence().filter(|(generation, _)| *generation == self.generation)?;
+            record.peek_header()
+        };
+        let Some(header) = of_this_boot(record) else { return false };
+        self.state.siblings(id).iter().filter_map(of_this_boot).any(|stored| stored.addresses != header.addresses)
+    }
+
+    /// Restarts because a duplicate node drew the same generation, as copies of one disk can that boot together. Peers
+    /// cannot tell the two apart. After the restart one is newer, and the shell's check for duplicates applies.
+    pub(super) fn on_same_generation(&mut self, out: &mut GossipOutputs) {
+        if self.disk_failed {
+            return;
+        }
+        let text = alloc::format!("duplicate node: another agent runs as this node in generation {}", self.generation);
+        Self::notice(NoticeLevel::Warn, text, out);
+        self.wipe_and_restart(self.generation, out);
     }
 
     /// Deletes the replicated state from disk, then makes the shell restart with a generation above `newest`.

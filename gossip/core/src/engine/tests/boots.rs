@@ -216,3 +216,28 @@ fn first_writes_of_a_boot_survive_voiding_the_previous_boot() {
         assert_eq!(kept, [b"2".to_vec()], "{id:?}");
     }
 }
+
+#[test]
+fn duplicate_node_with_the_same_generation_causes_a_restart() {
+    let mut world = World::running(2, 13);
+    let (id, generation) = (RecordId::header(node(2)), world.hosts[&2].generation.expect("booted"));
+    let header_at = |last: u8| {
+        let addresses = vec![core::net::SocketAddr::from(([192, 0, 2, last], 7400))];
+        codec::encode(&NodeHeader { addresses, ..NodeHeader::named(NodeName::new("n2").expect("a valid name")) })
+    };
+    let restarts =
+        |world: &World| world.has_event(2, |event| *event == GossipEvent::DiskIsStale { newest: generation });
+    for _ in 0..2 {
+        world.act(2, |gossip, now, wall, out| {
+            gossip.publish(now, wall, vec![(id.clone(), Some(header_at(1)))], out);
+        });
+        world.run(Duration::from_secs(1));
+    }
+    assert!(!restarts(&world), "a node may publish its header again");
+
+    let stamp = crate::wire::Stamp::Sequence { generation, sequence: 1_000 };
+    let duplicate = Record::write(id, stamp, Hlc::from_wall(world.wall()), Some(&header_at(2)));
+    world.act(1, |gossip, _, wall, out| gossip.merge_record(wall, duplicate, Origin::Rider, out));
+    world.run(Duration::from_secs(10));
+    assert!(restarts(&world));
+}
