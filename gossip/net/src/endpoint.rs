@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
 use dunlin_gossip::contract::{FrameClass, LinkId, PeerChange};
@@ -26,6 +26,7 @@ use crate::link::Link;
 use crate::meter::Traffic;
 use crate::packets::Packets;
 use crate::paths::PathStats;
+use crate::request::{Pool, Window};
 use crate::seal::Sealer;
 use crate::serve;
 use crate::socket::Socket;
@@ -114,7 +115,7 @@ pub(crate) struct Inner {
     pub(crate) handover_rate: HostRateLimiter,
     socket: Arc<Socket>,
     local: SocketAddr,
-    client: quinn::ClientConfig,
+    pub(crate) client: quinn::ClientConfig,
     pub(crate) request_client: quinn::ClientConfig,
     pub(crate) handover_client: quinn::ClientConfig,
     pub(crate) voucher_client: quinn::ClientConfig,
@@ -128,7 +129,7 @@ pub(crate) struct Tables {
     pub(crate) connections: HashMap<u64, Arc<Conn>>,
     pub(crate) links: HashMap<LinkId, Arc<Link>>,
     /// The connections that carry requests to each peer. A task holds the lock while it opens a new one.
-    pub(crate) request_connections: HashMap<NodeId, Arc<tokio::sync::Mutex<Vec<Weak<Conn>>>>>,
+    pub(crate) request_connections: HashMap<(NodeId, Window), Pool>,
     /// The summed statistics of closed connections.
     pub(crate) closed: PathStats,
     dialling: HashSet<NodeId>,

@@ -16,7 +16,17 @@ use crate::conn::{Conn, explain};
 use crate::endpoint::{DIAL_TIMEOUT, Inner, MAX_HEADER, Net};
 use crate::error::NetError;
 use crate::serve::REQUEST;
-use crate::tls::MAX_STREAMS;
+use crate::tls::{MAX_STREAMS, MAX_TRANSFERS};
+
+/// How much of a response may be in flight or unread. Each size has its own connections.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub(crate) enum Window {
+    Small,
+    Large,
+}
+
+/// The connections to one peer that have one window size.
+pub(crate) type Pool = Arc<tokio::sync::Mutex<Vec<Weak<Conn>>>>;
 
 /// Keeps the connection open while either half of a request exists.
 #[derive(Debug)]
@@ -61,16 +71,34 @@ impl Net {
     /// # Errors
     /// [`NetError`] if the peer is unknown or cannot be reached within 3 s.
     pub async fn request(&self, peer: NodeId, header: Vec<u8>) -> Result<(SendHalf, RecvHalf), NetError> {
+        self.open_request(peer, header, Window::Small).await
+    }
+
+    /// Opens a stream for a request with a long response. Up to 1 MiB of it is in flight or unread, instead of 64 KiB,
+    /// so the caller must limit how many it opens.
+    ///
+    /// # Errors
+    /// [`NetError`] if the peer is unknown or cannot be reached within 3 s.
+    pub async fn transfer(&self, peer: NodeId, header: Vec<u8>) -> Result<(SendHalf, RecvHalf), NetError> {
+        self.open_request(peer, header, Window::Large).await
+    }
+
+    async fn open_request(
+        &self,
+        peer: NodeId,
+        header: Vec<u8>,
+        window: Window,
+    ) -> Result<(SendHalf, RecvHalf), NetError> {
         if header.len() > MAX_HEADER {
             return Err(NetError::HeaderTooLarge { max: MAX_HEADER, found: header.len() });
         }
         let unreachable = |why: String| NetError::Unreachable { node: peer, why };
         let attempt = async {
             // The chosen connection may close at this moment, so retry once.
-            if let Ok(halves) = open(self.inner.reserve_stream(peer).await?, &header).await {
+            if let Ok(halves) = open(self.inner.reserve_stream(peer, window).await?, &header).await {
                 return Ok(halves);
             }
-            open(self.inner.reserve_stream(peer).await?, &header).await.map_err(unreachable)
+            open(self.inner.reserve_stream(peer, window).await?, &header).await.map_err(unreachable)
         };
         tokio::time::timeout(DIAL_TIMEOUT, attempt)
             .await
@@ -80,18 +108,22 @@ impl Net {
 
 impl Inner {
     /// Reserves a stream for a request, on a connection with spare capacity or on a new one.
-    async fn reserve_stream(self: &Arc<Self>, peer: NodeId) -> Result<Arc<Guard>, NetError> {
-        let connections = Arc::clone(self.tables().request_connections.entry(peer).or_default());
+    async fn reserve_stream(self: &Arc<Self>, peer: NodeId, window: Window) -> Result<Arc<Guard>, NetError> {
+        let (config, max_streams) = match window {
+            Window::Small => (&self.request_client, MAX_STREAMS),
+            Window::Large => (&self.client, MAX_TRANSFERS),
+        };
+        let connections = Arc::clone(self.tables().request_connections.entry((peer, window)).or_default());
         // Concurrent requests wait for a connection that is being opened, instead of opening one each.
         let mut connections = connections.lock().await;
         connections.retain(|conn| conn.strong_count() > 0);
         let has_room = |conn: &Arc<Conn>| {
-            conn.quinn.close_reason().is_none() && conn.requests.load(Ordering::Relaxed) < MAX_STREAMS as usize
+            conn.quinn.close_reason().is_none() && conn.requests.load(Ordering::Relaxed) < max_streams as usize
         };
         if let Some(conn) = connections.iter().filter_map(Weak::upgrade).find(has_room) {
             return Ok(Guard::new(&conn));
         }
-        let conn = self.connect(peer, &self.request_client).await?;
+        let conn = self.connect(peer, config).await?;
         connections.push(Arc::downgrade(&conn));
         Ok(Guard::new(&conn))
     }

@@ -58,6 +58,8 @@ pub(crate) const MAX_STREAMS: u32 = 64;
 /// Bytes in flight per stream and per connection.
 const STREAM_WINDOW: u32 = 1024 * 1024;
 pub(crate) const CONNECTION_WINDOW: u32 = 4 * 1024 * 1024;
+/// Maximum transfers on one connection. Each has the full stream window, even if the others are unread.
+pub(crate) const MAX_TRANSFERS: u32 = CONNECTION_WINDOW / STREAM_WINDOW;
 /// The window of an unauthenticated connection. It is small because a thousand of them may wait unread.
 pub(crate) const UNAUTHENTICATED_WINDOW: u32 = 64 * 1024;
 /// The window of one response. Unread responses thus leave space for all others on the connection.

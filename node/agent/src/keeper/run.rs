@@ -110,17 +110,16 @@ pub(super) fn run(dir: &Path) -> io::Result<()> {
     }
     let mut log = LogWriter::new(spec.log.clone(), spec.log_max_bytes);
     let mounts = Mounts::set_up(&mut log);
-    let started =
-        check_spec(&spec).and_then(|()| launch(&mut spec)).and_then(|(pid, output)| {
-            match start_supervision(here, pid, &spec) {
-                Ok((main, watchdog)) => Ok((main, watchdog, output)),
-                Err(error) => {
-                    // Without a start record, no agent could identify the process.
-                    kill_descendants(&spec.cgroups);
-                    Err(format!("its start could not be written down in {}: {error}; is the disk full?", dir.display()))
-                }
+    let started = check_spec(&spec).and_then(|()| launch(&mut spec)).and_then(|(pid, output)| {
+        match start_supervision(here, pid, &spec) {
+            Ok((main, watchdog)) => Ok((main, watchdog, output)),
+            Err(error) => {
+                // Without a start record, no agent could identify the process.
+                kill_descendants(&spec.cgroups);
+                Err(format!("its start could not be written down in {}: {error}; is the disk full?", dir.display()))
             }
-        });
+        }
+    });
     match started {
         Ok((main, watchdog, output)) => {
             let (output, stage, stop_signal) = (Some(output), Stage::Running, Signal::SIGTERM);
