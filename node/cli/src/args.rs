@@ -5,6 +5,7 @@
 mod agent;
 mod compose_hints;
 mod conflicts;
+mod context;
 mod deploy;
 mod dns;
 mod exec;
@@ -31,6 +32,7 @@ use clap::{Args, Parser, Subcommand};
 pub(crate) use agent::Agent;
 pub(crate) use compose_hints::add_hint;
 pub(crate) use conflicts::{ConflictCommand, Conflicts, Resolve};
+pub(crate) use context::{Context, RemoteOptions};
 pub(crate) use deploy::{BuildFlags, Deploy, StackSource};
 pub(crate) use dns::{BenchServer, Dns, DnsQuery};
 pub(crate) use exec::Exec;
@@ -51,8 +53,8 @@ pub(crate) use volume::Volume;
 
 /// Run containers and processes on a cluster of hosts without a master
 ///
-/// Commands talk to the local agent through the socket `dunlin.sock` in its data directory. Any node can answer for the
-/// whole cluster.
+/// Commands talk to the local agent through the socket `dunlin.sock` in its data directory, or with --host to another
+/// host's agent over SSH. Any node can answer for the whole cluster.
 ///
 /// Durations and sizes are written as in Compose files: 90s, 1m30s, 1.5h, 90d; 512m, 1.5G, 64MiB. Size units are powers
 /// of 1024.
@@ -72,6 +74,8 @@ pub(crate) struct Cli {
     /// ~/.local/share/dunlin]
     #[arg(long, global = true, value_name = "DIR")]
     pub(crate) data_dir: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) remote: RemoteOptions,
 
     #[command(subcommand)]
     pub(crate) command: Command,
@@ -281,6 +285,9 @@ pub(crate) enum Command {
     /// `~/.config/dunlin/secrets/NAME` or `~/.config/dunlin/configs/NAME`, or below `$XDG_CONFIG_HOME` if that is set.
     #[command(subcommand)]
     Secret(Secret),
+    /// Manage the addresses of clusters that commands reach over SSH
+    #[command(subcommand)]
+    Context(Context),
     /// List or resolve conflicts between concurrent writes
     ///
     /// Shows each version with its author, node and time, which version is in force, and the fields that differ.
@@ -352,6 +359,9 @@ pub(crate) enum Command {
         /// The directory for the tunnel's socket, lock and log
         directory: PathBuf,
     },
+    /// Internal: connect a command on another machine to this host's agent
+    #[command(hide = true)]
+    Relay,
     /// Internal: supervise one process workload
     #[command(hide = true)]
     Keep {

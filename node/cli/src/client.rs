@@ -1,9 +1,10 @@
-//! The client for the local agent's API: HTTP/1.1 over a unix socket. It is written by hand because each connection
-//! carries only one request.
+//! The client for an agent's API: HTTP/1.1 over a unix socket, which is the agent's own or a stream of an SSH session.
+//! It is written by hand because each connection carries only one request.
 
 use std::io::{BufRead as _, BufReader, Read, Write as _};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_agent::api::types::ErrorBody;
@@ -12,7 +13,10 @@ use serde::de::DeserializeOwned;
 
 use crate::command::{ROOT_DATA_DIR, default_data_dir};
 use crate::failure::{Failure, Kind};
+use crate::remote::{Address, Remote};
 
+/// The name of the agent's socket in its data directory.
+pub(crate) const SOCKET_NAME: &str = "dunlin.sock";
 /// Extra time to wait for the first byte of a response, on top of the request's own timeout.
 const RESPONSE_MARGIN: Duration = Duration::from_secs(15);
 /// The largest response body that is read into memory.
@@ -21,10 +25,16 @@ const MAX_BODY: u64 = 64 << 20;
 /// The size of an upload's chunks.
 const UPLOAD_CHUNK_SIZE: u64 = 256 << 10;
 
-/// A client of one agent.
+/// A client of one agent. Its clones share one SSH session.
 #[derive(Clone, Debug)]
 pub(crate) struct Client {
-    socket: PathBuf,
+    endpoint: Endpoint,
+}
+
+#[derive(Clone, Debug)]
+enum Endpoint {
+    Socket(PathBuf),
+    Remote(Arc<Remote>),
 }
 
 /// The facts about a request that its timeout and its error messages need.
@@ -39,15 +49,18 @@ struct RequestInfo {
 
 impl RequestInfo {
     fn new(method: &str, path: &str, timeout: Option<Duration>) -> Self {
-        let what = path.split(['/', '?']).next().unwrap_or_default();
-        // `plan` and `whatif` use POST only to send a body. A command started by `exec` stops with its connection.
-        let is_read = method == "GET" || matches!(what, "plan" | "whatif" | "exec");
-        let check_command = match what {
+        let route = path.split('?').next().unwrap_or_default();
+        // Queries use POST only to send a body. A command started by `exec` stops with its connection.
+        let is_query = matches!(route, "plan" | "whatif" | "images/check" | "images/prepare" | "images/endpoint");
+        let is_read = method == "GET" || is_query || route == "exec";
+        let check_command = match route.split('/').next().unwrap_or_default() {
             "ca" => "dunlin status --json",
             "conflicts" => "dunlin conflicts",
             "images" => "dunlin image ls",
+            "network" => "dunlin network hosts",
             "nodes" => "dunlin nodes",
             "registries" => "dunlin registry ls",
+            "restart" | "rollouts" => "dunlin rollout status",
             "tokens" => "dunlin token ls",
             "volumes" => "dunlin volume ls",
             _ => "dunlin services",
@@ -92,7 +105,20 @@ fn missing_agent_hint(socket: &Path, own: &Path, root_dir: &Path) -> &'static st
 impl Client {
     /// Creates a client for the agent with this data directory.
     pub(crate) fn new(data_dir: &Path) -> Self {
-        Self { socket: data_dir.join("dunlin.sock") }
+        Self { endpoint: Endpoint::Socket(data_dir.join(SOCKET_NAME)) }
+    }
+
+    /// Creates a client for an agent on another host.
+    pub(crate) fn remote(remote: Remote) -> Self {
+        Self { endpoint: Endpoint::Remote(Arc::new(remote)) }
+    }
+
+    /// The address that is in use, if the agent is on another host.
+    pub(crate) fn remote_address(&self) -> Option<Address> {
+        match &self.endpoint {
+            Endpoint::Socket(_) => None,
+            Endpoint::Remote(remote) => Some(remote.address()),
+        }
     }
 
     /// Sends a GET request and parses the JSON response.
@@ -221,7 +247,10 @@ impl Client {
 
     /// Connects and sends the request head. `length` is the header that says how the body ends.
     fn connect(&self, method: &str, path: &str, length: &str, request: RequestInfo) -> Result<UnixStream, Failure> {
-        let mut socket = UnixStream::connect(&self.socket).map_err(|e| self.connect_failure(&e))?;
+        let mut socket = match &self.endpoint {
+            Endpoint::Socket(path) => UnixStream::connect(path).map_err(|e| Self::connect_failure(path, &e))?,
+            Endpoint::Remote(remote) => remote.open()?,
+        };
         let head = format!(
             "{method} /v1/{path} HTTP/1.1\r\nhost: dunlin\r\nconnection: close\r\ncontent-type: application/json\r\n\
              {length}\r\n\r\n"
@@ -249,8 +278,8 @@ impl Client {
         Err(Failure::from_api(serde_json::from_slice(&text).unwrap_or_else(|_| unreadable())))
     }
 
-    fn connect_failure(&self, error: &std::io::Error) -> Failure {
-        let at = self.socket.display();
+    fn connect_failure(socket: &Path, error: &std::io::Error) -> Failure {
+        let at = socket.display();
         match error.kind() {
             std::io::ErrorKind::PermissionDenied => Failure::new(
                 Kind::Failed,
@@ -260,7 +289,7 @@ impl Client {
             _ => Failure::new(
                 Kind::Failed,
                 format!("no agent answers at {at}: {error}"),
-                missing_agent_hint(&self.socket, &default_data_dir(), Path::new(ROOT_DATA_DIR)),
+                missing_agent_hint(socket, &default_data_dir(), Path::new(ROOT_DATA_DIR)),
             ),
         }
     }
@@ -268,7 +297,10 @@ impl Client {
     /// Describes an I/O error that left the response missing or incomplete.
     fn io_failure(&self, error: &std::io::Error, RequestInfo { timeout, check_command }: RequestInfo) -> Failure {
         use std::io::ErrorKind::{BrokenPipe, ConnectionReset, TimedOut, UnexpectedEof, WouldBlock};
-        let at = self.socket.display();
+        let at = match &self.endpoint {
+            Endpoint::Socket(path) => path.display().to_string(),
+            Endpoint::Remote(remote) => remote.address().to_string(),
+        };
         let (kind, what, remedy) = match (error.kind(), timeout) {
             (WouldBlock | TimedOut, Some(timeout)) => (
                 Kind::TimedOut,
@@ -377,7 +409,7 @@ mod tests {
         let data = std::env::temp_dir().join(format!("dunlin-client-{}", std::process::id()));
         std::fs::create_dir_all(&data).expect("a folder");
         let client = Client::new(&data);
-        let listener = std::os::unix::net::UnixListener::bind(&client.socket).expect("a socket");
+        let listener = std::os::unix::net::UnixListener::bind(data.join(SOCKET_NAME)).expect("a socket");
         let agent = std::thread::spawn(move || {
             let (mut socket, _) = listener.accept().expect("a connection");
             socket.read_exact(&mut [0; 4]).expect("the head is written at once");
@@ -418,7 +450,9 @@ mod tests {
                 "{what}"
             );
         }
-        for (method, path) in [("GET", "services"), ("POST", "plan?at-least=7")] {
+        for (method, path) in
+            [("GET", "services"), ("POST", "plan?at-least=7"), ("POST", "images/check"), ("POST", "images/prepare")]
+        {
             assert!(!message(method, path).contains("applied"), "{method} {path}");
         }
     }
@@ -430,6 +464,8 @@ mod tests {
             ("POST", "tokens", "dunlin token ls"),
             ("DELETE", "volumes/shop_data?forget=true", "dunlin volume ls"),
             ("POST", "nodes/remove", "dunlin nodes"),
+            ("POST", "network/pool?range=10.9.0.0/16", "dunlin network hosts"),
+            ("POST", "images/remove", "dunlin image ls"),
             ("POST", "ca/rotate", "dunlin status --json"),
         ] {
             assert_eq!(RequestInfo::new(method, path, None).check_command, Some(check_command), "{method} {path}");
@@ -440,7 +476,7 @@ mod tests {
     fn non_root_user_gets_sudo_hint_if_root_has_an_agent() {
         // Any existing directory can stand for root's data directory.
         let (own, there, gone) = (Path::new("/home/ann/dunlin"), Path::new("/"), Path::new("/none"));
-        let remedy = |data: &str, root_dir| missing_agent_hint(&Client::new(Path::new(data)).socket, own, root_dir);
+        let remedy = |data: &str, root_dir| missing_agent_hint(&Path::new(data).join(SOCKET_NAME), own, root_dir);
         assert!(remedy("/home/ann/dunlin", there).starts_with("sudo dunlin"));
         for other in
             [remedy("/home/ann/dunlin", gone), remedy("/srv/dunlin", there), missing_agent_hint(there, there, there)]

@@ -21,7 +21,7 @@ pub(super) fn run(client: &Client, args: &Deploy) -> CommandResult {
     image::push_local_images(client, &mut project)?;
     let started = Instant::now();
     let stack_wait = args.wait.then(|| StackWait::new(&stack, &project));
-    let mut body = build_body(stack.clone(), project, &args.source, Some(client))?;
+    let mut body = build_body(stack.clone(), project, &args.source, client, Some(client))?;
     body.waves = body.waves.filter(|_| !args.activate);
     body.ack = write::ack(&args.durability)?;
     body.timeout_ms = write::timeout_ms(&args.durability);
@@ -52,11 +52,17 @@ pub(super) fn build_body(
     stack: String,
     mut project: Project,
     source: &StackSource,
+    client: &Client,
     push_to: Option<&Client>,
 ) -> Result<DeployBody, Failure> {
     print_warnings(&mut project);
     let folder = project.folder.as_ref().and_then(|folder| Path::new(folder).join(".").canonicalize().ok());
-    let folder = folder.map(|folder| folder.display().to_string());
+    let mut folder = folder.map(|folder| folder.display().to_string());
+    if client.remote_address().is_some() {
+        local_paths::warn_of_unsent(&project);
+        // The agent records the folder as its own, where the same path may hold another project.
+        folder = folder.map(|folder| format!("{}:{folder}", dunlin_agent::host::name()));
+    }
     Ok(DeployBody {
         stack,
         paths: local_paths::read(&project, push_to)?,

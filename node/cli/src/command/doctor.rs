@@ -12,6 +12,9 @@ use crate::rows::{CheckRow, FromJson as _};
 pub(super) fn run(client: &Client, args: &Listing) -> CommandResult {
     let document = fetch(client, "doctor", args)?;
     let checks = Vec::<CheckRow>::from_json(&document);
+    if let Some(address) = client.remote_address().filter(|_| !args.json) {
+        eprintln!("these checks are of {address}; run the fixes there");
+    }
     if args.json {
         render::json(&document)?;
     } else {

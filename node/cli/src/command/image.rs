@@ -56,6 +56,10 @@ pub(super) fn run(client: &Client, args: &Image) -> CommandResult {
         Image::Endpoint { json } => {
             let endpoint: ImageEndpoint = client.post("images/endpoint", &(), Duration::ZERO)?;
             let ImageEndpoint { address, username, password } = &endpoint;
+            if let Some(host) = client.remote_address() {
+                let login = host.ssh_arguments().join(" ");
+                eprintln!("the address is local to {host}; forward it with: ssh -N -L {address}:{address} {login}");
+            }
             let text = format!("address:  {address}\nusername: {username}\npassword: {password}");
             if *json { render::json(&endpoint) } else { render::print_line(&text) }?;
         }

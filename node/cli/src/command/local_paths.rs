@@ -1,7 +1,7 @@
 //! Inspects the local paths that a Compose file mounts. The result goes to the agent with a deploy or a plan.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use dunlin_agent::storage::disk;
 use dunlin_compose::Project;
@@ -52,4 +52,18 @@ pub(super) fn read(project: &Project, push_to: Option<&Client>) -> Result<BTreeM
         paths.insert(path.clone(), LocalPath { usage: *usage, found, tree });
     }
     Ok(paths)
+}
+
+/// Warns of mounted paths that the user probably means on this machine, although they name paths of the nodes. These
+/// are absolute paths in the project or in the home directory, such as `${PWD}/conf` and `~/conf`.
+pub(super) fn warn_of_unsent(project: &Project) {
+    let folder = project.folder.as_ref().map(|folder| Path::new(folder).join("."));
+    let home = std::env::var_os("HOME").map(PathBuf::from);
+    let own: Vec<PathBuf> = folder.into_iter().chain(home).filter_map(|folder| folder.canonicalize().ok()).collect();
+    let is_own = |path: PathBuf| own.iter().any(|folder| folder.parent().is_some() && path.starts_with(folder));
+    for (path, usage) in &project.paths {
+        if !usage.is_beside && !usage.is_shared && Path::new(path).canonicalize().is_ok_and(is_own) {
+            eprintln!("warning: {path} means that path on the nodes; to send this machine's, write a relative path");
+        }
+    }
 }

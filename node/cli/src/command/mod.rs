@@ -4,6 +4,7 @@ mod agent;
 mod build;
 mod completions;
 mod conflicts;
+mod context;
 mod deploy;
 mod dns;
 mod doctor;
@@ -28,6 +29,7 @@ mod rollout;
 mod run;
 mod secret;
 mod sim;
+mod target;
 mod token;
 mod volume;
 mod wait;
@@ -38,7 +40,6 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use crate::args::{Ca, Cli, Command};
-use crate::client::Client;
 use crate::failure::Failure;
 
 /// A command's exit code, or its failure.
@@ -49,8 +50,8 @@ pub(crate) type CommandResult = Result<ExitCode, Failure>;
 /// # Errors
 /// The command's [`Failure`], not yet printed.
 pub(crate) fn run(cli: Cli) -> CommandResult {
-    let data_dir = data_dir(cli.data_dir, std::env::var_os("DUNLIN_DATA_DIR"));
-    let client = Client::new(&data_dir);
+    let data_dir = data_dir(cli.data_dir.clone(), std::env::var_os("DUNLIN_DATA_DIR"));
+    let client = target::connect(&cli, &data_dir)?;
     match cli.command {
         Command::Demo(args) => crate::demo::run(&args),
         Command::DemoGuard { dir } => crate::demo::guard::run(&dir),
@@ -80,6 +81,11 @@ pub(crate) fn run(cli: Cli) -> CommandResult {
         Command::Volume(args) => volume::run(&client, &args),
         Command::Registry(args) => registry::run(&client, &args),
         Command::Secret(args) => secret::run(&args),
+        Command::Context(args) => context::run(&args),
+        Command::Relay => match crate::remote::relay::run(&target::relay_socket(&data_dir)) {
+            Ok(()) => Ok(ExitCode::SUCCESS),
+            Err(error) => Err(Failure::failed(format!("the relay failed: {error}"))),
+        },
         Command::Conflicts(args) => conflicts::run(&client, &args),
         Command::Node(args) => node::run(&client, &args, &data_dir),
         Command::Ca(Ca::Rotate { json }) => node::rotate(&client, json),

@@ -18,7 +18,7 @@ const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
 
 pub(super) fn plan(client: &Client, args: &Plan) -> CommandResult {
     let (stack, project) = deploy::read_project(&args.source)?;
-    let body = deploy::build_body(stack, project, &args.source, None)?;
+    let body = deploy::build_body(stack, project, &args.source, client, None)?;
     let answer: Value = client.post(&with_at_least("plan", args.listing.at_least), &body, TIMEOUT)?;
     show(&answer, &args.listing, |planned: PlanResult| {
         planned.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));

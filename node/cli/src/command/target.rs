@@ -1,0 +1,147 @@
+//! Chooses the agent that a command talks to: the one on this machine, or one that it reaches over SSH.
+
+use std::path::{Path, PathBuf};
+
+use super::{ROOT_DATA_DIR, default_data_dir};
+use crate::args::{Cli, Command, Dns, Node, Sim};
+use crate::client::{Client, SOCKET_NAME};
+use crate::failure::Failure;
+use crate::remote::contexts::{self, Contexts, DEFAULT};
+use crate::remote::{Address, Remote};
+
+/// The variables that override the current context. The first one that is set decides.
+pub(super) const VARIABLES: [&str; 3] = ["DUNLIN_HOST", "DUNLIN_CONTEXT", "DUNLIN_DATA_DIR"];
+
+/// Reads an environment variable. An empty one counts as unset.
+pub(super) fn variable(name: &str) -> Option<String> {
+    std::env::var_os(name).filter(|value| !value.is_empty()).map(|value| value.to_string_lossy().into_owned())
+}
+
+/// Returns the client for a command. For another host it logs in now, while `ssh` can still prompt on the terminal.
+///
+/// # Errors
+/// The choice is invalid, or no remote agent is reachable.
+pub(super) fn connect(cli: &Cli, data_dir: &Path) -> Result<Client, Failure> {
+    let addresses = choose(cli, variable, || Contexts::load(&contexts::path()))?;
+    if addresses.is_empty() { Ok(Client::new(data_dir)) } else { Remote::connect(addresses).map(Client::remote) }
+}
+
+/// Returns the addresses to try; none for this machine. Options come first, then variables, then the current context.
+fn choose(
+    cli: &Cli,
+    variable: impl Fn(&str) -> Option<String>,
+    load_contexts: impl Fn() -> Result<Contexts, Failure>,
+) -> Result<Vec<Address>, Failure> {
+    let of_context = |name: &str| if name == DEFAULT { Ok(Vec::new()) } else { load_contexts()?.addresses(name) };
+    let (hosts, context) = (cli.remote.agent_addresses.as_slice(), cli.remote.agent_context.as_deref());
+    if is_local(&cli.command) {
+        if hosts.is_empty() && context.is_none_or(|name| name == DEFAULT) {
+            return Ok(Vec::new());
+        }
+        let remedy = match cli.command {
+            Command::Secret(_) => "omit the option; a deploy over SSH sends the values of this machine",
+            _ => "omit the option, or run the command on that host: ssh HOST dunlin ...",
+        };
+        return Err(Failure::usage("this command acts on this machine, and takes no --host or --context", remedy));
+    }
+    let mut addresses = match (hosts, context) {
+        ([_, ..], Some(_)) => return Err(Failure::usage("--host and --context exclude each other", "omit one")),
+        ([_, ..], None) => hosts.to_vec(),
+        ([], Some(name)) => of_context(name)?,
+        ([], None) if cli.data_dir.is_some() => Vec::new(),
+        ([], None) => match VARIABLES.map(variable) {
+            [Some(list), _, _] => parse_host_variable(&list)?,
+            [None, Some(name), _] => of_context(&name)?,
+            [None, None, Some(_)] => Vec::new(),
+            [None, None, None] => {
+                let contexts = load_contexts()?;
+                contexts.addresses(contexts.current.as_deref().unwrap_or(DEFAULT))?
+            }
+        },
+    };
+    if let Some(dir) = &cli.data_dir {
+        addresses.iter_mut().for_each(|address| address.set_data_dir(&dir.to_string_lossy()));
+    }
+    Ok(addresses)
+}
+
+fn parse_host_variable(list: &str) -> Result<Vec<Address>, Failure> {
+    let invalid = |why| Failure::usage(format!("DUNLIN_HOST: {why}"), "correct or unset the variable");
+    list.split(',').map(|text| text.trim().parse().map_err(invalid)).collect()
+}
+
+/// True if a command acts on this machine, or needs no agent. Such a command ignores contexts and `DUNLIN_HOST`.
+fn is_local(command: &Command) -> bool {
+    match command {
+        Command::Node(node) => matches!(node, Node::RemoveNetwork | Node::StopProcesses),
+        Command::Dns(dns) => matches!(dns, Dns::BenchServer(_)),
+        Command::Sim(sim) => !matches!(sim, Sim::FromCluster(_)),
+        Command::Demo(_)
+        | Command::DemoGuard { .. }
+        | Command::Init(_)
+        | Command::Agent(_)
+        | Command::Secret(_)
+        | Command::Context(_)
+        | Command::Completions { .. }
+        | Command::Hello
+        | Command::Tunnel { .. }
+        | Command::Keep { .. }
+        | Command::Relay => true,
+        _ => false,
+    }
+}
+
+/// The socket that `dunlin relay` connects to. A user without an agent of their own means root's.
+pub(super) fn relay_socket(data_dir: &Path) -> PathBuf {
+    let (own, roots) = (data_dir.join(SOCKET_NAME), Path::new(ROOT_DATA_DIR));
+    if data_dir == default_data_dir() && !own.exists() && roots.exists() { roots.join(SOCKET_NAME) } else { own }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser as _;
+
+    use super::*;
+
+    const CONTEXTS: &str = "current = 'a'\ncontexts.a.hosts = ['ssh://a1', 'ssh://a2']\ncontexts.b.hosts = ['ssh://b']";
+
+    /// The chosen addresses for a line such as `VARIABLE=value dunlin ps`, or the error.
+    fn chosen(line: &str) -> String {
+        let (variables, words): (Vec<&str>, Vec<&str>) = line.split(' ').partition(|word| word.starts_with("DUNLIN_"));
+        let variable = |name: &str| variables.iter().find_map(|pair| Some(pair.strip_prefix(name)?[1..].to_owned()));
+        let cli = Cli::try_parse_from(words).expect(line);
+        match choose(&cli, variable, || Ok(toml::from_str(CONTEXTS).expect("contexts"))) {
+            Ok(addresses) => addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(" "),
+            Err(failure) => failure.message().to_owned(),
+        }
+    }
+
+    #[test]
+    fn options_override_variables_and_variables_the_current_context() {
+        for (line, expected) in [
+            ("dunlin ps", "ssh://a1 ssh://a2"),
+            ("dunlin sim from-cluster", "ssh://a1 ssh://a2"),
+            ("DUNLIN_DATA_DIR=/d dunlin ps", ""),
+            ("DUNLIN_DATA_DIR=/d DUNLIN_CONTEXT=b dunlin ps", "ssh://b"),
+            ("DUNLIN_CONTEXT=b DUNLIN_HOST=ssh://x,ssh://y dunlin ps", "ssh://x ssh://y"),
+            ("DUNLIN_HOST=ssh://x dunlin --data-dir /d ps", ""),
+            ("DUNLIN_HOST=ssh://x dunlin ps --context default", ""),
+            ("DUNLIN_HOST=ssh://x dunlin --context b ps", "ssh://b"),
+            ("DUNLIN_HOST=ssh://x dunlin -H ssh://y -H ssh://z --data-dir /d ps", "ssh://y ssh://z"),
+            ("dunlin -H ssh://y conflicts resolve shop/web --keep 1", "ssh://y"),
+            ("dunlin --context c ps", "there is no context c"),
+            ("dunlin --context b ps -H ssh://y", "--host and --context exclude each other"),
+            ("DUNLIN_HOST=oslo dunlin ps", "DUNLIN_HOST: expected ssh://[USER@]HOST[:PORT]"),
+        ] {
+            assert_eq!(chosen(line), expected, "{line}");
+        }
+    }
+
+    #[test]
+    fn local_command_refuses_host_and_ignores_context() {
+        for words in ["init", "agent", "demo", "secret ls", "node stop-processes", "node remove-network", "sim list"] {
+            assert_eq!(chosen(&format!("DUNLIN_HOST=ssh://x dunlin {words}")), "", "{words}");
+            assert!(chosen(&format!("dunlin -H ssh://x {words}")).contains("acts on this machine"), "{words}");
+        }
+    }
+}
