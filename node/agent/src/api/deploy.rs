@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use dunlin_core::contract::{Ack, DeployOptions, Problem, Request};
-use dunlin_core::storage::{Decided, Deploy, FoundHome, Survey};
+use dunlin_core::storage::{Cluster, Decided, Deploy, FoundHome, Survey};
 use dunlin_gossip::model::Requester;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use hyper::StatusCode;
@@ -13,7 +13,7 @@ use super::call::Question;
 use super::routes::{Answer, answer_question, deployable_stack, json, submit, write_timeout};
 use super::types::DeployBody;
 use crate::images;
-use crate::storage::survey;
+use crate::storage::{disk, survey};
 
 /// How long all nodes get to learn of a home. A slower node learns of it before or soon after the services.
 const SPREAD_MS: u64 = 3_000;
@@ -58,7 +58,11 @@ pub(super) async fn deploy(context: &Arc<Context>, by: &Requester, body: DeployB
 
 /// Decides how the deploy's folders and files are mounted. Writes nothing.
 async fn decide(context: &Context, mut deploy: Deploy, options: &DeployOptions) -> Result<Decided, Problem> {
-    let cluster = context.handle.storage(Some(deploy.stack.clone())).await?;
+    let mut cluster = context.handle.storage(Some(deploy.stack.clone())).await?;
+    // The rules take the paths of the deploying node for the user's own. Over SSH, the user's are on no node.
+    if deploy.paths.values().filter_map(|local| local.found.as_ref()).any(disk::is_from_other_machine) {
+        cluster.me = Cluster::empty().me;
+    }
     // Folders and the plan depend on the replica counts. The core reads the counts again when it writes, because a
     // scale request may come in between.
     options.keep_counts(&mut deploy.services, |name| Some(cluster.in_force.get(name)?.mode));

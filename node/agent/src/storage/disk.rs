@@ -45,6 +45,11 @@ pub fn inspect(path: &Path) -> io::Result<Option<(Finding, Option<FileTree>)>> {
     Ok(Some((finding, tree)))
 }
 
+/// True if [`inspect`] made a finding on another machine.
+pub(crate) fn is_from_other_machine(finding: &Finding) -> bool {
+    finding.identity.split(':').next() != Some(&record::boot_id().unwrap_or_default())
+}
+
 /// True for a folder that can be listed and holds nothing but placeholders.
 pub(crate) fn is_empty(folder: &Path) -> bool {
     let is_placeholder = |entry: io::Result<fs::DirEntry>| {
