@@ -12,9 +12,10 @@ pub(crate) struct RemoteOptions {
     /// Write `ssh://[USER@]HOST[:PORT][/DATA_DIR][?sudo&program=PATH]`. Several addresses, separated by commas, are
     /// tried in order.
     #[arg(short = 'H', long = "host", global = true, value_name = "ADDRESS", value_delimiter = ',')]
+    #[arg(display_order = 900)]
     pub(crate) agent_addresses: Vec<Address>,
     /// Talk to the hosts of this context [default: $DUNLIN_CONTEXT, else the current context]
-    #[arg(long = "context", global = true, value_name = "NAME")]
+    #[arg(long = "context", global = true, value_name = "NAME", display_order = 901)]
     pub(crate) agent_context: Option<String>,
 }
 

@@ -1,13 +1,15 @@
 //! Runs the system's `ssh` up to the relay's greeting, and explains a login that fails.
 //!
 //! `ssh` asks for passwords and confirms host keys on `/dev/tty`, so its standard streams are free for the session.
+//! Its messages are passed on during the first login only. Later they would disturb the command's output.
 
-use std::io::{self, BufRead as _, BufReader, ErrorKind, Read as _};
+use std::io::{self, BufRead as _, BufReader, ErrorKind, Read as _, Write as _};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt as _;
 use std::process::{Child, ChildStderr, Command, Stdio};
-use std::sync::mpsc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, killpg};
@@ -23,9 +25,9 @@ const OPTIONS: [&str; 5] = ["-T", "-x", "-oClearAllForwardings=yes", "-oRemoteCo
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(120);
 /// The time for a login without prompts; a guess.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(20);
-/// A message of `ssh` is printed if the login continues for this long. Otherwise it becomes part of the error.
-const MESSAGE_DELAY: Duration = Duration::from_millis(250);
-/// The most lines of standard error that wait to be printed. Further ones are dropped.
+/// How long to wait for more messages after `ssh` has exited. A proxy or a control master may keep the pipe open.
+const MESSAGE_TIMEOUT: Duration = Duration::from_millis(250);
+/// The most lines of standard error that are kept to explain a failure.
 const MAX_MESSAGES: usize = 256;
 /// The longest line of the greeting or of standard error.
 const MAX_LINE: usize = 8 << 10;
@@ -79,19 +81,13 @@ pub(super) fn log_in(
     connect_timeout: Option<u32>,
     prompts: Prompts,
 ) -> Result<(Process, UnixStream, Greeting), HostError> {
-    let (mut process, link, messages) = spawn(address, connect_timeout, prompts)
+    let is_shown = Arc::new(AtomicBool::new(prompts == Prompts::Allowed));
+    let (mut process, link, messages) = spawn(address, connect_timeout, prompts, Arc::clone(&is_shown))
         .map_err(|error| HostError::new(format!("cannot run ssh: {error}"), "install the OpenSSH client"))?;
-    let mut last_printed = None;
-    let mut print_messages = || {
-        for line in messages.try_iter().filter(|_| prompts == Prompts::Allowed) {
-            eprintln!("{line}");
-            last_printed = Some(line);
-        }
-    };
     let timeout = if prompts == Prompts::Allowed { LOGIN_TIMEOUT } else { RECONNECT_TIMEOUT };
-    match read_greeting(&link, timeout, &mut print_messages) {
+    match read_greeting(&link, timeout) {
         Ok(line) => {
-            print_messages();
+            is_shown.store(false, Ordering::Relaxed);
             Ok((process, link, parse_greeting(address, &line)?))
         }
         Err(error) if error.kind() == ErrorKind::TimedOut => {
@@ -101,13 +97,13 @@ pub(super) fn log_in(
         Err(_closed) => {
             drop(link);
             let code = process.child.wait().ok().and_then(|status| status.code());
-            // A proxy or a control master may keep standard error open.
-            let rest = std::iter::from_fn(|| messages.recv_timeout(MESSAGE_DELAY).ok()).take(MAX_MESSAGES);
-            let lines: Vec<String> = rest.collect();
-            // The warning about a changed host key has many lines.
-            let separator = if lines.len() > 2 { "\n" } else { "; " };
-            let output = if lines.is_empty() { last_printed.unwrap_or_default() } else { lines.join(separator) };
-            Err(explain_exit(address, code, &output))
+            let lines = std::iter::from_fn(|| messages.recv_timeout(MESSAGE_TIMEOUT).ok()).take(MAX_MESSAGES);
+            let lines: Vec<String> = lines.collect();
+            let mut error = explain_exit(address, code, &lines.join("\n"));
+            if let Some(unseen) = lines.last().filter(|_| prompts == Prompts::Forbidden) {
+                error.what = format!("{} ({unseen})", error.what);
+            }
+            Err(error)
         }
     }
 }
@@ -117,6 +113,7 @@ fn spawn(
     address: &Address,
     connect_timeout: Option<u32>,
     prompts: Prompts,
+    is_shown: Arc<AtomicBool>,
 ) -> io::Result<(Process, UnixStream, mpsc::Receiver<String>)> {
     let (link, its) = UnixStream::pair()?;
     let mut command = Command::new("ssh");
@@ -131,30 +128,30 @@ fn spawn(
     let mut process = Process { child: command.spawn()?, has_own_group };
     let (sender, messages) = mpsc::sync_channel(MAX_MESSAGES);
     if let Some(errors) = process.child.stderr.take() {
-        spawn_without_signals(move || read_messages(errors, &sender))?;
+        spawn_without_signals(move || read_messages(errors, &sender, &is_shown))?;
     }
     Ok((process, link, messages))
 }
 
 /// Reads standard error to its end, even if nobody listens, so that `ssh` never blocks on it.
-fn read_messages(errors: ChildStderr, messages: &mpsc::SyncSender<String>) {
+fn read_messages(errors: ChildStderr, messages: &mpsc::SyncSender<String>, is_shown: &AtomicBool) {
     let (mut errors, mut line) = (BufReader::new(errors), Vec::new());
     while errors.by_ref().take(MAX_LINE as u64).read_until(b'\n', &mut line).is_ok_and(|count| count > 0) {
         let text = String::from_utf8_lossy(&line).replace(char::is_control, "");
-        if !text.is_empty() {
+        // `ssh` repeats its prompt right after this message, which would arrive too late to stand before it.
+        if !text.is_empty() && text != "Permission denied, please try again." {
+            if is_shown.load(Ordering::Relaxed) {
+                let _ignored = writeln!(io::stderr(), "{text}");
+            }
             let _dropped = messages.try_send(text);
         }
         line.clear();
     }
 }
 
-/// Skips lines up to the greeting, and returns it without its first word. Calls `on_pause` while nothing arrives.
-pub(super) fn read_greeting(
-    mut link: &UnixStream,
-    timeout: Duration,
-    mut on_pause: impl FnMut(),
-) -> io::Result<String> {
-    link.set_read_timeout(Some(MESSAGE_DELAY))?;
+/// Skips lines up to the greeting, and returns it without its first word.
+pub(super) fn read_greeting(mut link: &UnixStream, timeout: Duration) -> io::Result<String> {
+    link.set_read_timeout(Some(timeout))?;
     let (started, mut line) = (Instant::now(), Vec::new());
     while started.elapsed() < timeout {
         // Reading single bytes leaves the first frame in the socket.
@@ -168,7 +165,7 @@ pub(super) fn read_greeting(
             }
             Ok([byte]) if line.len() < MAX_LINE => line.push(byte),
             Ok(_) => {}
-            Err(error) if error.kind() == ErrorKind::WouldBlock => on_pause(),
+            Err(error) if error.kind() == ErrorKind::WouldBlock => break,
             Err(error) => return Err(error),
         }
     }
@@ -187,7 +184,7 @@ fn explain_exit(address: &Address, code: Option<i32>, output: &str) -> HostError
     let has = |words: &str| output.contains(words);
     let (what, remedy) = match code {
         Some(255) | None => {
-            let what = format!("cannot log in to {address}: {}", output.trim_start_matches("ssh: "));
+            let what = format!("cannot log in to {address}");
             return HostError { what, remedy: try_by_hand(address), is_timeout: has("timed out") };
         }
         Some(2) if has("unrecognized subcommand") => {
@@ -199,11 +196,11 @@ fn explain_exit(address: &Address, code: Option<i32>, output: &str) -> HostError
             "install it in /usr/local/bin, or add ?program=PATH to the address",
         ),
         Some(1) if has("sudo") => (
-            format!("sudo refuses to run dunlin: {output}"),
+            "sudo refuses to run dunlin".to_owned(),
             "allow it without a password in sudoers: USER ALL=(root) NOPASSWD: /usr/local/bin/dunlin",
         ),
         Some(code) => (
-            format!("`{}` exited with {code}: {output}", address.relay_command()),
+            format!("`{}` exited with {code}", address.relay_command()),
             "check that the user has a shell, and that the key has no forced command",
         ),
     };
@@ -222,13 +219,13 @@ mod tests {
     fn exit_before_greeting_is_explained_by_code_and_output() {
         let address = "ssh://oslo".parse().expect("an address");
         for (code, output, expected) in [
-            (255, "ann@oslo: Permission denied (publickey).", "cannot log in to ssh://oslo: ann@oslo: Permission"),
+            (255, "ann@oslo: Permission denied (publickey).", "cannot log in to ssh://oslo"),
             (127, "bash: line 1: dunlin: command not found", "dunlin is not installed"),
             (1, "sudo: dunlin: command not found", "dunlin is not installed"),
             (127, "sh: 1: sudo: not found", "sudo is not installed"),
             (1, "sudo: a password is required", "sudo refuses"),
             (2, "error: unrecognized subcommand 'relay'", "too old"),
-            (1, "This account is currently not available.", "`dunlin relay` exited with 1: This account"),
+            (1, "This account is currently not available.", "`dunlin relay` exited with 1"),
         ] {
             let error = explain_exit(&address, Some(code), output);
             assert!(error.what.contains(expected) && !error.is_timeout, "{error:?}");

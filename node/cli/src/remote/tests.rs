@@ -41,7 +41,7 @@ impl Fixture {
                 relay::serve(input, output, &socket).await
             })
         });
-        ssh::read_greeting(&near, TIMEOUT, || ()).expect("a greeting");
+        ssh::read_greeting(&near, TIMEOUT).expect("a greeting");
         Self { session: Session::start(near, ()).expect("a session"), agent, link, _dir: dir }
     }
 
