@@ -24,6 +24,7 @@ mod shutdown;
 mod start;
 mod status;
 pub mod storage;
+pub mod uninstall;
 mod watchdog;
 
 pub use error::AgentError;

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_core::contract::{
-    CurrentRecord, DriverEvent, Event, EventReason, Input, Output, Outputs, Reply, Request, RequestId, TrustEvent,
+    Ack, CurrentRecord, DriverEvent, Event, EventReason, Input, Output, Outputs, Reply, Request, RequestId, TrustEvent,
 };
 use dunlin_core::images::{self, Pinning};
 use dunlin_core::{Node, query};
@@ -233,6 +233,11 @@ impl Agent {
             NetEvent::Stale { peer } => return self.on_stale(peer),
             NetEvent::Handover(request) => return self.hand_over(request),
             NetEvent::Request { peer, header, send, recv } => {
+                if relay::is_leave_request(&header) {
+                    // Nobody waits for the reply, so the timeout has no effect.
+                    let (ack, timeout) = (Ack::Nodes(1), Duration::ZERO);
+                    self.request_unattended(Request::RemoveNode { node: peer, ack, timeout });
+                }
                 let command = relay::serve(peer, &header, (send, recv), Arc::clone(&self.drivers), &self.net);
                 let _gone = command.map(|wanted| self.log_exec(&wanted));
                 return;

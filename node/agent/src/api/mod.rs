@@ -29,7 +29,7 @@ mod volumes;
 
 use std::io;
 use std::net::SocketAddr;
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -126,6 +126,11 @@ impl Api {
         }
         let listener = UnixListener::bind(&path).map_err(fail)?;
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o660)).map_err(fail)?;
+        // The group of the data directory may use the API.
+        let group = std::fs::metadata(&settings.data_dir).map_err(fail)?.gid();
+        if let Err(error) = chown(&path, None, Some(group)) {
+            tracing::debug!(%error, "the socket keeps the agent's own group");
+        }
         Ok(Self { listener, path, net, handle, me, at, settings: settings.clone() })
     }
 

@@ -95,6 +95,7 @@ fn types_of(route: Route) -> (Option<Content>, Content) {
         Route::Resolve => takes::<types::ResolveBody, WrittenBody>(),
         Route::OrderNode => takes::<types::OrderNodeBody, types::OrderedNode>(),
         Route::RemoveNode => takes::<types::RemoveNodeBody, types::RemovedNode>(),
+        Route::Leave => answers::<Vec<String>>(),
         Route::NewVoters => answers::<WrittenBody>(),
         Route::RotateAuthority => answers::<types::Rotation>(),
         Route::NewToken => takes::<types::TokenBody, types::NewToken>(),

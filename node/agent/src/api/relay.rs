@@ -57,6 +57,8 @@ enum Request {
     RoundTrips,
     /// Removes a volume and its data. [`ACCEPTED`] means that the removal is done.
     RemoveVolume { volume: String },
+    /// Removes the asking node from the cluster. [`ACCEPTED`] only means that the request was understood.
+    Leave,
     /// Which volumes and folders the node has ([`survey`]).
     Survey,
     /// Runs a command inside an allocation on behalf of the user `by`.
@@ -165,6 +167,7 @@ async fn send_request(net: &Net, node: NodeId, request: &Request) -> Result<(Sen
         Request::RemoveVolume { .. } | Request::Exec { .. } => ENGINE_TIMEOUT,
         Request::Logs { .. }
         | Request::RoundTrips
+        | Request::Leave
         | Request::Survey
         | Request::ResolveImage(_)
         | Request::Images(_) => REPLY_TIMEOUT,
@@ -178,6 +181,18 @@ async fn send_request(net: &Net, node: NodeId, request: &Request) -> Result<(Sen
     let mut reason = String::new();
     let read = recv.take(MAX_REASON).read_to_string(&mut reason).await;
     Err(unavailable(read.map_or_else(|e| e.to_string(), |_| reason)))
+}
+
+/// Asks a peer to remove this node from the cluster. An error is normal: the removal ends the connection.
+pub(crate) async fn request_removal(net: &Net, peer: NodeId) {
+    if let Err(why) = send_request(net, peer, &Request::Leave).await {
+        tracing::debug!(%peer, %why, "the request to remove this node got no confirmation");
+    }
+}
+
+/// True if this request asks for the removal of its sender. Only the loop can write that.
+pub(crate) fn is_leave_request(header: &[u8]) -> bool {
+    matches!(serde_json::from_slice(header), Ok(Request::Leave))
 }
 
 /// Opens a stream on which another agent answers one inquiry.
@@ -314,6 +329,7 @@ pub(crate) fn serve(
                     send.write_u8(ACCEPTED).await?;
                     send.write_all(&trips).await?;
                 }
+                Ok(Request::Leave) => send.write_u8(ACCEPTED).await?,
                 Ok(Request::Survey) => {
                     send.write_u8(ACCEPTED).await?;
                     survey::answer(&drivers, &mut recv, &mut send).await?;

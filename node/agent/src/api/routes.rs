@@ -108,6 +108,7 @@ where
             Route::Resolve => resolve(&context, &by, &collect(body).await?).await,
             Route::OrderNode => orders::order(&context, &by, parse(&collect(body).await?)?).await,
             Route::RemoveNode => trust::remove_node(&context, &by, parse(&collect(body).await?)?).await,
+            Route::Leave => trust::leave(&context).await,
             Route::NewVoters => {
                 let lost_are_off = query.flag("lost_are_off")?;
                 answer_write(&context, &by, Request::NewVoters { lost_are_off }).await

@@ -30,6 +30,7 @@ pub(super) enum Route {
     Resolve,
     OrderNode,
     RemoveNode,
+    Leave,
     NewVoters,
     RotateAuthority,
     NewToken,
@@ -94,6 +95,7 @@ pub(super) const ROUTES: &[(Method, &str, Route)] = &[
     (Method::GET, "/v1/nodes", Route::List(Listing::Nodes)),
     (Method::POST, "/v1/nodes/order", Route::OrderNode),
     (Method::POST, "/v1/nodes/remove", Route::RemoveNode),
+    (Method::POST, "/v1/nodes/leave", Route::Leave),
     (Method::POST, "/v1/nodes/voters", Route::NewVoters),
     (Method::GET, "/v1/openapi.json", Route::OpenApi),
     (Method::POST, "/v1/plan", Route::Plan),
@@ -203,6 +205,7 @@ impl Route {
             Self::Resolve => "Resolve a conflict by keeping one version",
             Self::OrderNode => "Drain or cordon a node, set its labels or taints, or undo one of these",
             Self::RemoveNode => "Remove a node permanently",
+            Self::Leave => "Ask some peers to remove this node permanently, and list those that were asked",
             Self::NewVoters => "Appoint new voters after a majority of the old ones is permanently lost",
             Self::RotateAuthority => "Rotate the certificate authority on all nodes",
             Self::NewToken => "Create a join token; only this response shows it",
@@ -249,6 +252,7 @@ impl Route {
             | Self::Remove
             | Self::Resolve
             | Self::OrderNode
+            | Self::Leave
             | Self::RemoveNode => &[],
             Self::NewToken | Self::RemoveToken | Self::RotateAuthority => &[],
         }

@@ -11,20 +11,25 @@ use std::time::Duration;
 use dunlin_core::contract::{AgentProblem, NodeProblem, Problem, ProblemKind, Request};
 use dunlin_core::query::trust::AdmittedRow;
 use dunlin_core::text::token_text;
+use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Requester, TokenId};
+use futures_util::future::join_all;
 use hyper::StatusCode;
 use tokio::time::{Instant, sleep};
 
-use super::Context;
 use super::call::{ResolvedNode, StartedRotation};
 use super::routes::{Answer, json, submit, write_timeout};
 use super::types::{Admitted, Aftermath, RemoveNodeBody, RemovedNode, Rotation, WrittenBody};
+use super::{Context, relay};
 
 /// How long a rate-limited write is retried, because half of the work is already done. Even after the largest deploy,
 /// the next write is accepted within a minute.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause between two retries.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// How many peers a leaving node asks to remove it. One is enough, but it may run an older version.
+const LEAVE_PEERS: usize = 8;
 
 /// Runs `work` on its own task, so that it completes even if the client disconnects.
 async fn run_detached(work: impl Future<Output = Result<Answer, Problem>> + Send + 'static) -> Result<Answer, Problem> {
@@ -61,6 +66,17 @@ async fn remove(context: &Context, by: &Requester, body: RemoveNodeBody) -> Resu
         None
     };
     json(StatusCode::OK, &RemovedNode { id: id.to_string(), name, written, compromised })
+}
+
+/// Asks peers to remove this node, which cannot write its own removal.
+///
+/// A peer that removes the node drops its connection instead of replying. So the response only names the peers that
+/// were asked, and the event `self-removed` or the agent's exit confirms the removal.
+pub(super) async fn leave(context: &Context) -> Result<Answer, Problem> {
+    let peers: Vec<NodeId> = context.net.quic_stats().rtt.into_iter().map(|(peer, _)| peer).take(LEAVE_PEERS).collect();
+    let names = context.handle.names(peers.clone()).await?;
+    join_all(peers.into_iter().map(|peer| relay::request_removal(&context.net, peer))).await;
+    json(StatusCode::OK, &names)
 }
 
 async fn contain_compromise(

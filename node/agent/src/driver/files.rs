@@ -3,7 +3,7 @@
 //! A container has only the last attempt's directory, with its `resolv.conf`, and `work/` holds its configs and
 //! secrets. For a process, `work` is a link to its replica's directory ([`directories`]).
 
-mod directories;
+pub(super) mod directories;
 
 use std::fs;
 use std::io;

@@ -15,6 +15,7 @@ mod ports;
 mod probe;
 mod process;
 pub(crate) mod quit;
+pub(crate) mod removal;
 mod session;
 mod signal;
 mod tasks;

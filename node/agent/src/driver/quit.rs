@@ -60,7 +60,7 @@ pub(crate) async fn stop_processes(data: &Path, cluster: ClusterId, node: NodeId
 }
 
 /// Stops all processes at once, each with its own signal and grace period. Returns the replicas that did not stop.
-async fn stop_all(dirs: &AllocDirs, why: &str) -> Vec<String> {
+pub(super) async fn stop_all(dirs: &AllocDirs, why: &str) -> Vec<String> {
     let stop = async |ProcessAttempt { alloc, attempt, spec }| {
         let has_stopped = stop_process(dirs.attempt(alloc, attempt), &spec, why).await;
         (!has_stopped).then_some(spec.replica)

@@ -31,6 +31,7 @@ use absent_agents::AbsentAgents;
 pub(crate) use checkup::{Checkup, Observations, PathState, PeerPath};
 pub use dunlin_tunnel::run as run_tunnel;
 pub(crate) use footprint::{Footprint, forget_key};
+pub(crate) use removal::has_network;
 pub(crate) use removal::remove_for_good;
 pub use removal::{RemovalError, remove_network};
 pub use settings::{NetworkMode, NetworkSettings, TUNNEL_PORT, parse_pool, save_pool};

@@ -45,6 +45,11 @@ pub fn remove_network(data: &Path) -> Result<(), RemovalError> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(remove(footprint, data))
 }
 
+/// True if an agent of this data directory has set up the network, and nothing has removed it since.
+pub(crate) fn has_network(data: &Path) -> bool {
+    Footprint::load(data).is_some()
+}
+
 /// Removes the network and the key of a node that never runs from this data directory again.
 pub(crate) async fn remove_for_good(data: &Path) {
     let Some(footprint) = Footprint::load(data) else { return };

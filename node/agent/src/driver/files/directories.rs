@@ -14,7 +14,7 @@ use dunlin_gossip::model::AllocId;
 use super::{AllocDirs, ProcessAttempt, entries, make_private};
 
 /// Holds the directories. It is beside the allocations, so that both are on one file system.
-const REPLICAS: &str = "replicas";
+pub(crate) const REPLICAS: &str = "replicas";
 /// Replaces the `/` of `stack/service.slot` in file names. No name contains it.
 const SEPARATOR: &str = "+";
 /// The suffix of a directory that is being deleted. No replica's name has it.

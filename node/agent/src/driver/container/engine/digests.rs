@@ -36,14 +36,20 @@ impl Drivers {
     /// Removes this cluster's retention tags from images that `in_use` does not name. The engine deletes an image with
     /// its last tag, unless a container uses it.
     pub async fn release_images(&self, in_use: impl Future<Output = Option<BTreeSet<String>>>) {
-        let engine = &self.shared.engine;
-        let Ok(docker) = engine.client() else { return };
+        self.shared.engine.release_images(in_use).await;
+    }
+}
+
+impl Engine {
+    /// Removes the retention tags that no image in `in_use` has.
+    pub(in crate::driver) async fn release_images(&self, in_use: impl Future<Output = Option<BTreeSet<String>>>) {
+        let Ok(docker) = self.client() else { return };
         // List first, so that a concurrent deploy does not lose its new tag.
         let Ok(images) = call(docker.list_images(None::<ListImagesOptions>)).await else { return };
         let Some(in_use) = in_use.await else { return };
-        let kept: BTreeSet<String> = in_use.iter().filter_map(|image| engine.retention_tag(image)).collect();
+        let kept: BTreeSet<String> = in_use.iter().filter_map(|image| self.retention_tag(image)).collect();
         let is_kept = |name: &str| Reference::parse(name).tag.is_some_and(|tag| kept.contains(tag));
-        let suffix = engine.tag_suffix();
+        let suffix = self.tag_suffix();
         for name in images.iter().flat_map(|image| &image.repo_tags).filter(|name| name.ends_with(&suffix)) {
             if !is_kept(name)
                 && let Err(error) = call(docker.remove_image(name, None::<RemoveImageOptions>, None)).await
