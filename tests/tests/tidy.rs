@@ -260,19 +260,38 @@ fn page_on_common_changes_names_only_places_that_exist() {
     }
 }
 
+fn read_unit(name: &str) -> String {
+    fs::read_to_string(root().join("packaging/systemd").join(name)).expect("a unit")
+}
+
+/// A unit's own mount namespace would hide the host's files from workloads, and the binary from upgrades.
+#[test]
+fn systemd_unit_has_no_mount_namespace() {
+    let unit = read_unit("dunlin.service");
+    let needs_namespace = |line: &&str| ["Protect", "Private", "ReadOnly"].iter().any(|key| line.starts_with(key));
+    assert_eq!(unit.lines().find(needs_namespace), None);
+}
+
+#[test]
+fn package_purge_deletes_the_same_files_as_uninstall() {
+    let script = fs::read_to_string(root().join("packaging/debian/postrm")).expect("postrm");
+    let line = format!("for name in {}; do", dunlin_agent::uninstall::STATE_FILES.join(" "));
+    assert!(script.contains(&line), "packaging/debian/postrm lacks: {line}");
+}
+
 /// Peers wait one second before they take over a dead agent's replicas. The agent needs up to half of that to start.
 #[test]
 fn systemd_restarts_agent_before_takeover() {
-    let page = fs::read_to_string(root().join("docs/src/howto/systemd.md")).expect("the page about systemd");
-    let pause = page.lines().find_map(|line| line.strip_prefix("RestartSec=")?.strip_suffix("ms")?.parse::<u32>().ok());
-    assert!(pause.is_some_and(|ms| ms <= 250), "docs/src/howto/systemd.md: RestartSec is {pause:?} ms");
-    assert!(page.contains("\nStartLimitIntervalSec=0\n"), "systemd would give up after five crashes in ten seconds");
+    let unit = read_unit("dunlin.service");
+    let pause = unit.lines().find_map(|line| line.strip_prefix("RestartSec=")?.strip_suffix("ms")?.parse::<u32>().ok());
+    assert!(pause.is_some_and(|ms| ms <= 250), "dunlin.service: RestartSec is {pause:?} ms");
+    assert!(unit.contains("\nStartLimitIntervalSec=0\n"), "systemd would give up after five crashes in ten seconds");
 }
 
 #[test]
 fn systemd_units_stop_processes_before_the_network_and_keep_their_hard_limit() {
-    let page = fs::read_to_string(root().join("docs/src/howto/systemd.md")).expect("the page about systemd");
-    let has = |key: &str, value: &str| page.lines().any(|line| line.starts_with(key) && line.contains(value));
+    let units = read_unit("dunlin.service") + &read_unit("dunlin-processes.service");
+    let has = |key: &str, value: &str| units.lines().any(|line| line.starts_with(key) && line.contains(value));
     assert!(has("Requires=", "dunlin-processes.service") && has("After=", "dunlin-processes.service"));
     assert!(has("ExecStop=", "dunlin node stop-processes") && has("After=", "remote-fs.target"));
     assert!(!has("LimitNOFILE=", ""), "it would lower the hard limit of workloads");

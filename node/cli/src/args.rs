@@ -10,6 +10,7 @@ mod deploy;
 mod dns;
 mod exec;
 mod image;
+mod install;
 mod logs;
 mod network;
 mod node;
@@ -37,6 +38,7 @@ pub(crate) use deploy::{BuildFlags, Deploy, StackSource};
 pub(crate) use dns::{BenchServer, Dns, DnsQuery};
 pub(crate) use exec::Exec;
 pub(crate) use image::Image;
+pub(crate) use install::{Generate, Install, Uninstall};
 pub(crate) use logs::Logs;
 pub(crate) use network::Network;
 pub(crate) use node::{Node, NodeEditOptions, NodeEntries};
@@ -90,6 +92,8 @@ pub(crate) enum Command {
     /// removed when the demo exits.
     #[command(after_help = "Examples:\n  dunlin demo\n  dunlin demo --nodes 3 --json\n  dunlin demo --hold")]
     Demo(Demo),
+    Install(Box<Install>),
+    Uninstall(Uninstall),
     /// Create a new cluster and print the join command
     ///
     /// Creates the cluster's certificate authority (CA), its id and its first node in an empty data directory. The
@@ -347,6 +351,9 @@ pub(crate) enum Command {
     /// replica and its node, and `/health` returns "ok".
     #[command(after_help = "Example:\n  PORT=8080 dunlin hello")]
     Hello,
+    /// Internal: generate files from the definition of the command line
+    #[command(hide = true, subcommand)]
+    Generate(Generate),
     /// Internal: clean up after a demo, however it exits
     #[command(hide = true)]
     DemoGuard {

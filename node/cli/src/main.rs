@@ -9,6 +9,7 @@ mod client;
 mod command;
 mod demo;
 mod failure;
+mod manual;
 mod remote;
 mod render;
 mod rows;

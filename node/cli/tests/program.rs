@@ -108,3 +108,11 @@ fn deploy_needs_the_external_secret_that_secret_create_stores() -> Result<(), st
     assert_eq!(dunlin("secret rm db")?.0, Some(2));
     std::fs::remove_dir_all(&dir)
 }
+
+#[test]
+fn command_reference_matches_the_command_line() -> Result<(), std::io::Error> {
+    let generated = Command::new(env!("CARGO_BIN_EXE_dunlin")).args(["generate", "reference"]).output()?.stdout;
+    let page = std::fs::read(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/src/reference/cli.md"))?;
+    assert!(page == generated, "the page is stale: cargo run -- generate reference > docs/src/reference/cli.md");
+    Ok(())
+}

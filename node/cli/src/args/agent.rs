@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use clap::Args;
 
 /// `dunlin agent`. A TOML file (`--config`) can set these options too; the command line takes precedence.
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub(crate) struct Agent {
     /// Join the cluster through this node (repeatable)
     ///

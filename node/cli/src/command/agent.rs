@@ -148,7 +148,8 @@ fn domain(text: Option<String>) -> Result<String, Failure> {
     Ok(text)
 }
 
-fn settings(args: &Agent, data_dir: &Path) -> Result<Settings, Failure> {
+/// Merges the options with the configuration file that they name.
+pub(super) fn settings(args: &Agent, data_dir: &Path) -> Result<Settings, Failure> {
     let file = args.config.as_deref().map(config_file).transpose()?.unwrap_or_default();
     let name = match args.name.as_ref().or(file.name.as_ref()) {
         Some(text) => Some(

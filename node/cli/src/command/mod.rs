@@ -10,9 +10,11 @@ mod dns;
 mod doctor;
 mod events;
 mod exec;
+mod generate;
 mod hello;
 mod image;
 pub(crate) mod init;
+mod install;
 mod last_lines;
 mod listing;
 mod local_paths;
@@ -55,6 +57,8 @@ pub(crate) fn run(cli: Cli) -> CommandResult {
     match cli.command {
         Command::Demo(args) => crate::demo::run(&args),
         Command::DemoGuard { dir } => crate::demo::guard::run(&dir),
+        Command::Install(args) => install::run(&args, &data_dir),
+        Command::Uninstall(args) => install::uninstall(&args, &data_dir),
         Command::Init(args) => init::run(&args, &data_dir),
         Command::Agent(args) => agent::run(&args, &data_dir),
         Command::Deploy(args) => deploy::run(&client, &args),
@@ -98,6 +102,7 @@ pub(crate) fn run(cli: Cli) -> CommandResult {
             Ok(()) => Ok(ExitCode::SUCCESS),
             Err(error) => Err(Failure::failed(error.to_string())),
         },
+        Command::Generate(what) => generate::run(&what),
         Command::Completions { shell } => completions::run(shell),
     }
 }

@@ -160,7 +160,7 @@ fn is_down(nodes: &[NodeRow], id: &str) -> bool {
 }
 
 /// The replicas that still run on a node, each with its phase and detail.
-fn remaining_replicas(rows: &[AllocationRow], id: &str) -> BTreeMap<String, String> {
+pub(super) fn remaining_replicas(rows: &[AllocationRow], id: &str) -> BTreeMap<String, String> {
     let is_live = |row: &&AllocationRow| !matches!(row.phase.as_str(), "exited" | "failed" | "lost" | "waiting");
     let describe = |row: &AllocationRow| match row.detail.as_str() {
         "" => row.phase.clone(),

@@ -23,7 +23,10 @@ pub(super) fn variable(name: &str) -> Option<String> {
 /// The choice is invalid, or no remote agent is reachable.
 pub(super) fn connect(cli: &Cli, data_dir: &Path) -> Result<Client, Failure> {
     let addresses = choose(cli, variable, || Contexts::load(&contexts::path()))?;
-    if addresses.is_empty() { Ok(Client::new(data_dir)) } else { Remote::connect(addresses).map(Client::remote) }
+    if addresses.is_empty() {
+        return Ok(Client::new(agent_dir(data_dir)));
+    }
+    Remote::connect(addresses).map(Client::remote)
 }
 
 /// Returns the addresses to try; none for this machine. Options come first, then variables, then the current context.
@@ -78,6 +81,9 @@ fn is_local(command: &Command) -> bool {
         Command::Sim(sim) => !matches!(sim, Sim::FromCluster(_)),
         Command::Demo(_)
         | Command::DemoGuard { .. }
+        | Command::Install(_)
+        | Command::Uninstall(_)
+        | Command::Generate(_)
         | Command::Init(_)
         | Command::Agent(_)
         | Command::Secret(_)
@@ -91,10 +97,21 @@ fn is_local(command: &Command) -> bool {
     }
 }
 
-/// The socket that `dunlin relay` connects to. A user without an agent of their own means root's.
+/// The socket that `dunlin relay` connects to.
 pub(super) fn relay_socket(data_dir: &Path) -> PathBuf {
-    let (own, roots) = (data_dir.join(SOCKET_NAME), Path::new(ROOT_DATA_DIR));
-    if data_dir == default_data_dir() && !own.exists() && roots.exists() { roots.join(SOCKET_NAME) } else { own }
+    agent_dir(data_dir).join(SOCKET_NAME)
+}
+
+/// The data directory of the local agent. A user without a node of their own means root's, whose socket is open to the
+/// group `dunlin`.
+fn agent_dir(data_dir: &Path) -> &Path {
+    choose_agent_dir(data_dir, &default_data_dir(), Path::new(ROOT_DATA_DIR))
+}
+
+fn choose_agent_dir<'a>(chosen: &'a Path, default: &Path, roots: &'a Path) -> &'a Path {
+    // A user's own node counts even while its agent is down, or a command would reach the wrong cluster.
+    let has_own_node = ["keys", SOCKET_NAME].iter().any(|name| chosen.join(name).exists());
+    if chosen == default && !has_own_node && roots.exists() { roots } else { chosen }
 }
 
 #[cfg(test)]
@@ -138,8 +155,29 @@ mod tests {
     }
 
     #[test]
+    fn agent_of_root_is_used_only_by_a_user_without_a_node() {
+        let home = tempfile::tempdir().expect("a folder");
+        let (own, roots, named) = (home.path(), Path::new("/"), Path::new("/srv/named"));
+        assert_eq!(choose_agent_dir(own, own, Path::new("/none")), own, "root has no node");
+        assert_eq!(choose_agent_dir(own, own, roots), roots);
+        assert_eq!(choose_agent_dir(named, own, roots), named);
+        std::fs::create_dir(own.join("keys")).expect("a folder");
+        assert_eq!(choose_agent_dir(own, own, roots), own);
+    }
+
+    #[test]
     fn local_command_refuses_host_and_ignores_context() {
-        for words in ["init", "agent", "demo", "secret ls", "node stop-processes", "node remove-network", "sim list"] {
+        for words in [
+            "install",
+            "uninstall",
+            "init",
+            "agent",
+            "demo",
+            "secret ls",
+            "node stop-processes",
+            "node remove-network",
+            "sim list",
+        ] {
             assert_eq!(chosen(&format!("DUNLIN_HOST=ssh://x dunlin {words}")), "", "{words}");
             assert!(chosen(&format!("dunlin -H ssh://x {words}")).contains("acts on this machine"), "{words}");
         }

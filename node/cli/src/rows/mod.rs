@@ -219,6 +219,7 @@ read::rows! {
         volume: String,
         stack: Option<String>,
         node: String,
+        node_id: String,
         state: String,
         since_ms: u64,
         mounted_by: Vec<String>,

@@ -1,0 +1,98 @@
+//! Takes this node out of its cluster before an uninstall: drains it, and has a peer remove it.
+
+use std::time::{Duration, Instant};
+
+use dunlin_agent::api::types::{OrderNodeBody, OrderWord, OrderedNode, WhatIfBody, default_timeout_ms};
+use dunlin_core::contract::Ack;
+use dunlin_core::query::ask::Change;
+use serde_json::{Value, json};
+
+use super::POLL_INTERVAL;
+use crate::client::Client;
+use crate::command::node_edit::remaining_replicas;
+use crate::failure::{Failure, Kind};
+use crate::render;
+use crate::rows::{AllocationRow, NodeRow, WhatIfResult};
+
+/// The timeout of one request.
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(default_timeout_ms());
+/// How long a node may take to learn of its removal. It normally takes one round trip.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long a removed agent may take to stop its workloads and exit: the node's own limit, and a margin.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(70);
+
+/// Leaves the cluster, and returns once the agent has exited. Waits at most `timeout` for the drain.
+///
+/// # Errors
+/// The node is still a member.
+pub(super) fn leave(client: &Client, me: &NodeRow, nodes: &[NodeRow], timeout: Duration) -> Result<(), Failure> {
+    if !nodes.iter().any(is_live_peer) {
+        return Err(Failure::failed("no other node is up"));
+    }
+    drain(client, me, timeout)?;
+    match client.post::<_, Value>("nodes/leave", &json!({}), REQUEST_TIMEOUT) {
+        Err(failure) if failure.kind == Kind::Usage => return Err(Failure::failed("its agent is an older version")),
+        // A removed agent may exit before it answers.
+        Ok(_) | Err(_) => {}
+    }
+    let has_exited = || client.get::<Value>("status").is_err();
+    let is_removal = |event: &Value| event["reason"] == "self-removed";
+    let is_removed = || client.get::<Vec<Value>>("events").map_or(true, |events| events.iter().any(is_removal));
+    if !wait_until(REMOVAL_TIMEOUT, || Ok(is_removed()))? {
+        return Err(Failure::failed("no other node has removed it; they may run an older version"));
+    }
+    wait_until(EXIT_TIMEOUT, || Ok(has_exited()))?;
+    render::print_line(&format!("node {} has left the cluster", me.name))
+}
+
+fn is_live_peer(node: &NodeRow) -> bool {
+    !node.me && node.state == "alive"
+}
+
+/// Drains the node. Waits for the replicas that fit elsewhere, and until the voters can do without this node.
+fn drain(client: &Client, me: &NodeRow, timeout: Duration) -> Result<(), Failure> {
+    let question = WhatIfBody { changes: vec![Change::Drain(format!("node={}", me.name))] };
+    let forecast: WhatIfResult = client.post("whatif", &question, REQUEST_TIMEOUT)?;
+    let will_move = |replica: &String| forecast.changes.iter().any(|c| c.action == "move" && c.replica == *replica);
+    let order = OrderNodeBody {
+        node: me.id.clone(),
+        order: OrderWord::Drain,
+        deadline_ms: None,
+        set: Vec::new(),
+        remove: Vec::new(),
+        ack: Ack::Default,
+        timeout_ms: default_timeout_ms(),
+    };
+    client.post::<_, OrderedNode>("nodes/order", &order, REQUEST_TIMEOUT)?;
+    render::print_line(&format!("draining node {}", me.name))?;
+
+    let remaining = || client.get::<Vec<AllocationRow>>("allocations").map(|rows| remaining_replicas(&rows, &me.id));
+    wait_until(timeout, || Ok(!remaining()?.keys().any(will_move) && !is_needed_as_voter(client)?))?;
+    for replica in remaining()?.keys() {
+        eprintln!("warning: {replica} has not moved to another node, and stops now");
+    }
+    if is_needed_as_voter(client)? {
+        eprintln!("warning: too few voters remain for `partition: majority`; see `dunlin node new-voters --help`");
+    }
+    Ok(())
+}
+
+/// True if this node is a voter, and the other live voters are no majority.
+fn is_needed_as_voter(client: &Client) -> Result<bool, Failure> {
+    let voters = client.get::<Value>("status")?["voters"].as_array().map_or(0, Vec::len);
+    let nodes: Vec<NodeRow> = client.get("nodes")?;
+    let others = nodes.iter().filter(|node| node.voter && is_live_peer(node)).count();
+    Ok(nodes.iter().any(|node| node.me && node.voter) && 2 * others <= voters)
+}
+
+/// Polls a condition. Returns false on timeout.
+fn wait_until(timeout: Duration, condition: impl Fn() -> Result<bool, Failure>) -> Result<bool, Failure> {
+    let deadline = Instant::now() + timeout;
+    while !condition()? {
+        if Instant::now() > deadline {
+            return Ok(false);
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    Ok(true)
+}

@@ -1,0 +1,89 @@
+//! `dunlin install` and `dunlin uninstall`: set this host up as a node under systemd, and undo that.
+//!
+//! Every step can be repeated, so running a command again finishes an interrupted one.
+
+mod config;
+mod files;
+mod layout;
+mod leave;
+mod membership;
+mod system;
+mod uninstall;
+
+use std::path::Path;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use serde_json::Value;
+
+pub(super) use files::write_package_files;
+use layout::Layout;
+use membership::Membership;
+pub(super) use uninstall::run as uninstall;
+
+use super::CommandResult;
+use crate::args::Install;
+use crate::client::Client;
+use crate::failure::{Failure, Kind};
+use crate::render;
+
+/// How long a new agent may take to answer. It normally takes less than a second.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+/// The pause between two questions to the agent.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+pub(super) fn run(args: &Install, data_dir: &Path) -> CommandResult {
+    let layout = Layout::new(args.root.as_deref(), data_dir)?;
+    if layout.is_this_host() {
+        system::require_systemd()?;
+    }
+    files::reject_overriding_units(&layout)?;
+    let config = config::merge(&layout.config(), args)?;
+    // Join before anything is written, so that a wrong address or token does not end up in the configuration.
+    let membership = membership::create_or_join(&layout, args)?;
+    render::print_line(&membership.to_string())?;
+
+    let started = set_up_service(&layout, &config);
+    // The token exists only in this process, so print it even if the agent has not started.
+    if let Membership::Created { join_command, .. } = &membership {
+        let hours = membership::TOKEN_HOURS;
+        render::print_line(&format!("on each new host (valid for {hours} h, keep it secret):\n  {join_command}"))?;
+    }
+    started.map(|()| ExitCode::SUCCESS)
+}
+
+fn set_up_service(layout: &Layout, config: &str) -> Result<(), Failure> {
+    let mut has_changed = files::write_if_changed(&layout.config(), config.as_bytes(), 0o644)?;
+    if !layout.is_packaged() {
+        has_changed |= files::install(layout)?;
+        render::print_line(&format!(
+            "installed {} with units, manual pages and completions",
+            layout.binary().display()
+        ))?;
+    }
+    if !layout.is_this_host() {
+        return Ok(());
+    }
+    has_changed |= system::grant_group(&layout.data_dir())?;
+    system::start_agent(has_changed)?;
+    wait_for_agent(&Client::new(&layout.data_dir()))?;
+    render::print_line(&format!("the agent is running, configured by {}", layout.config().display()))?;
+    render::print_line(&format!("to use dunlin without sudo: usermod -aG {} USER, and log in again", system::GROUP))
+}
+
+fn wait_for_agent(client: &Client) -> Result<(), Failure> {
+    let deadline = Instant::now() + START_TIMEOUT;
+    while client.get::<Value>("status").is_err() {
+        let kind = match system::has_agent_crashed() {
+            true => Kind::Failed,
+            false if Instant::now() > deadline => Kind::TimedOut,
+            false => {
+                std::thread::sleep(POLL_INTERVAL);
+                continue;
+            }
+        };
+        let message = format!("the agent has not started. Its log ends with:\n{}", system::last_log_lines());
+        return Err(Failure::new(kind, message, "fix the cause, then run `dunlin install` again"));
+    }
+    Ok(())
+}

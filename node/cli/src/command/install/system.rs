@@ -1,0 +1,106 @@
+//! Changes this host's groups and services, through the system's own programs. `--root` never gets here.
+
+use std::fs;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use nix::unistd::Group;
+
+use super::files::io_failure;
+use super::layout::{AGENT_UNIT, PROCESSES_UNIT};
+use crate::failure::Failure;
+
+/// The group whose members may use the agent's socket.
+pub(super) const GROUP: &str = "dunlin";
+/// Where the system's programs are. After a plain `su`, `PATH` lacks the `sbin` folders.
+const PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
+
+/// True if systemd runs this host, as sd_booted(3) checks it.
+pub(super) fn has_systemd() -> bool {
+    Path::new("/run/systemd/system").is_dir()
+}
+
+pub(super) fn require_systemd() -> Result<(), Failure> {
+    let remedy = "run `dunlin init`, and start `dunlin agent` from your service manager";
+    if has_systemd() { Ok(()) } else { Err(Failure::usage("this host does not run systemd", remedy)) }
+}
+
+/// Runs a program and returns its output.
+fn run(program: &str, arguments: &[&str]) -> Result<String, Failure> {
+    let failure = |why: &str| Failure::failed(format!("`{program} {}` failed: {}", arguments.join(" "), why.trim()));
+    let output = Command::new(program).args(arguments).env("PATH", PATH).stdin(Stdio::null()).output();
+    let output = output.map_err(|error| failure(&error.to_string()))?;
+    if !output.status.success() {
+        return Err(failure(&String::from_utf8_lossy(&output.stderr)));
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+}
+
+fn find_group() -> Result<Option<Group>, Failure> {
+    Group::from_name(GROUP).map_err(|error| Failure::failed(format!("cannot look up the group {GROUP}: {error}")))
+}
+
+/// Creates the group and gives it the data directory, from which the socket takes its group. Returns true if the
+/// directory had another group.
+pub(super) fn grant_group(data_dir: &Path) -> Result<bool, Failure> {
+    if find_group()?.is_none() {
+        run("groupadd", &["--system", GROUP])?;
+    }
+    let group = find_group()?.ok_or_else(|| Failure::failed(format!("groupadd did not create the group {GROUP}")))?;
+    let grant = || {
+        let has_changed = fs::metadata(data_dir)?.gid() != group.gid.as_raw();
+        chown(data_dir, None, Some(group.gid.as_raw()))?;
+        fs::set_permissions(data_dir, fs::Permissions::from_mode(0o750))?;
+        Ok(has_changed)
+    };
+    grant().map_err(io_failure("change the group of", data_dir))
+}
+
+/// Deletes the group. A data directory that stays goes back to root, because another group may get the id.
+pub(super) fn remove_group(data_dir: &Path) -> Result<(), Failure> {
+    if data_dir.exists() {
+        chown(data_dir, None, Some(0)).map_err(io_failure("change the group of", data_dir))?;
+    }
+    find_group()?.map_or(Ok(()), |_| run("groupdel", &[GROUP]).map(drop))
+}
+
+/// Starts the agent now and at every boot.
+pub(super) fn start_agent(needs_restart: bool) -> Result<(), Failure> {
+    // `enable` also makes systemd read changed units.
+    run("systemctl", &["enable", AGENT_UNIT])?;
+    let is_healthy = !needs_restart && !has_agent_crashed();
+    run("systemctl", &[if is_healthy { "start" } else { "restart" }, AGENT_UNIT]).map(drop)
+}
+
+/// True if the agent has exited and systemd is about to start it again.
+pub(super) fn has_agent_crashed() -> bool {
+    unit_property(AGENT_UNIT, "SubState").is_ok_and(|state| state == "auto-restart" || state == "failed")
+}
+
+fn unit_property(unit: &str, name: &str) -> Result<String, Failure> {
+    run("systemctl", &["show", "--value", "--property", name, unit])
+}
+
+/// The end of the agent's own output, without systemd's messages.
+pub(super) fn last_log_lines() -> String {
+    let unit = format!("_SYSTEMD_UNIT={AGENT_UNIT}");
+    run("journalctl", &["--no-pager", "--output=cat", "--lines=5", &unit]).unwrap_or_else(|e| e.message().to_owned())
+}
+
+/// Stops the agent and then its processes, and keeps them from starting at boot.
+pub(super) fn stop_agent() -> Result<(), Failure> {
+    if unit_property(AGENT_UNIT, "LoadState")? == "not-found" {
+        return Ok(());
+    }
+    run("systemctl", &["disable", AGENT_UNIT])?;
+    run("systemctl", &["stop", AGENT_UNIT, PROCESSES_UNIT]).map(drop)
+}
+
+/// Makes systemd forget the units. A removed node's agent exits with an error, which would stay listed.
+pub(super) fn forget_units() -> Result<(), Failure> {
+    for unit in [AGENT_UNIT, PROCESSES_UNIT] {
+        let _not_loaded = run("systemctl", &["reset-failed", unit]);
+    }
+    run("systemctl", &["daemon-reload"]).map(drop)
+}

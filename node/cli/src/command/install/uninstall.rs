@@ -1,0 +1,116 @@
+//! `dunlin uninstall`: removes a node from its cluster and dunlin from the host, and lists the data that stays.
+
+use std::io::{IsTerminal as _, stdin};
+use std::path::Path;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use dunlin_agent::uninstall::{UninstallError, delete_state, remove_workloads_and_network};
+use dunlin_net::{Credentials, NodeKeys};
+
+use super::layout::{AGENT_UNIT, Layout, PROCESSES_UNIT};
+use super::{files, leave, system};
+use crate::args::Uninstall;
+use crate::client::Client;
+use crate::command::CommandResult;
+use crate::failure::{Failure, Kind};
+use crate::render;
+use crate::rows::{NodeRow, VolumeRow};
+
+pub(crate) fn run(args: &Uninstall, data_dir: &Path) -> CommandResult {
+    let layout = Layout::new(args.root.as_deref(), data_dir)?;
+    let data_dir = layout.data_dir();
+    if !args.yes {
+        confirm(args)?;
+    }
+    if !args.keep_state {
+        leave_cluster(&data_dir, Duration::from_secs(args.timeout.into()))?;
+    }
+    let has_services = layout.is_this_host() && system::has_systemd();
+    if has_services {
+        system::stop_agent()?;
+    }
+    remove_workloads_and_network(&data_dir).map_err(|error| failure(&error))?;
+    if args.keep_state {
+        if data_dir.exists() {
+            render::print_line(&format!("kept {}, and all volumes and folders", data_dir.display()))?;
+        }
+    } else {
+        remove_state(&layout)?;
+    }
+    files::remove(&layout)?;
+    if has_services {
+        system::forget_units()?;
+    }
+    render::print_line(match (layout.is_packaged(), args.keep_state) {
+        (true, true) => "the agent and its workloads are stopped",
+        (true, false) => "the node is removed; remove the program with: apt purge dunlin",
+        (false, _) => "dunlin is removed from this host",
+    })?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn failure(error: &UninstallError) -> Failure {
+    Failure::new(Kind::Failed, error.to_string(), "fix that, then repeat the command")
+}
+
+fn confirm(args: &Uninstall) -> Result<(), Failure> {
+    let effect = match args.keep_state {
+        true => "stops all workloads on this host",
+        false => "stops all workloads on this host and deletes its node permanently",
+    };
+    if !stdin().is_terminal() {
+        return Err(Failure::usage(format!("uninstalling {effect}"), "confirm it with --yes"));
+    }
+    eprint!("Uninstalling {effect}. Volumes stay. Continue? [y/N] ");
+    let mut answer = String::new();
+    stdin().read_line(&mut answer).map_err(|error| Failure::failed(format!("cannot read the answer: {error}")))?;
+    match answer.trim().to_lowercase().as_str() {
+        "y" | "yes" => Ok(()),
+        _ => Err(Failure::failed("cancelled; nothing has changed")),
+    }
+}
+
+/// Lists the node's volumes, and leaves the cluster if that is possible. Otherwise it warns.
+fn leave_cluster(data_dir: &Path, timeout: Duration) -> Result<(), Failure> {
+    let (Ok(Some(keys)), Ok(Some(_))) = (NodeKeys::load(data_dir), Credentials::load(data_dir)) else { return Ok(()) };
+    let warn = |why: &str| {
+        eprintln!("warning: this node cannot leave its cluster: {why}");
+        eprintln!("  if other nodes still list it, run this on one of them: dunlin node rm {}", keys.id());
+    };
+    let client = Client::new(data_dir);
+    let nodes: Vec<NodeRow> = client.get("nodes").unwrap_or_default();
+    let Some(me) = nodes.iter().find(|node| node.me) else {
+        warn("its agent is not running");
+        return render::print_line("kept all mounted folders, and all volumes: see `docker volume ls`");
+    };
+    // Print them now: once the node has left, a repeated command could not find them.
+    for volume in client.get::<Vec<VolumeRow>>("volumes")?.iter().filter(|volume| volume.node_id == me.id) {
+        render::print_line(&match &volume.volume {
+            folder if folder.starts_with('/') => format!("kept folder {folder}"),
+            name => format!("kept volume {name}: see `docker volume inspect {name}`"),
+        })?;
+    }
+    if nodes.iter().all(|node| node.me || node.state == "left") {
+        return render::print_line(&format!("{} is the last node, so its cluster ends", me.name));
+    }
+    if let Err(failure) = leave::leave(&client, me, &nodes, timeout) {
+        warn(failure.message());
+    }
+    Ok(())
+}
+
+/// Deletes the node's state, its configuration and the group.
+fn remove_state(layout: &Layout) -> Result<(), Failure> {
+    for path in delete_state(&layout.data_dir()).map_err(|error| failure(&error))? {
+        render::print_line(&format!("kept {}", path.display()))?;
+    }
+    files::remove_file(&layout.config())?;
+    for unit in [AGENT_UNIT, PROCESSES_UNIT] {
+        let drop_ins = layout.admin_unit(&format!("{unit}.d"));
+        if drop_ins.exists() {
+            std::fs::remove_dir_all(&drop_ins).map_err(files::io_failure("remove", &drop_ins))?;
+        }
+    }
+    if layout.is_this_host() { system::remove_group(&layout.data_dir()) } else { Ok(()) }
+}
