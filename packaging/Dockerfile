@@ -1,0 +1,16 @@
+# The agent as a container image. After packaging/build:
+#
+#   docker build -f packaging/Dockerfile -t dunlin target/dist
+#
+# docs/src/howto/install.md shows how to run it.
+ARG BASE=debian:12-slim
+FROM $BASE
+
+# The service network runs these programs to set up the host's firewall.
+RUN apt-get update \
+ && apt-get install -y --no-install-recommends nftables iptables \
+ && rm -rf /var/lib/apt/lists/*
+COPY dunlin /usr/local/bin/dunlin
+
+ENTRYPOINT ["dunlin"]
+CMD ["agent"]
