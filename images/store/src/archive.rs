@@ -14,9 +14,10 @@ use flate2::Compression;
 use flate2::bufread::{GzEncoder, MultiGzDecoder};
 use serde_json::{Value, json};
 
+use crate::blobs::INCOMING;
 use crate::digest::Hasher;
 use crate::password::random_hex;
-use crate::{Digest, MAX_MANIFEST, Store, StoreError};
+use crate::{Digest, MAX_MANIFEST, Manifest, Store, StoreError};
 
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 /// The most that all JSON files of an archive may hold together.
@@ -83,6 +84,30 @@ pub fn read<E: From<StoreError>>(
     let manifest = documents.get("manifest.json").and_then(|bytes| serde_json::from_slice::<Value>(bytes).ok());
     let config = manifest.and_then(|manifest| documents.remove(manifest[0]["Config"].as_str()?));
     config.ok_or_else(|| StoreError::Invalid("the engine's archive lacks the image's configuration".to_owned()).into())
+}
+
+/// Stores the blobs of an archive of one image, and returns the digest of the manifest that it writes for them. Layers
+/// that the store already has are not compressed again.
+///
+/// # Errors
+/// The archive is malformed or holds an image with other layers than `diff_ids`, or the disk fails.
+pub fn import(store: &Store, archive: impl Read, diff_ids: &[Digest]) -> Result<Digest, StoreError> {
+    store.check_space(0)?;
+    let wanted = diff_ids.iter().filter(|id| store.resolve_alias(id).is_none()).cloned().collect();
+    let config = read(archive, wanted, &store.root.join(INCOMING), |layer| {
+        let (mut writer, mut compressed, mut piece) = (store.create_blob(0)?, layer.compress(), Vec::new());
+        while compressed.by_ref().take(256 << 10).read_to_end(&mut piece)? > 0 {
+            writer.append(&piece)?;
+            piece.clear();
+        }
+        store.set_alias(&layer.diff_id, &writer.commit(None)?.digest)
+    })?;
+    if !serde_json::from_slice::<Value>(&config).is_ok_and(|config| config["rootfs"]["diff_ids"] == json!(diff_ids)) {
+        return Err(StoreError::Invalid("the engine's archive holds another image".to_owned()));
+    }
+    let layers = diff_ids.iter().map(|id| store.resolve_alias(id).ok_or_else(|| StoreError::MissingBlob(id.clone())));
+    let layers = layers.collect::<Result<Vec<_>, _>>()?;
+    Ok(store.put(&Manifest::write(&store.put(&config)?, &layers))?.digest)
 }
 
 pub(crate) fn create_nameless(folder: &Path) -> io::Result<File> {

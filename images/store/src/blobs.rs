@@ -18,7 +18,7 @@ use crate::{Descriptor, Digest, MAX_MANIFEST, Manifest, StoreError};
 
 pub(crate) const BLOBS: &str = "blobs";
 pub(crate) const ALIASES: &str = "aliases";
-const INCOMING: &str = "incoming";
+pub(crate) const INCOMING: &str = "incoming";
 /// The store leaves a twentieth of its file system free, but no more than this. An agent stops on a full disk.
 const MAX_RESERVE: u64 = 2 << 30;
 /// A writer syncs and checks the free space after this many bytes. One large sync would hold up the agent's own writes.

@@ -22,7 +22,8 @@ const CATALOG: &str = "catalog.json";
 /// An image whose blobs are all in the store.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Entry {
-    /// `repository:tag`. Several entries may have one name; the last one pushed is the current one.
+    /// `repository:tag`. Several entries may have one name; the last one pushed is the current one. A copy of a
+    /// registry's image has its whole reference as its name, with the registry's digest.
     pub name: String,
     /// The digest of its manifest or index.
     pub digest: Digest,

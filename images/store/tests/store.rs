@@ -138,6 +138,18 @@ fn all_archive_formats_give_the_same_compressed_layer() {
 }
 
 #[test]
+fn imported_archive_becomes_an_image_only_if_it_has_the_expected_layers() {
+    let ((_dir, store), diff_ids) = (open(), [Digest::of(b"layer")]);
+    let config = format!(r#"{{"rootfs":{{"diff_ids":["{}"]}}}}"#, diff_ids[0]);
+    let listing = br#"[{"Config":"config"}]"#;
+    let saved = tar_of(&[("a/layer.tar", b"layer"), ("config", config.as_bytes()), ("manifest.json", listing)]);
+    assert!(matches!(archive::import(&store, saved.as_slice(), &[]), Err(StoreError::Invalid(_))));
+    let image = archive::import(&store, saved.as_slice(), &diff_ids).unwrap();
+    assert_eq!(store.manifest(&image).unwrap().blobs().count(), 2);
+    assert!(store.verify_image(&image).unwrap());
+}
+
+#[test]
 fn written_archive_can_be_read_again() {
     let (_dir, store) = open();
     let mut bytes = Vec::new();

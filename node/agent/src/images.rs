@@ -1,8 +1,9 @@
 //! Asks engines for the digests that a deploy needs, and has the engine release images that no revision names.
 //! [`dunlin_core::images`] decides what to ask and what the answers mean.
 //!
-//! The modules below are the node's image store, for images that no registry has (`docs/src/design/images.md`).
+//! The modules below are the node's image store and its cache of registries (`docs/src/design/images.md`).
 
+mod cache;
 mod copies;
 mod fetch;
 mod peers;
@@ -20,6 +21,7 @@ use dunlin_gossip::model::{Service, ServiceName, StackName};
 use futures_util::{StreamExt as _, stream};
 use tokio::time::sleep;
 
+pub(crate) use cache::{ANSWER_WITHIN, PullAnswer};
 pub(crate) use peers::{Request, SURVEY};
 pub(crate) use store::{ImageStore, append_body, current, parse_digest, read_pieces};
 
@@ -83,7 +85,7 @@ async fn resolve(context: &Context, engines: &[NodeId], lookup: &Lookup) -> Opti
 /// Maintains the images of the engine and of the store, until the agent stops.
 pub(crate) async fn maintain(handle: LoopHandle, drivers: Arc<Drivers>) {
     let Ok(store) = drivers.image_store() else { return };
-    tokio::join!(copies::maintain(store), release_unused(handle, drivers));
+    tokio::join!(cache::maintain(Arc::clone(&store)), copies::maintain(store), release_unused(handle, drivers));
 }
 
 /// Periodically has the engine release unused images.

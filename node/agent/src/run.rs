@@ -312,6 +312,8 @@ impl Agent {
             Call::Pinning(stack, back) => drop(back.send(Pinning::new(self.node.view(), &stack, clock::wall()))),
             Call::ImagesInUse(back) => drop(back.send(images::in_use(self.node.view()))),
             Call::StoreFacts(back) => drop(back.send(images::stored::StoreFacts::new(self.node.view()))),
+            Call::CachePlan(digest, back) => drop(back.send(images::cache::CachePlan::new(self.node.view(), &digest))),
+            Call::LogEvent(event) => self.log_event(*event),
             Call::Engines(back) => drop(back.send(images::engines(self.node.view()))),
             Call::Registries(back) => drop(back.send(self.keyring.rows())),
             Call::Doctor(back) => drop(back.send(self.examine())),

@@ -63,6 +63,8 @@ pub struct Settings {
     pub certificate_lifetime: Duration,
     /// Replicas per minute that the node takes from fuller nodes after it joins, until it has its share; 0 for none.
     pub rebalance: u32,
+    /// True if the node shares images from registries with its peers.
+    pub image_cache: bool,
     /// The range for dynamic ports.
     pub ports: RangeInclusive<u16>,
     /// Where containers publish ports that name no address.
@@ -120,6 +122,7 @@ impl Settings {
             publish_on: PublishOn::Auto,
             network: NetworkSettings { mode: crate::network::NetworkMode::Off, port: crate::network::TUNNEL_PORT },
             rebalance: 0,
+            image_cache: true,
             keeper: "dunlin".into(),
         }
     }

@@ -249,7 +249,7 @@ async fn begin(
         start_dns_and_drivers(settings, &membership, seed, &resolvers, at.ip(), driver_events).await?;
 
     let (handle, calls) = LoopHandle::new();
-    drivers.set_image_store(images::ImageStore::open(&settings.data_dir, me, net.clone(), handle.clone()));
+    drivers.set_image_store(images::ImageStore::open(settings, me, net.clone(), handle.clone()));
     let api = Api::open(settings, me, net.clone(), handle.clone(), at)?;
     let (network, network_reports) = Network::start(settings, me, at.ip(), &drivers).await?;
     let (certs, handed) = CertManager::new(membership.keys.clone(), settings, net.clone());

@@ -4,6 +4,7 @@
 //! pinned specification has `name:tag@digest` as its image, which agents of every version can pull. The label
 //! [`WRITTEN_LABEL`] keeps the reference as written.
 
+pub mod cache;
 pub mod stored;
 
 use alloc::collections::{BTreeMap, BTreeSet};

@@ -5,8 +5,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dunlin_core::contract::{AgentProblem, DeployOptions, Problem, Reply, Request};
+use dunlin_core::contract::{AgentProblem, DeployOptions, NodeEvent, Problem, Reply, Request};
 use dunlin_core::images::Pinning;
+use dunlin_core::images::cache::CachePlan;
 use dunlin_core::images::stored::StoreFacts;
 use dunlin_core::query::ask::Change;
 use dunlin_core::query::trust::{AdmittedNode, AdmittedRow};
@@ -157,6 +158,10 @@ pub(crate) enum Call {
     ImagesInUse(oneshot::Sender<BTreeSet<String>>),
     /// Returns the facts about the cluster that the image store needs.
     StoreFacts(oneshot::Sender<StoreFacts>),
+    /// Plans how this node gets a registry's image with this digest.
+    CachePlan(String, oneshot::Sender<CachePlan>),
+    /// Logs an event about this node.
+    LogEvent(Box<NodeEvent>),
     /// Lists the live nodes that have a container engine, this node first.
     Engines(oneshot::Sender<Vec<NodeId>>),
     /// Lists the registry logins.
@@ -279,6 +284,14 @@ impl LoopHandle {
 
     pub(crate) async fn store_facts(&self) -> Result<StoreFacts, Problem> {
         self.send_call(Call::StoreFacts).await
+    }
+
+    pub(crate) async fn cache_plan(&self, digest: String) -> Result<CachePlan, Problem> {
+        self.send_call(|back| Call::CachePlan(digest, back)).await
+    }
+
+    pub(crate) async fn log_event(&self, event: NodeEvent) {
+        let _agent_stops = self.calls.send(Call::LogEvent(Box::new(event))).await;
     }
 
     pub(crate) async fn engines(&self) -> Result<Vec<NodeId>, Problem> {

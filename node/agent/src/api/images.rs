@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dunlin_core::contract::{ImageProblem, Problem};
+use dunlin_core::images::cache;
 use dunlin_core::images::stored::{Presence, StoreFacts, StoredImage, store_name};
 use dunlin_gossip::id::NodeId;
 use dunlin_store::{Digest, Entry, Manifest, Password, Store, StoreError};
@@ -25,6 +26,8 @@ use crate::images::{ImageStore, Request, SURVEY, append_body, current, parse_dig
 
 /// How long all nodes together get to delete an image.
 const REMOVAL: Duration = Duration::from_secs(30);
+/// The most nodes that are asked for their progress. A waiting deploy asks every second.
+const MAX_PROGRESS_NODES: usize = 64;
 
 pub(super) async fn answer<B>(context: &Context, route: ImageRoute, id: &str, body: B) -> Result<Answer, Problem>
 where
@@ -65,6 +68,11 @@ fn is_in_use(facts: &StoreFacts, entry: &Entry) -> bool {
     facts.in_use.contains(&StoredImage { name: entry.name.clone(), digest: entry.digest.to_string() })
 }
 
+/// The name and the digest by which users know an entry. A cached image has those of its registry.
+fn identify(entry: &Entry) -> (&str, &str) {
+    cache::split(&entry.name).unwrap_or((&entry.name, entry.digest.as_str()))
+}
+
 async fn list(store: &ImageStore) -> Result<Vec<ImageRow>, Problem> {
     let facts = store.facts().await?;
     let inventories = store.inventories(facts.members.keys().copied().collect()).await;
@@ -72,16 +80,18 @@ async fn list(store: &ImageStore) -> Result<Vec<ImageRow>, Problem> {
     let mut rows = BTreeMap::new();
     for (node, inventory) in &inventories {
         for entry in &inventory.images {
-            let row = rows.entry((&entry.name, &entry.digest)).or_insert_with(|| ImageRow {
-                name: entry.name.clone(),
-                digest: entry.digest.to_string(),
+            let ((name, digest), cached) = (identify(entry), cache::split(&entry.name).is_some());
+            let row = rows.entry((&entry.name, digest, &entry.architecture)).or_insert_with(|| ImageRow {
+                name: name.to_owned(),
+                digest: digest.to_owned(),
+                cached,
                 current: newest.get(entry.name.as_str()).is_some_and(|newest| newest.digest == entry.digest),
                 bytes: entry.bytes,
                 architecture: entry.architecture.clone(),
                 pushed_ms: 0,
                 nodes: Vec::new(),
-                services: facts.services.get(entry.digest.as_str()).cloned().unwrap_or_default(),
-                in_use: is_in_use(&facts, entry),
+                services: facts.services.get(digest).cloned().unwrap_or_default(),
+                in_use: if cached { facts.pinned.contains(digest) } else { is_in_use(&facts, entry) },
             });
             row.pushed_ms = row.pushed_ms.max(entry.pushed_ms);
             row.nodes.push(name_of(&facts, *node));
@@ -98,11 +108,11 @@ async fn list_transfers(store: &ImageStore) -> Result<Vec<TransferRow>, Problem>
     let facts = store.facts().await?;
     let is_live = |node: &NodeId| facts.members.contains_key(node);
     let nodes: BTreeSet<NodeId> = facts.waiting.iter().map(|waiting| waiting.node).filter(is_live).collect();
-    let inventories = store.inventories(nodes.into_iter().collect()).await;
+    let inventories = store.inventories(nodes.into_iter().take(MAX_PROGRESS_NODES).collect()).await;
     let rows = facts.waiting.iter().filter_map(|waiting| {
         let (inventory, digest) = (inventories.get(&waiting.node)?, Digest::parse(&waiting.image.digest)?);
         let progress = inventory.transfers.get(&digest)?;
-        let whole = inventory.images.iter().find(|entry| entry.digest == digest).map(|entry| entry.bytes);
+        let whole = inventory.images.iter().find(|entry| identify(entry).1 == digest.as_str()).map(|entry| entry.bytes);
         Some(TransferRow {
             replica: waiting.replica.clone(),
             node: name_of(&facts, waiting.node),
@@ -110,6 +120,7 @@ async fn list_transfers(store: &ImageStore) -> Result<Vec<TransferRow>, Problem>
             done_bytes: whole.unwrap_or(progress.done_bytes),
             total_bytes: whole.unwrap_or(progress.total_bytes),
             unpacking: whole.is_some(),
+            pulled_by: progress.puller.map(|node| name_of(&facts, node)),
         })
     });
     Ok(rows.collect())
@@ -166,12 +177,16 @@ async fn push(store: &ImageStore, PushBody { image, config }: PushBody) -> Resul
 async fn remove(context: &Context, store: &ImageStore, body: RemoveImageBody) -> Result<RemovedImages, Problem> {
     let (name, facts) = (store_name(&body.name)?, store.facts().await?);
     let (mut removed, mut kept, mut holders) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    let mut images = BTreeSet::new();
+    let has_name = |entry: &Entry| store_name(identify(entry).0).is_ok_and(|other| other == name);
     for (node, inventory) in store.inventories(facts.members.keys().copied().collect()).await {
-        for entry in inventory.images.into_iter().filter(|entry| entry.name == name) {
+        for entry in inventory.images.into_iter().filter(has_name) {
+            // A cached image never counts as in use here: its registry has it.
             if is_in_use(&facts, &entry) {
-                kept.insert(entry.digest);
+                kept.insert(entry.digest.to_string());
             } else {
-                removed.insert(entry.digest);
+                removed.insert(identify(&entry).1.to_owned());
+                images.insert((entry.name, entry.digest));
                 holders.insert(node);
             }
         }
@@ -181,16 +196,15 @@ async fn remove(context: &Context, store: &ImageStore, body: RemoveImageBody) ->
             if kept.is_empty() { ImageProblem::NoSuchImage { name } } else { ImageProblem::InUse { name } }.into()
         );
     }
-    let images: Vec<_> = removed.iter().map(|digest| (name.clone(), digest.clone())).collect();
+    let images: Vec<_> = images.into_iter().collect();
     let request = Request::Remove { images: images.clone() };
     let mut freed: BTreeMap<_, Option<u64>> = store.ask_all(holders.iter().copied().collect(), &request, REMOVAL).await;
     freed.insert(context.me, store.remove(images).await);
     let failed = holders.into_iter().filter(|node| freed.get(node).is_none_or(Option::is_none));
-    let texts = |digests: BTreeSet<Digest>| digests.iter().map(ToString::to_string).collect();
     Ok(RemovedImages {
         failed_on: failed.map(|node| name_of(&facts, node)).collect(),
         freed_bytes: freed.values().flatten().sum(),
-        removed: texts(removed),
-        kept: texts(kept),
+        removed: removed.into_iter().collect(),
+        kept: kept.into_iter().collect(),
     })
 }

@@ -162,7 +162,9 @@ fn unavailable(error: String) -> Problem {
 /// Sends a request to another agent. If the agent accepts, returns the stream that carries the response.
 async fn send_request(net: &Net, node: NodeId, request: &Request) -> Result<(SendHalf, RecvHalf), Problem> {
     let header = serde_json::to_vec(request).map_err(|e| unavailable(e.to_string()))?;
-    let (send, mut recv) = net.request(node, header).await.map_err(|e| unavailable(e.to_string()))?;
+    let is_transfer = matches!(request, Request::Images(images::Request::Blob { .. }));
+    let opened = if is_transfer { net.transfer(node, header).await } else { net.request(node, header).await };
+    let (send, mut recv) = opened.map_err(|e| unavailable(e.to_string()))?;
     let limit = match request {
         Request::RemoveVolume { .. } | Request::Exec { .. } => ENGINE_TIMEOUT,
         Request::Logs { .. }

@@ -115,7 +115,7 @@ pub(super) async fn maintain(store: Arc<ImageStore>) {
     loop {
         sleep(LOOK_EVERY).await;
         let is_sweep_due = Instant::now() >= next_sweep;
-        if !is_sweep_due && store.disk.entries().is_empty() {
+        if !is_sweep_due && current(&store.disk.entries()).is_empty() {
             continue;
         }
         let Ok(facts) = store.facts().await else { return };

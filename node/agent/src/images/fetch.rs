@@ -1,8 +1,9 @@
 //! Moves blobs between nodes.
 //!
-//! A node sends a large blob to [`MAX_RECEIVERS`] peers at a time, and passes a blob on while it is still arriving.
-//! Peers that are turned away ask the next node. So the nodes that want a blob form a tree, and no node serves them
-//! all. Each node checks the digest itself before it stores the blob.
+//! A node sends a large blob to one peer at a time, and passes a blob on while it is still arriving. Peers that are
+//! turned away ask the next node. So the nodes that want a blob form a chain, in which each has a whole uplink. A long
+//! chain is slow to form, so a node takes a second peer that has waited for [`OVERDUE`], and the chain becomes a tree.
+//! Each node checks the digest itself before it stores the blob.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -11,20 +12,22 @@ use std::os::unix::fs::FileExt as _;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use dunlin_core::contract::{ImageProblem, Problem};
+use dunlin_core::contract::{ImageProblem, NodeEvent, Problem};
 use dunlin_gossip::id::NodeId;
 use dunlin_net::SendHalf;
 use dunlin_store::{Descriptor, Digest, Entry, MAX_MANIFEST, StoreError};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::{Semaphore, watch};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::peers::{Request, SURVEY, send_line};
 use super::store::{ImageStore, PIECE, STALL, append, blocking, lock, to_problem};
 
-/// Peers to which a node sends one large blob at a time.
+/// The most peers to which a node sends one large blob at a time.
 const MAX_RECEIVERS: usize = 2;
+/// How long a node looks for an idle peer before it shares a busy one. About 15 nodes can join a chain in this time.
+const OVERDUE: Duration = Duration::from_secs(3);
 /// A blob up to this size goes to any number of peers at a time.
 const SMALL_BLOB: u64 = 256 << 10;
 /// Blobs that a node receives at a time. This bounds its memory.
@@ -49,6 +52,8 @@ pub(crate) struct Progress {
     pub(crate) done_bytes: u64,
     /// 0 until the manifest has arrived.
     pub(crate) total_bytes: u64,
+    /// The peer that pulls the image from its registry, until that peer has it.
+    pub(crate) puller: Option<NodeId>,
 }
 
 /// Values that exist for as long as a task holds them.
@@ -147,7 +152,18 @@ impl ImageStore {
             return Ok(entry);
         }
         let peers = self.facts().await?.peers_in_order(self.me, image.as_str());
-        let mut fetch = Fetch { store: self, image, peers, progress: self.track(image), done_bytes: 0 };
+        self.fetch_from(peers, self.track(image), (name, image), pushed_ms).await
+    }
+
+    /// Gets the blobs of an image from these peers, in this order, and adds the image to the catalog.
+    pub(super) async fn fetch_from(
+        &self,
+        peers: Vec<NodeId>,
+        progress: Arc<Mutex<Progress>>,
+        (name, image): (&str, &Digest),
+        pushed_ms: u64,
+    ) -> Result<Entry, Problem> {
+        let mut fetch = Fetch { store: self, image, peers, progress, done_bytes: 0 };
         let blobs = fetch.get_manifests().await?;
         let total_bytes = blobs.values().fold(0, |sum: u64, size| sum.saturating_add(*size));
         let missing = self.on_disk(move |disk| {
@@ -157,7 +173,7 @@ impl ImageStore {
         });
         let (missing, missing_bytes) = missing.await?;
         fetch.done_bytes = total_bytes - missing_bytes;
-        *lock(&fetch.progress) = Progress { done_bytes: fetch.done_bytes, total_bytes };
+        *lock(&fetch.progress) = Progress { done_bytes: fetch.done_bytes, total_bytes, puller: None };
         for (digest, size) in missing {
             fetch.get_blob(&digest, size).await?;
             fetch.done_bytes += size;
@@ -168,7 +184,7 @@ impl ImageStore {
     }
 
     /// Answers a peer's request for a blob.
-    pub(super) async fn send_blob(&self, digest: &Digest, send: &mut SendHalf) -> io::Result<()> {
+    pub(super) async fn send_blob(&self, digest: &Digest, is_overdue: bool, send: &mut SendHalf) -> io::Result<()> {
         let source = match self.transfers.arriving.get(digest).map(|source| Source::clone(&source)) {
             Some(source) => source,
             None => {
@@ -180,8 +196,9 @@ impl ImageStore {
             }
         };
         let receivers = self.transfers.receivers.get_or_insert(digest, || Semaphore::new(MAX_RECEIVERS));
-        let place = receivers.try_acquire();
-        if place.is_err() && source.size > SMALL_BLOB {
+        let is_idle = receivers.available_permits() == MAX_RECEIVERS;
+        let place = receivers.try_acquire().ok().filter(|_| is_idle || is_overdue);
+        if place.is_none() && source.size > SMALL_BLOB {
             return send_line(send, &Offer::Busy).await;
         }
         send_line(send, &Offer::Size(source.size)).await?;
@@ -225,11 +242,11 @@ impl Fetch<'_> {
             return Ok(());
         }
         let _turn = self.store.transfers.incoming.acquire().await;
-        let mut broken = BTreeSet::new();
+        let (mut broken, began) = (BTreeSet::new(), Instant::now());
         loop {
             let mut may_come = false;
             for peer in self.peers.clone() {
-                match self.ask_for(peer, digest, max_size, &mut broken).await? {
+                match self.ask_for(peer, digest, max_size, began.elapsed() >= OVERDUE, &mut broken).await? {
                     Outcome::Stored => {
                         // It probably has the image's other blobs too.
                         self.peers.sort_by_key(|other| *other != peer);
@@ -253,9 +270,10 @@ impl Fetch<'_> {
         peer: NodeId,
         digest: &Digest,
         max_size: u64,
+        is_overdue: bool,
         broken: &mut BTreeSet<NodeId>,
     ) -> Result<Outcome, ImageProblem> {
-        let asked = timeout(STALL, self.store.ask(peer, Request::Blob { digest: digest.clone() })).await;
+        let asked = timeout(STALL, self.store.ask(peer, Request::Blob { digest: digest.clone(), is_overdue })).await;
         let Ok(Ok((offer, (_send, recv)))) = asked else { return Ok(Outcome::Unusable) };
         let is_intact = match offer {
             Offer::Busy => return Ok(Outcome::TryLater),
@@ -269,7 +287,8 @@ impl Fetch<'_> {
         if is_intact {
             return Ok(Outcome::Stored);
         }
-        tracing::warn!(%peer, %digest, "a peer sent a blob with a wrong digest, which is not stored");
+        let name = self.store.handle.names(vec![peer]).await.unwrap_or_default().concat();
+        self.store.handle.log_event(NodeEvent::WrongDigest { peer: name, digest: digest.to_string() }).await;
         // The peer goes on checking its disk when this stops waiting.
         let _dropped =
             timeout(SURVEY, self.store.ask::<bool>(peer, Request::Verify { digest: self.image.clone() })).await;

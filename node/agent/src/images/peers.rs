@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_core::images::stored::{Presence, store_name};
@@ -38,7 +39,14 @@ pub(crate) enum Request {
     /// Answered with the [`Presence`] of an image name as a Compose file writes it.
     Presence { image: String },
     /// Answered with an [`Offer`](super::fetch::Offer).
-    Blob { digest: Digest },
+    Blob {
+        digest: Digest,
+        /// True if busy peers have turned the asking node away for long.
+        #[serde(default)]
+        is_overdue: bool,
+    },
+    /// Pull this image from its registry and share it. Answered with a [`PullAnswer`](super::PullAnswer).
+    Pull { image: String },
     /// Fetch this image and keep it. Answered, once that is over, with the error or null.
     Keep { name: String, digest: Digest, pushed_ms: u64 },
     /// A blob of this image arrived with a wrong digest. Answered with true if the image was damaged and is dropped.
@@ -106,11 +114,17 @@ impl ImageStore {
     }
 
     /// Answers a peer.
-    pub(crate) async fn answer(&self, drivers: &Drivers, request: Request, send: &mut SendHalf) -> io::Result<()> {
+    pub(crate) async fn answer(
+        self: &Arc<Self>,
+        drivers: &Drivers,
+        request: Request,
+        send: &mut SendHalf,
+    ) -> io::Result<()> {
         match request {
             Request::Inventory => send_line(send, &self.inventory()).await,
             Request::Presence { image } => send_line(send, &self.presence(drivers, &image).await).await,
-            Request::Blob { digest } => self.send_blob(&digest, send).await,
+            Request::Blob { digest, is_overdue } => self.send_blob(&digest, is_overdue, send).await,
+            Request::Pull { image } => send_line(send, &drivers.pull_for_peer(self, &image).await).await,
             Request::Keep { name, digest, pushed_ms } => {
                 let failure = self.fetch(&name, &digest, pushed_ms).await.err();
                 send_line(send, &failure.map(|problem| problem.to_string())).await

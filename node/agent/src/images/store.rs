@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};
-use std::path::Path;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use dunlin_core::contract::{ImageProblem, Problem};
+use dunlin_core::images::cache;
 use dunlin_core::images::stored::StoreFacts;
 use dunlin_gossip::id::NodeId;
 use dunlin_net::Net;
@@ -23,6 +23,7 @@ use super::fetch::Transfers;
 use super::registry::Endpoint;
 use crate::api::call::LoopHandle;
 use crate::host::clock;
+use crate::settings::Settings;
 
 /// The bytes of a blob that one transfer holds in memory.
 pub(super) const PIECE: usize = 256 << 10;
@@ -37,13 +38,23 @@ pub(crate) struct ImageStore {
     pub(super) net: Net,
     pub(super) transfers: Transfers,
     pub(super) endpoint: OnceCell<Endpoint>,
-    handle: LoopHandle,
+    pub(super) handle: LoopHandle,
+    /// True if the node shares the images that it pulls from registries, and uses those of its peers.
+    pub(crate) is_cache_on: bool,
 }
 
 impl ImageStore {
-    pub(crate) fn open(data_dir: &Path, me: NodeId, net: Net, handle: LoopHandle) -> Arc<Self> {
-        let disk = Store::open(&data_dir.join("images"));
-        Arc::new(Self { disk, me, net, transfers: Transfers::default(), endpoint: OnceCell::new(), handle })
+    pub(crate) fn open(settings: &Settings, me: NodeId, net: Net, handle: LoopHandle) -> Arc<Self> {
+        let (disk, is_cache_on) = (Store::open(&settings.data_dir.join("images")), settings.image_cache);
+        Arc::new(Self {
+            disk,
+            me,
+            net,
+            transfers: Transfers::default(),
+            endpoint: OnceCell::new(),
+            handle,
+            is_cache_on,
+        })
     }
 
     pub(crate) async fn facts(&self) -> Result<StoreFacts, Problem> {
@@ -76,9 +87,9 @@ impl ImageStore {
     }
 }
 
-/// The entry that was pushed last under each name.
+/// The entry that was pushed last under each name. Cached images are left out.
 pub(crate) fn current<'a>(entries: impl IntoIterator<Item = &'a Entry>) -> BTreeMap<&'a str, &'a Entry> {
-    let mut entries: Vec<&Entry> = entries.into_iter().collect();
+    let mut entries: Vec<&Entry> = entries.into_iter().filter(|entry| cache::split(&entry.name).is_none()).collect();
     entries.sort_by_key(|entry| (entry.pushed_ms, &entry.digest));
     entries.into_iter().map(|entry| (entry.name.as_str(), entry)).collect()
 }

@@ -141,6 +141,12 @@ pub(crate) struct Agent {
     /// runs its fair share. The maximum is 6000.
     #[arg(long, value_name = "N")]
     pub(crate) rebalance: Option<u32>,
+    /// Share images from registries with the other nodes: on, off [default: on]
+    ///
+    /// One node pulls an image that several replicas need, and the others get it from that node. With `off`, this node
+    /// pulls every image by itself, pulls for no other node, and deletes its cached copies.
+    #[arg(long, value_name = "on|off")]
+    pub(crate) image_cache: Option<String>,
     /// Read options from a TOML file
     ///
     /// Keys have the names of the options, except that `token` and `data-dir` are not allowed; use `token-file` for the

@@ -64,6 +64,7 @@ struct ConfigFile {
     device: Vec<String>,
     ports: Option<String>,
     rebalance: Option<u32>,
+    image_cache: Option<String>,
     certificate_lifetime: Option<String>,
 }
 
@@ -203,6 +204,7 @@ pub(super) fn settings(args: &Agent, data_dir: &Path) -> Result<Settings, Failur
             port: args.tunnel_port.or(file.tunnel_port).map_or(TUNNEL_PORT, NonZeroU16::get),
         },
         rebalance: rebalance(args.rebalance.or(file.rebalance))?,
+        image_cache: image_cache(args.image_cache.as_deref().or(file.image_cache.as_deref()))?,
         ports: ports(args.ports.as_deref().or(file.ports.as_deref()))?,
         certificate_lifetime: lifetime(args.certificate_lifetime.as_deref().or(file.certificate_lifetime.as_deref()))?,
         keeper,
@@ -342,6 +344,14 @@ fn rebalance(configured: Option<u32>) -> Result<u32, Failure> {
         return Err(Failure::usage(wrong, format!("--rebalance {REBALANCE}")));
     }
     Ok(per_minute)
+}
+
+fn image_cache(text: Option<&str>) -> Result<bool, Failure> {
+    match text {
+        None | Some("on") => Ok(true),
+        Some("off") => Ok(false),
+        Some(text) => Err(Failure::usage(format!("image-cache {text}: expected on or off"), "--image-cache off")),
+    }
 }
 
 fn ports(text: Option<&str>) -> Result<RangeInclusive<u16>, Failure> {

@@ -81,8 +81,13 @@ fn print_images(rows: Vec<ImageRow>) -> Result<(), Failure> {
     for row in &rows {
         let users =
             if row.services.is_empty() && row.in_use { "a rollback".to_owned() } else { row.services.join(",") };
+        let note = match (row.cached, row.current) {
+            (true, _) => " (cached)",
+            (false, true) => "",
+            (false, false) => " (earlier)",
+        };
         table.row(vec![
-            format!("{}{}", cell(&row.name), if row.current { "" } else { " (earlier)" }),
+            format!("{}{note}", cell(&row.name)),
             cell(&short_digest(&row.digest)),
             bytes(row.bytes),
             if row.pushed_ms == 0 { cell("") } else { age(row.pushed_ms) },
@@ -196,9 +201,10 @@ pub(super) fn fetch_transfers(client: &Client) -> Vec<TransferRow> {
 
 /// Describes the progress of an image transfer.
 pub(super) fn describe(transfer: &TransferRow) -> String {
-    let TransferRow { node, image, done_bytes, total_bytes, .. } = transfer;
+    let TransferRow { node, image, done_bytes, total_bytes, pulled_by, .. } = transfer;
     cell(&match (transfer.unpacking, *total_bytes) {
         (true, _) => format!("{node} is unpacking image {image}"),
+        (false, 0) if !pulled_by.is_empty() => format!("{node} gets image {image} through {pulled_by}"),
         (false, 0) => format!("{node} is looking for image {image}"),
         (false, total) => format!("{node} has {} of {} of image {image}", bytes(*done_bytes), bytes(total)),
     })

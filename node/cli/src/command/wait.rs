@@ -20,6 +20,8 @@ use crate::rows::{RolloutRow, ServiceRow, StackRow};
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The polling interval for image transfers. Each poll queries other nodes.
 const IMAGE_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The most image transfers that one line describes.
+const MAX_TRANSFERS: usize = 3;
 /// The longest pause between two polls, however slow they are.
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 
@@ -146,7 +148,9 @@ impl StackWait {
         let transfers = image::fetch_transfers(client);
         let own =
             transfers.iter().filter(|row| row.replica.split_once('/').is_some_and(|(stack, _)| stack == self.stack));
-        own.map(image::describe).collect::<BTreeSet<_>>().into_iter().collect()
+        let texts: BTreeSet<String> = own.map(image::describe).collect();
+        let more = (texts.len() > MAX_TRANSFERS).then(|| format!("{} more transfers", texts.len() - MAX_TRANSFERS));
+        texts.into_iter().take(MAX_TRANSFERS).chain(more).collect()
     }
 
     /// Suggests the commands that show why the conditions are not met.

@@ -36,6 +36,7 @@ read::rows! {
         name: String,
         digest: String,
         current: bool,
+        cached: bool,
         bytes: u64,
         pushed_ms: u64,
         nodes: Vec<String>,
@@ -51,6 +52,7 @@ read::rows! {
         done_bytes: u64,
         total_bytes: u64,
         unpacking: bool,
+        pulled_by: String,
     }
 
     /// A row of `GET /v1/services`.

@@ -13,7 +13,7 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{DriverKind, Phase, Service, ServiceName, Workload};
 use serde::{Deserialize, Serialize};
 
-use super::{PullPolicy, Reference, container, short_name, unpinned};
+use super::{PullPolicy, Reference, cache, container, short_name, unpinned};
 use crate::contract::ImageProblem;
 use crate::text::{node_name, replica_text};
 use crate::view::View;
@@ -111,6 +111,11 @@ pub fn pin(
     }
 }
 
+/// A node's position in the order of nodes for an image (rendezvous hashing).
+pub(super) fn rank(node: NodeId, digest: &str) -> u64 {
+    hash64(&[node.0.as_slice(), digest.as_bytes()].concat())
+}
+
 /// A node's report on an image name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Presence {
@@ -129,14 +134,14 @@ pub struct Member {
     pub engine: Option<String>,
 }
 
-/// A replica that may be waiting for a stored image.
+/// A replica that may be waiting for a stored or cached image.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Waiting {
     /// `stack/service.slot`.
     pub replica: String,
     /// The node that has claimed it.
     pub node: NodeId,
-    /// The image of the revision in force.
+    /// The image of the revision in force. A cached image has the name and the digest of its registry.
     pub image: StoredImage,
 }
 
@@ -147,9 +152,11 @@ pub struct StoreFacts {
     pub members: BTreeMap<NodeId, Member>,
     /// The stored images of all revisions that run, are about to run, or can be rolled back to.
     pub in_use: BTreeSet<StoredImage>,
+    /// The digests of the registries' images that such revisions name.
+    pub pinned: BTreeSet<String>,
     /// The services that run or are about to run each digest.
     pub services: BTreeMap<String, Vec<String>>,
-    /// The replicas that do not yet run the stored image of their service.
+    /// The replicas that do not yet run the stored or cached image of their service.
     pub waiting: Vec<Waiting>,
 }
 
@@ -164,10 +171,13 @@ impl StoreFacts {
             facts.members.insert(*node, Member { name: node_name(view, *node), engine });
         }
         facts.in_use = view.all_revisions().flat_map(|service| needed_by(service)).collect();
-        let needs = view
-            .services()
-            .iter()
-            .flat_map(|(key, force)| needed_by(&force.service).map(move |image| (key, force, image)));
+        let pinned = view.all_revisions().filter_map(|service| cache::pinned_image(service));
+        facts.pinned = pinned.map(|(_, digest)| digest.to_string()).collect();
+        let needs = view.services().iter().flat_map(|(key, force)| {
+            let pinned = cache::pinned_image(&force.service)
+                .map(|(name, digest)| StoredImage { name: name.to_string(), digest: digest.to_string() });
+            needed_by(&force.service).chain(pinned).map(move |image| (key, force, image))
+        });
         for (key, force, image) in needs {
             facts.services.entry(image.digest.clone()).or_default().push(key.to_string());
             for (node, _, alloc) in view.of_service(key).filter(|(_, _, alloc)| alloc.phase.is_live()) {
@@ -187,7 +197,7 @@ impl StoreFacts {
     #[must_use]
     pub fn peers_in_order(&self, me: NodeId, digest: &str) -> Vec<NodeId> {
         let mut peers: Vec<NodeId> = self.members.keys().copied().filter(|node| *node != me).collect();
-        peers.sort_by_cached_key(|node| hash64(&[node.0.as_slice(), digest.as_bytes()].concat()));
+        peers.sort_by_cached_key(|node| rank(*node, digest));
         peers
     }
 

@@ -8,15 +8,17 @@ use serde::{Deserialize, Serialize};
 pub struct ImageRow {
     /// `repository:tag`.
     pub name: String,
-    /// The digest of its manifest or index.
+    /// The digest of its manifest or index; for a cached image, the digest in its registry.
     pub digest: String,
+    /// True if it is the cache's copy of a registry's image.
+    pub cached: bool,
     /// True if a deploy of the name gets this image: it was pushed last.
     pub current: bool,
     /// Its compressed size. Images that share a layer each count it.
     pub bytes: u64,
     /// The CPU architecture; null for an index.
     pub architecture: Option<String>,
-    /// When it was pushed, in milliseconds since 1970; 0 if no live node knows.
+    /// When it was pushed or cached, in milliseconds since 1970; 0 if no live node knows.
     pub pushed_ms: u64,
     /// The live nodes whose stores have it.
     pub nodes: Vec<String>,
@@ -26,7 +28,7 @@ pub struct ImageRow {
     pub in_use: bool,
 }
 
-/// One row of `GET /v1/images/transfers`: a replica that waits for a stored image.
+/// One row of `GET /v1/images/transfers`: a replica that waits for a stored or cached image.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct TransferRow {
     /// `stack/service.slot`.
@@ -41,6 +43,8 @@ pub struct TransferRow {
     pub total_bytes: u64,
     /// True if the store has all of it, and the engine is unpacking it.
     pub unpacking: bool,
+    /// The node that is pulling the image from its registry for this one; null once it has the image.
+    pub pulled_by: Option<String>,
 }
 
 /// The body of `POST /v1/images/check` and `POST /v1/images/prepare`: an image in the caller's engine.

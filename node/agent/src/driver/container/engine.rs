@@ -6,6 +6,7 @@
 
 mod bindings;
 mod bounds;
+mod cached;
 mod digests;
 mod image_env;
 mod logins;
@@ -242,6 +243,8 @@ impl Engine {
             false => String::new(),
         };
         let mut body = self.create_request(spec, image, run, bindings);
+        body.image = Some(self.find_name(&docker, &image.image).await);
+        let is_pulled = body.image.as_ref() == Some(&image.image);
         image_env::drop_defaults(&docker, spec, &mut body).await?;
         self.mount_configs(spec, &mut body).await.map_err(CreateError::Failed)?;
         self.join_peers(spec, &mut body).await.map_err(CreateError::Failed)?;
@@ -249,7 +252,9 @@ impl Engine {
         self.save_options(spec).await.map_err(CreateError::Failed)?;
         match self.create_with_dns(&docker, &name, spec, body).await {
             Ok(made) => {
-                self.retain_image(&image.image).await;
+                if is_pulled {
+                    self.retain_image(&image.image).await;
+                }
                 Ok(made.id)
             }
             // A missing volume plugin is a 404 too.
@@ -286,7 +291,6 @@ impl Engine {
         ];
         let labels = labels.into_iter().map(|(key, value)| (format!("{LABEL}{key}"), value));
         let mut body = ContainerCreateBody {
-            image: Some(self.local_name(&image.image)),
             cmd: image.command.clone(),
             entrypoint: image.entrypoint.clone(),
             working_dir: image.working_dir.clone(),

@@ -54,6 +54,8 @@ coded_enum! {
         "network-removed" => NetworkRemoved,
         /// `--network off` left a part of the service network on the host.
         "network-not-removed" => NetworkNotRemoved { error: String },
+        /// A peer sent a part of an image whose content does not match its digest. The node did not store it.
+        "wrong-digest" => WrongDigest { peer: String, digest: String },
         /// Too many events occurred at once, and some are missing.
         "events-dropped" => EventsDropped { count: u64 },
     }
@@ -74,6 +76,7 @@ impl NodeEvent {
             | Self::RecordUnreadable { .. }
             | Self::UnknownFields { .. }
             | Self::NetworkRepaired { .. }
+            | Self::WrongDigest { .. }
             | Self::EventsDropped { .. } => NoticeLevel::Warn,
             Self::DiskFailed { .. }
             | Self::StateOutdated
@@ -131,6 +134,9 @@ impl fmt::Display for NodeEvent {
             Self::NetworkRecovered { part } => write!(f, "the service network's {part} works again"),
             Self::NetworkRemoved => f.write_str("service network removed; containers are on the default network"),
             Self::NetworkNotRemoved { error } => write!(f, "{error}; the agent's next start tries again"),
+            Self::WrongDigest { peer, digest } => {
+                write!(f, "{peer} sent a damaged image blob ({digest:.19}), which is not stored; check its disk")
+            }
             Self::EventsDropped { count } => write!(f, "dropped {count} events: too many occurred at once"),
         }
     }

@@ -9,7 +9,6 @@ use std::time::Duration;
 use bollard::Docker;
 use bollard::auth::DockerCredentials;
 use bollard::query_parameters::{ListImagesOptions, RemoveImageOptions, TagImageOptionsBuilder};
-use dunlin_core::images::stored::StoredImage;
 use dunlin_core::images::{LocalImage, Lookup, Reference, Resolved, short_name};
 use tokio::time::timeout;
 
@@ -101,10 +100,14 @@ impl Engine {
         Some(format!("{tag:.MAX_TAG_PREFIX$}-{digits:.SHORT_DIGEST$}{}", self.tag_suffix()))
     }
 
+    /// The repository of an image with its retention tag. None if its reference has no digest.
+    pub(super) fn retention_name(&self, image: &str) -> Option<String> {
+        Some(format!("{}:{}", Reference::parse(image).repository, self.retention_tag(image)?))
+    }
+
     /// Adds the retention tag to an image that is referenced by digest. A failure only costs a pull later.
     pub(super) async fn retain_image(&self, image: &str) {
-        // A stored image has no other name in the engine than this tag.
-        if let Some(tag) = self.retention_tag(image).filter(|_| StoredImage::parse(image).is_none()) {
+        if let Some(tag) = self.retention_tag(image) {
             self.tag_image(image, &tag).await;
         }
     }

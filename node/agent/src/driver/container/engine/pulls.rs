@@ -1,13 +1,15 @@
 //! Image pulls. Each runs in its own task, so it continues if a caller gives up, and later callers join it.
 
 use std::collections::BTreeMap;
-use std::pin::pin;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
+use bollard::Docker;
 use bollard::errors::Error;
 use bollard::query_parameters::CreateImageOptionsBuilder;
 use dunlin_core::contract::{FETCH_PATIENCE, FetchOutcome, Problem, StartFailure};
+use dunlin_core::images::cache;
 use dunlin_core::images::stored::{StoredImage, files_of};
 use dunlin_gossip::model::Workload;
 use futures_util::StreamExt;
@@ -15,7 +17,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 
 use super::digests::abbreviate;
-use super::{Engine, call, describe_error, status, stored, text, with_default_tag};
+use super::{Engine, call, describe_error, status, stored, with_default_tag};
 use crate::images::{ImageStore, parse_digest};
 
 /// How long a start waits for a missing image. It is less than the core's timeout for a start (5 minutes), so that the
@@ -31,10 +33,34 @@ const MAX_PENDING: usize = 100;
 /// The result of a pull, or none while it runs.
 type PullResult = Option<Result<(), String>>;
 
+/// Limits the work that the engine does on images at a time, and tells whether that work advances.
+#[derive(Debug)]
+pub(super) struct Queue {
+    turns: Semaphore,
+    activity: AtomicU64,
+}
+
+impl Queue {
+    /// Waits for a turn, and runs `work` in it.
+    pub(super) async fn run<T>(&self, work: impl Future<Output = T>) -> T {
+        let _turn = self.turns.acquire().await;
+        work.await
+    }
+
+    pub(super) fn record_activity(&self) {
+        self.activity.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// A counter that grows while any pull or export advances. A pull that waits for its turn has thus not stalled.
+    pub(super) fn activity(&self) -> u64 {
+        self.activity.load(Ordering::Relaxed)
+    }
+}
+
 /// The pulls in progress, by image reference.
 #[derive(Debug)]
 pub(super) struct Pulls {
-    turns: Arc<Semaphore>,
+    pub(super) queue: Arc<Queue>,
     pending: Mutex<BTreeMap<String, watch::Receiver<PullResult>>>,
     /// The source of the images that no registry has.
     pub(super) store: OnceLock<Arc<ImageStore>>,
@@ -42,11 +68,12 @@ pub(super) struct Pulls {
 
 impl Pulls {
     pub(super) fn new() -> Self {
-        Self { turns: Arc::new(Semaphore::new(MAX_CONCURRENT)), pending: Mutex::default(), store: OnceLock::new() }
+        let queue = Arc::new(Queue { turns: Semaphore::new(MAX_CONCURRENT), activity: AtomicU64::new(0) });
+        Self { queue, pending: Mutex::default(), store: OnceLock::new() }
     }
 
     /// Waits for the result of an image's pull. Runs `fetch`, unless a pull of that image is already in progress.
-    async fn wait_for_pull(
+    pub(super) async fn wait_for_pull(
         &self,
         image: &str,
         fetch: impl Future<Output = Result<(), String>> + Send + 'static,
@@ -75,14 +102,10 @@ impl Pulls {
         }
         let (sender, end) = watch::channel(None);
         pending.insert(image.to_owned(), end.clone());
-        let (name, turns) = (image.to_owned(), Arc::clone(&self.turns));
+        let name = image.to_owned();
         tokio::spawn(async move {
-            let fetched = async {
-                let _turn = turns.acquire().await;
-                fetch.await
-            };
             tokio::select! {
-                fetched = fetched => {
+                fetched = fetch => {
                     // One receiver belongs to the table, so no caller is waiting.
                     if let (Err(why), 1) = (&fetched, sender.receiver_count()) {
                         tracing::warn!(image = name, why, "a background image pull failed");
@@ -107,25 +130,10 @@ impl Engine {
             let text = format!("image {image} is not on this node, and its pull_policy forbids a pull: docker load it");
             return Err(StartFailure::Other(text));
         }
-        let ((docker, credentials), name) = (self.logins.authorize(self.client()?, image), with_default_tag(image));
-        let options = CreateImageOptionsBuilder::default().from_image(&name).build();
-        let fetch = async move {
-            let mut progress = pin!(docker.create_image(Some(options), None, credentials));
-            loop {
-                match timeout(STALL_TIMEOUT, progress.next()).await {
-                    Ok(Some(Ok(_))) => {}
-                    Ok(Some(Err(error))) => return Err(text(&error)),
-                    Ok(None) => return Ok(()),
-                    Err(_) => return Err(format!("the container engine has said nothing for {STALL_TIMEOUT:?}")),
-                }
-            }
-        };
-        let why = match timeout(PULL_TIMEOUT, self.pulls.wait_for_pull(&name, fetch)).await {
-            Ok(Ok(())) => {
-                self.retain_image(image).await;
-                self.move_plain_tag(image).await;
-                return Ok(());
-            }
+        let docker = self.client()?;
+        let from_cache = self.install_cached(docker.clone(), image);
+        let why = match timeout(PULL_TIMEOUT, self.pull_and_tag(docker, image, from_cache)).await {
+            Ok(Ok(())) => return Ok(()),
             // The advice comes first, because registry errors are long and get truncated.
             Ok(Err(why)) => format!(
                 "is not on this node and could not be pulled (check its name, or log in with dunlin registry login): {why}"
@@ -133,6 +141,33 @@ impl Engine {
             Err(_) => "is still on its way to this node, which tries again later".to_owned(),
         };
         Err(StartFailure::Other(format!("image {} {why}", abbreviate(image))))
+    }
+
+    /// Pulls an image from its registry, unless `from_cache` installs it. Joins a pull that is already in progress.
+    pub(super) async fn pull_and_tag(
+        &self,
+        docker: Docker,
+        image: &str,
+        from_cache: impl Future<Output = bool> + Send + 'static,
+    ) -> Result<(), String> {
+        let ((client, credentials), name) = (self.logins.authorize(docker.clone(), image), with_default_tag(image));
+        let (queue, source) = (Arc::clone(&self.pulls.queue), name.clone());
+        let fetch = async move {
+            // A pull for a peer may have ended since the caller looked.
+            let is_here = cache::split(&source).is_some() && stored::has_image(&client, &source).await == Some(true);
+            if is_here || from_cache.await {
+                return Ok(());
+            }
+            let options = CreateImageOptionsBuilder::default().from_image(&source).build();
+            let reports = client.create_image(Some(options), None, credentials).inspect(|_| queue.record_activity());
+            queue.run(stored::await_end(reports)).await
+        };
+        self.pulls.wait_for_pull(&name, fetch).await?;
+        if self.find_name(&docker, image).await == image {
+            self.retain_image(image).await;
+            self.move_plain_tag(image).await;
+        }
+        Ok(())
     }
 
     /// Fetches an image from the nodes' stores and waits for it. The fetch continues if this future is dropped.
@@ -169,6 +204,8 @@ impl Engine {
         image: &StoredImage,
         fetch: impl Future<Output = Result<(), String>> + Send + 'static,
     ) -> Result<(), StartFailure> {
+        let queue = Arc::clone(&self.pulls.queue);
+        let fetch = async move { queue.run(fetch).await };
         let why = match timeout(PULL_TIMEOUT, self.pulls.wait_for_pull(&image.to_string(), fetch)).await {
             Ok(Ok(())) => return Ok(()),
             Ok(Err(why)) => format!("did not reach this node: {why}"),
@@ -180,11 +217,14 @@ impl Engine {
     /// Prefetches an image that an allocation will need, and reports the progress. Starts a pull if it is missing.
     pub(in crate::driver) async fn fetch(&self, image: &str, may_pull: bool) -> FetchOutcome {
         let fetched = async {
-            let looked = call(self.client()?.inspect_image(&with_default_tag(&self.local_name(image)))).await;
-            match looked {
+            let docker = self.client()?;
+            let name = self.find_name(&docker, image).await;
+            match call(docker.inspect_image(&with_default_tag(&name))).await {
                 // The image exists even if the client library cannot parse its description.
                 Ok(_) | Err(Error::JsonDataError { .. }) => {
-                    self.retain_image(image).await;
+                    if name == image {
+                        self.retain_image(image).await;
+                    }
                     Ok(())
                 }
                 Err(error) if status(&error) == Some(404) => self.pull(image, may_pull).await,

@@ -16,7 +16,7 @@ use bollard::query_parameters::{
 use dunlin_core::contract::{ImageProblem, Problem};
 use dunlin_core::images::Reference;
 use dunlin_core::images::stored::StoredImage;
-use dunlin_store::{Digest, Password, archive};
+use dunlin_store::{Digest, Entry, Password, archive};
 use futures_util::{Stream, StreamExt as _};
 use tokio::time::timeout;
 
@@ -41,10 +41,15 @@ impl Drivers {
 
     /// True if the engine has an image under this name. None if the engine does not answer.
     pub(crate) async fn has_image(&self, image: &str) -> Option<bool> {
-        match call(self.shared.engine.client().ok()?.inspect_image(&with_default_tag(image))).await {
-            Ok(_) | Err(Error::JsonDataError { .. }) => Some(true),
-            Err(error) => (status(&error) == Some(404)).then_some(false),
-        }
+        has_image(&self.shared.engine.client().ok()?, image).await
+    }
+}
+
+/// True if the engine has an image under this name. None if the engine does not answer.
+pub(super) async fn has_image(docker: &Docker, image: &str) -> Option<bool> {
+    match call(docker.inspect_image(&with_default_tag(image))).await {
+        Ok(_) | Err(Error::JsonDataError { .. }) => Some(true),
+        Err(error) => (status(&error) == Some(404)).then_some(false),
     }
 }
 
@@ -56,10 +61,7 @@ impl Engine {
 
     /// The name under which the engine has the image of a specification.
     pub(super) fn local_name(&self, image: &str) -> String {
-        match StoredImage::parse(image).and_then(|_| self.retention_tag(image)) {
-            Some(tag) => format!("{}:{tag}", Reference::parse(image).repository),
-            None => image.to_owned(),
-        }
+        StoredImage::parse(image).and_then(|_| self.retention_name(image)).unwrap_or_else(|| image.to_owned())
     }
 }
 
@@ -72,18 +74,29 @@ pub(super) async fn install(
 ) -> Result<(), String> {
     let digest = parse_digest(&image.digest).map_err(|problem| Problem::from(problem).to_string())?;
     let _shown_as_on_its_way = store.track(&digest);
-    let fetch = || async { store.fetch(&image.name, &digest, 0).await.map_err(|problem| problem.to_string()) };
+    let entry = store.fetch(&image.name, &digest, 0).await.map_err(|problem| problem.to_string())?;
     let offered = host::platform().arch;
-    if let Some(built_for) = fetch().await?.architecture.filter(|built_for| *built_for != offered) {
-        let problem = ImageProblem::WrongArchitecture { name: image.name.clone(), built_for, offered };
+    if let Some(built_for) = entry.architecture.clone().filter(|built_for| *built_for != offered) {
+        let problem = ImageProblem::WrongArchitecture { name: image.name, built_for, offered };
         return Err(Problem::from(problem).to_string());
     }
-    let Err(why) = pull(&store, &docker, &digest, &local_name).await else { return Ok(()) };
+    give_to_engine(&store, &docker, &entry, local_name).await
+}
+
+/// Gives an image of the store to the engine under `local_name`.
+pub(super) async fn give_to_engine(
+    store: &Arc<ImageStore>,
+    docker: &Docker,
+    image: &Entry,
+    local_name: String,
+) -> Result<(), String> {
+    let (digest, architecture) = (image.digest.clone(), host::platform().arch);
+    let Err(why) = pull(store, docker, &digest, &local_name).await else { return Ok(()) };
     if store.drop_if_damaged(&digest).await {
-        fetch().await?;
+        store.fetch(&image.name, &digest, 0).await.map_err(|problem| problem.to_string())?;
     }
     tracing::info!(image = image.name, why, "the engine did not pull from the store, so it gets a whole archive");
-    let written = store.on_disk(move |disk| archive::write(disk, &digest, &offered, &local_name)).await;
+    let written = store.on_disk(move |disk| archive::write(disk, &digest, &architecture, &local_name)).await;
     let pieces = read_pieces(written.map_err(|problem| Problem::from(problem).to_string())?);
     let options = ImportImageOptionsBuilder::default().quiet(false).build();
     await_end(docker.import_image(options, bollard::body_try_stream(pieces), None)).await
@@ -111,7 +124,7 @@ async fn pull(store: &Arc<ImageStore>, docker: &Docker, digest: &Digest, local_n
 }
 
 /// Reads the engine's progress reports to their end.
-async fn await_end<T>(reports: impl Stream<Item = Result<T, Error>>) -> Result<(), String> {
+pub(super) async fn await_end<T>(reports: impl Stream<Item = Result<T, Error>>) -> Result<(), String> {
     let mut reports = pin!(reports);
     loop {
         match timeout(STALL_TIMEOUT, reports.next()).await {
