@@ -1,16 +1,13 @@
 //! Images without a registry, on hosts with a real container engine each. A cluster takes long to set up, so one test
 //! makes all checks, and each check is a function that names what it proves.
-//!
-//! `DUNLIN_LAYER_MIB` sets the size of the large layer. With `--nocapture` the test prints the figures.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
-use std::io::{self, Read as _};
+use std::fs;
 use std::path::{Path, PathBuf};
 
 use dunlin_tests::cluster::{TIMEOUT, text};
 use dunlin_tests::env::{has_program, skip_test};
-use dunlin_tests::hosts::{Host, Hosts, can_run};
+use dunlin_tests::hosts::{Host, Hosts, can_run, write_random};
 use dunlin_tests::wait::until;
 use serde_json::Value;
 use tempfile::TempDir;
@@ -64,7 +61,6 @@ fn built_images_reach_all_hosts_without_a_registry() {
     skopeo_copies_from_and_to_the_store(&hosts.all, project.path());
     blob_with_a_wrong_digest_is_not_stored(&hosts.all, project.path());
     image_for_another_architecture_is_refused(&hosts.all[0], project.path());
-    hosts.all.iter().for_each(print_peak_memory);
 
     hosts.cut_power(1);
     expect_holders(&hosts.all[0], "shop-worker:latest", &["h1", "h3"]);
@@ -76,11 +72,6 @@ fn built_images_reach_all_hosts_without_a_registry() {
     large_folder_was_shipped(&hosts.all[3]);
 }
 
-fn write_random(path: &Path, bytes: u64) {
-    let mut random = File::open("/dev/urandom").expect("random bytes").take(bytes);
-    io::copy(&mut random, &mut File::create(path).expect("a file")).expect("room");
-}
-
 fn write_project() -> TempDir {
     let project = TempDir::new().expect("a folder");
     let write = |name: &str, content: &[u8]| fs::write(project.path().join(name), content).expect("a file");
@@ -90,8 +81,7 @@ fn write_project() -> TempDir {
     write("compose.yaml", COMPOSE.as_bytes());
     fs::create_dir_all(project.path().join("html/pages")).expect("a folder");
     write("html/pages/index.html", &b"hello\n".repeat(PAGE_LINES));
-    let large = std::env::var("DUNLIN_LAYER_MIB").map_or(8, |size| size.parse().expect("a number"));
-    write_random(&project.path().join("large"), large * MIB);
+    write_random(&project.path().join("large"), 8 * MIB);
     write_random(&project.path().join("small"), MIB);
     project
 }
@@ -116,28 +106,15 @@ fn find_container(host: &Host, service: &str) -> Result<String, String> {
     rows.find(|(_, replica)| replica.starts_with(service)).map(|(id, _)| id.to_owned()).ok_or_else(|| host.log())
 }
 
-/// The address of a host's store, and `USER:PASSWORD`.
-fn endpoint(host: &Host) -> (String, String) {
-    let endpoint = host.json(&["image", "endpoint"]).expect("an endpoint");
-    let field = |name: &str| endpoint[name].as_str().expect("a text").to_owned();
-    (field("address"), format!("{}:{}", field("username"), field("password")))
-}
-
 /// Makes a host like one with a rootless engine, which cannot reach the agent's loopback port.
 fn hide_store_from_engine(host: &Host) {
-    let (address, _) = endpoint(host);
+    let (address, _) = host.store_endpoint();
     let rule = format!("-A OUTPUT -o lo -p tcp --dport {} -j REJECT", address.trim_start_matches("127.0.0.1:"));
     host.run("iptables", &rule.split(' ').collect::<Vec<_>>()).expect("a rule");
 }
 
 fn list_blobs(host: &Host) -> BTreeSet<PathBuf> {
     fs::read_dir(host.data.join("images/blobs")).into_iter().flatten().flatten().map(|file| file.path()).collect()
-}
-
-fn count_received_bytes(host: &Host) -> u64 {
-    let link: Value =
-        serde_json::from_str(&host.run("ip", &["-j", "-s", "link", "show", "eth0"]).expect("ip")).expect("JSON");
-    link[0]["stats64"]["rx"]["bytes"].as_u64().expect("a count")
 }
 
 /// The current image of a name, as `image ls` shows it.
@@ -165,15 +142,13 @@ fn large_folder_was_shipped(host: &Host) {
 
 fn small_change_moves_only_its_layer(hosts: &[Host], project: &Path) {
     let (builder, other) = (&hosts[1], &hosts[0]);
-    let (container, received) = (find_container(other, "shop/web"), count_received_bytes(other));
+    let (container, received) = (find_container(other, "shop/web"), other.count_received_bytes());
     write_random(&project.join("small"), MIB);
     let printed = deploy(builder, &project.join("compose.yaml"));
     assert!(printed.contains(": 1 of 3 layers were new"), "{printed}");
     assert_ne!(find_container(other, "shop/web"), container, "the rebuilt tag replaces the container");
-    let received = count_received_bytes(other) - received;
-    println!("a change of {MIB} bytes: h1 received {received} bytes, gossip included");
+    let received = other.count_received_bytes() - received;
     assert!(received < 3 * MIB, "{received}");
-    println!("{}", run(other, &["image", "ls"]).expect("a table"));
 }
 
 fn local_image_is_pushed_by_a_deploy(hosts: &Hosts, project: &Path) {
@@ -189,7 +164,7 @@ fn local_image_is_pushed_by_a_deploy(hosts: &Hosts, project: &Path) {
 }
 
 fn copy_from_store(host: &Host, name: &str, to: &str) -> Result<String, String> {
-    let (address, credentials) = endpoint(host);
+    let (address, credentials) = host.store_endpoint();
     let from = format!("docker://{address}/{name}");
     host.run("skopeo", &["--insecure-policy", "copy", "--src-tls-verify=false", "--src-creds", &credentials, &from, to])
 }
@@ -197,7 +172,7 @@ fn copy_from_store(host: &Host, name: &str, to: &str) -> Result<String, String> 
 fn skopeo_copies_from_and_to_the_store(hosts: &[Host], project: &Path) {
     let layout = format!("oci:{}:worker", project.join("layout").display());
     copy_from_store(&hosts[0], "shop-worker:latest", &layout).expect("a copy from the store");
-    let (address, credentials) = endpoint(&hosts[1]);
+    let (address, credentials) = hosts[1].store_endpoint();
     let to = format!("docker://{address}/team/copy:1");
     let copy = |credentials: &str| {
         let options = ["--insecure-policy", "copy", "--dest-tls-verify=false", "--dest-creds", credentials];
@@ -233,6 +208,8 @@ fn blob_with_a_wrong_digest_is_not_stored(hosts: &[Host], project: &Path) {
     let refusal = copy_from_store(asker, "damaged:1", &layout).expect_err("both copies are damaged");
     assert!(refusal.contains("intact"), "{refusal}");
     assert!(!path_on(asker).exists());
+    let events = asker.json(&["events"]).expect("events").to_string();
+    assert!(events.contains("wrong-digest") && events.contains("h3 sent a damaged"), "{events}");
     until("the damaged copies to go", TIMEOUT, || {
         find_image(asker, "damaged:1").map_or(Ok(()), |row| Err(row.to_string()))
     });
@@ -250,13 +227,4 @@ fn image_for_another_architecture_is_refused(host: &Host, project: &Path) {
     let refusal = run(host, &["image", "push", "foreign:1"]).expect_err("no node can run it");
     assert!(refusal.contains("is for s390x, not for"), "{refusal}");
     assert_eq!(list_blobs(host), before);
-}
-
-fn print_peak_memory(host: &Host) {
-    for (pid, _) in host.processes().into_iter().filter(|(_, line)| line.contains(" agent ")) {
-        let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-        let lines =
-            status.lines().filter(|line| ["VmHWM", "RssAnon", "RssFile"].iter().any(|key| line.starts_with(key)));
-        println!("the agent of {}: {}", host.name, lines.flat_map(str::split_whitespace).collect::<Vec<_>>().join(" "));
-    }
 }

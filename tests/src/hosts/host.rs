@@ -156,6 +156,15 @@ impl Host {
         self.command(dunlin()).args(args).output().expect("dunlin starts")
     }
 
+    /// Runs a `dunlin` command with a terminal. The file `screen` gets its output as it appears.
+    ///
+    /// # Errors
+    /// The command's output, if it failed.
+    pub fn dunlin_on_terminal(&self, args: &[&str], screen: &Path) -> Result<String, String> {
+        let line = format!("'{}' '{}'", dunlin().display(), args.join("' '"));
+        self.run("script", &["--quiet", "--return", "--flush", "--command", &line, &screen.display().to_string()])
+    }
+
     /// Runs a `dunlin` command with `--json` and parses its output.
     ///
     /// # Errors

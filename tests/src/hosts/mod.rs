@@ -5,6 +5,7 @@
 
 mod container;
 mod host;
+mod images;
 
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
@@ -16,6 +17,7 @@ use tempfile::TempDir;
 
 pub use container::Container;
 pub use host::Host;
+pub use images::write_random;
 
 use crate::cluster::{TIMEOUT, text};
 use crate::env::{has_namespaces, has_program, skip_test};
@@ -108,6 +110,14 @@ impl Hosts {
         for n in 0..self.all.len() {
             self.start_agent(n, agent);
         }
+        self.wait_for_engines();
+    }
+
+    /// Waits until every node sees all nodes alive and with an engine.
+    ///
+    /// # Panics
+    /// If that does not happen in time.
+    pub fn wait_for_engines(&self) {
         for host in &self.all {
             until("all nodes alive", TIMEOUT, || {
                 let rows = host.json(&["nodes"])?;

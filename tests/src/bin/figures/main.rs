@@ -10,6 +10,7 @@ mod dns;
 mod failover;
 mod fresh;
 mod idle;
+mod images;
 mod network;
 mod report;
 
@@ -24,8 +25,8 @@ const RUNS: usize = 20;
 /// The number of runs for figures that vary little.
 const FEW: usize = 5;
 /// Names of the figures, for `--only`.
-const NAMES: [&str; 8] = ["deploy", "agent", "idle", "dns", "fresh", "kill", "cut", "network"];
-const USAGE: &str = "usage: figures [RUNS] [--only deploy|agent|idle|dns|fresh|kill|cut|network]... [--json]";
+const NAMES: [&str; 9] = ["deploy", "agent", "idle", "dns", "fresh", "kill", "cut", "network", "images"];
+const USAGE: &str = "usage: figures [RUNS] [--only deploy|agent|idle|dns|fresh|kill|cut|network|images]... [--json]";
 
 struct Options {
     runs: usize,
@@ -85,6 +86,9 @@ fn measure(options: &Options) -> Vec<Figure> {
     }
     if is_wanted("network") && hosts::can_run("figures of the service network") {
         figures.extend(network::figures(options.runs));
+    }
+    if is_wanted("images") && hosts::can_run("figures of images") {
+        figures.extend(images::figures());
     }
     figures
 }

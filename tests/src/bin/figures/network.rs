@@ -106,7 +106,7 @@ fn send_stream(mut sender: TcpStream, listener: &TcpListener, mut watch: impl Fn
 }
 
 /// The values of all series of a metric.
-fn read_metric(host: &Host, name: &str) -> Vec<f64> {
+pub(crate) fn read_metric(host: &Host, name: &str) -> Vec<f64> {
     let page = host.metrics().expect("the metrics");
     let series = page.lines().filter(|line| line.starts_with(name));
     series.filter_map(|line| line.rsplit(' ').next()?.parse().ok()).collect()
