@@ -121,7 +121,7 @@ fn deploy_shows_progress(hosts: &Hosts) {
         let deploy = scope.spawn(|| hosts.all[0].dunlin_on_terminal(&args, &screen));
         until("the progress", TIMEOUT, || {
             let shown = fs::read_to_string(&screen).unwrap_or_default();
-            if shown.contains(&format!("M of image {REGISTRY}/web:1")) { Ok(()) } else { Err(shown) }
+            if shown.contains(&format!("MiB of image {REGISTRY}/web:1")) { Ok(()) } else { Err(shown) }
         });
         hosts.all.iter().for_each(|host| host.limit_uplink(10_000));
         println!("{}", deploy.join().expect("the command").expect("a deploy"));

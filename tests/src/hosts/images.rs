@@ -45,7 +45,7 @@ impl Host {
     /// # Panics
     /// If `tc` fails.
     pub fn limit_uplink(&self, megabits_per_second: u32) {
-        let words = format!("qdisc replace dev eth0 root tbf rate {megabits_per_second}mbit burst 128k latency 100ms");
+        let words = format!("qdisc replace dev eth0 root tbf rate {megabits_per_second}mbit burst 16k latency 50ms");
         self.run("tc", &words.split(' ').collect::<Vec<_>>()).expect("tc");
     }
 }

@@ -346,7 +346,11 @@ pub(crate) fn serve(
                 }
                 Ok(Request::Images(request)) => {
                     send.write_u8(ACCEPTED).await?;
-                    drivers.image_store().map_err(io::Error::other)?.answer(&drivers, request, &mut send).await?;
+                    drivers
+                        .image_store()
+                        .map_err(io::Error::other)?
+                        .answer(&drivers, request, &mut send, &mut recv)
+                        .await?;
                 }
                 Ok(Request::Exec { command, .. }) => match drivers.exec(command).await {
                     Ok(running) => {

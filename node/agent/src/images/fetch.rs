@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use dunlin_core::contract::{ImageProblem, NodeEvent, Problem};
 use dunlin_gossip::id::NodeId;
-use dunlin_net::SendHalf;
+use dunlin_net::{RecvHalf, SendHalf};
 use dunlin_store::{Descriptor, Digest, Entry, MAX_MANIFEST, StoreError};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
@@ -184,7 +184,13 @@ impl ImageStore {
     }
 
     /// Answers a peer's request for a blob.
-    pub(super) async fn send_blob(&self, digest: &Digest, is_overdue: bool, send: &mut SendHalf) -> io::Result<()> {
+    pub(super) async fn send_blob(
+        &self,
+        digest: &Digest,
+        is_overdue: bool,
+        send: &mut SendHalf,
+        recv: &mut RecvHalf,
+    ) -> io::Result<()> {
         let source = match self.transfers.arriving.get(digest).map(|source| Source::clone(&source)) {
             Some(source) => source,
             None => {
@@ -210,6 +216,9 @@ impl ImageStore {
             timeout(STALL, send.write_all(&piece)).await??;
             sent += piece.len() as u64;
         }
+        // A whole window may still be on its way, and a connection without a request is soon closed. The peer ends its
+        // half of the stream once it has the blob.
+        let _ended = timeout(STALL, recv.read_u8()).await;
         Ok(())
     }
 }

@@ -119,11 +119,12 @@ impl ImageStore {
         drivers: &Drivers,
         request: Request,
         send: &mut SendHalf,
+        recv: &mut RecvHalf,
     ) -> io::Result<()> {
         match request {
             Request::Inventory => send_line(send, &self.inventory()).await,
             Request::Presence { image } => send_line(send, &self.presence(drivers, &image).await).await,
-            Request::Blob { digest, is_overdue } => self.send_blob(&digest, is_overdue, send).await,
+            Request::Blob { digest, is_overdue } => self.send_blob(&digest, is_overdue, send, recv).await,
             Request::Pull { image } => send_line(send, &drivers.pull_for_peer(self, &image).await).await,
             Request::Keep { name, digest, pushed_ms } => {
                 let failure = self.fetch(&name, &digest, pushed_ms).await.err();
