@@ -190,6 +190,7 @@ impl Node {
         }
         self.startup.grace_over = true;
         self.view.grace = false;
+        self.journal.touch_everything();
         let unheard = self.view.nodes().values().filter(|n| n.state.is_none());
         let replicas: Vec<_> = unheard.flat_map(|n| n.allocations.values().map(|a| a.replica.clone())).collect();
         replicas.into_iter().for_each(|replica| self.scheduler.mark(replica));
@@ -358,6 +359,7 @@ impl Node {
             rebalance::begin_relief(&mut own, now);
         }
         self.view.set_allocation(self.me, id, Some(Arc::new(own.record.clone())));
+        self.journal.touch_allocation(self.me, id);
         let event = if runs { ClaimEvent::Adopted } else { ClaimEvent::Restored };
         self.log.replica(self.me, &own.record.replica, event);
         self.names.mark_place(&own.record.replica, self.me);
@@ -379,6 +381,7 @@ impl Node {
 
     /// Applies a changed header to the view at once, and publishes it if adoption has finished.
     pub(crate) fn republish_header(&mut self) {
+        self.journal.touch_node(self.me);
         self.view.set_header(self.me, Some(Arc::new(self.config.header.clone())));
         self.release_dependents(None);
         if self.startup.is_adopted() {

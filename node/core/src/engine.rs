@@ -36,6 +36,7 @@ use crate::dns_names::Names;
 use crate::event_log::Log;
 use crate::jobs::Jobs;
 use crate::jobs::cron::Crons;
+use crate::journal::Journal;
 use crate::lease::LeaseState;
 use crate::network::Network;
 use crate::nodes::leave::Leaving;
@@ -68,6 +69,7 @@ pub struct Node {
     pub(crate) names: Names,
     pub(crate) log: Log,
     pub(crate) past: Past,
+    pub(crate) journal: Journal,
     counts: Counts,
     pub(crate) gossip_out: GossipOutputs,
     /// The newest persist request that is on disk.
@@ -175,6 +177,7 @@ impl Node {
             names: Names::default(),
             log: Log::default(),
             past: Past::default(),
+            journal: Journal::default(),
             counts: Counts::default(),
             gossip_out,
             durable: None,
@@ -335,7 +338,10 @@ impl Node {
     fn on_event(&mut self, event: GossipEvent, now: Instant, wall: Wall, out: &mut Outputs) {
         match event {
             GossipEvent::Changed(id) => self.on_changed(&id, now, wall, out),
-            GossipEvent::Member { node, state, reason } => self.on_member(node, state, reason, now, out),
+            GossipEvent::Member { node, state, reason } => {
+                self.journal.record_member(node, state, wall);
+                self.on_member(node, state, reason, now, out);
+            }
             GossipEvent::Durable { seq, .. } => {
                 self.durable = self.durable.max(Some(seq));
                 self.acks.durable(seq);

@@ -164,6 +164,7 @@ impl Node {
                 own.step(Trigger::Restart);
                 own.start_at = now + if planted(Bug::RestartTimerLost) { Duration::MAX } else { delay };
                 own.record.restarts = own.record.restarts.saturating_add(1);
+                self.journal.record_crash(id, &own.record, 1, wall);
                 self.on_own_changed(id, now, true);
             }
             Verdict::Final(well) => {
@@ -375,6 +376,7 @@ impl Node {
         let Some(own) = self.owned.map.remove(&id) else { return };
         debug_assert_eq!(next(own.record.phase, Trigger::Gone), Next::Removed);
         self.past.record(self.me, &own.record);
+        self.journal.touch_allocation(self.me, id);
         let before = self.view.set_allocation(self.me, id, None);
         self.names.on_allocation(self.me, before.as_deref(), None);
         if !planted(Bug::ClaimLeftBehind) {

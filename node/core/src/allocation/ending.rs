@@ -9,6 +9,9 @@ use super::OwnAllocation;
 use crate::contract::Exit;
 use crate::text::bytes;
 
+/// The words before an exit code.
+const EXITED: &str = "exited with code ";
+
 impl OwnAllocation {
     /// Why the current run ended. If this node stopped it for its health, the cause replaces the signal.
     pub(super) fn describe_end(&self, exit: Exit) -> String {
@@ -16,7 +19,7 @@ impl OwnAllocation {
             return format!("stopped by dunlin: {}", self.record.detail);
         }
         let how = match (exit, self.spec().map_or(0, |spec| spec.limits.memory_bytes)) {
-            (Exit::Code(code), _) => format!("exited with code {code}"),
+            (Exit::Code(code), _) => format!("{EXITED}{code}"),
             (Exit::Signal(signal), _) => format!("ended by signal {signal}"),
             (Exit::Lost, _) => "ended while nobody watched".to_string(),
             (Exit::OutOfMemory, 0) => "out of memory (no limit of its own)".to_string(),
@@ -24,6 +27,11 @@ impl OwnAllocation {
         };
         self.timeout_prefix() + &how
     }
+}
+
+/// The exit code in the description of a run's end, for display. An allocation's record has no field for the code.
+pub(crate) fn exit_code_in(detail: &str) -> Option<i32> {
+    detail.rsplit_once(EXITED)?.1.parse().ok()
 }
 
 /// Why a replica is unhealthy, from the number of failed checks and the result of the last one.

@@ -6,7 +6,7 @@
 mod address;
 mod checks;
 pub(crate) mod drive;
-mod ending;
+pub(crate) mod ending;
 mod env;
 mod fetch;
 pub(crate) mod learn;

@@ -32,6 +32,7 @@ impl Node {
         let view = Arc::new(own.record.clone());
         let replica = view.replica.clone();
         own.publish = earliest(own.publish, Some(now + LAZY_DELAY));
+        self.journal.touch_allocation(self.me, id);
         let before = self.view.set_allocation(self.me, id, Some(view));
         let after = self.view.allocation(self.me, id);
         self.names.on_allocation(self.me, before.as_deref(), after);
@@ -60,6 +61,7 @@ impl Node {
         if self.owned.staged.is_empty() || !self.startup.is_adopted() || self.failed || self.left {
             return;
         }
+        self.owned.staged.keys().for_each(|id| self.journal.touch_record(id));
         let batch = core::mem::take(&mut self.owned.staged).into_iter().collect();
         let seq = self.gossip.publish(now, wall, batch, &mut self.gossip_out);
         self.majority.record_publish(seq);

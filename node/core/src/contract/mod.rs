@@ -5,6 +5,7 @@
 mod codes;
 mod driver;
 mod event;
+mod fault;
 mod input;
 mod output;
 mod problem;
@@ -20,6 +21,7 @@ pub use event::{
     AllocationEvent, ClaimEvent, DesiredEvent, Event, EventReason, MemberEvent, NetworkEvent, NodeEvent, RefusalEvent,
     TrustEvent,
 };
+pub use fault::Fault;
 pub use input::{CurrentRecord, Input, NodeConfig, RouteReport};
 pub use output::{Output, Outputs};
 pub use problem::{

@@ -22,6 +22,7 @@ impl Node {
     pub(super) fn on_changed(&mut self, id: &RecordId, now: Instant, wall: Wall, out: &mut Outputs) {
         out.cost += 1;
         if id.writer() == Some(self.me) {
+            self.journal.touch_record(id);
             self.schedule_own_record_check(now);
             return;
         }
@@ -29,7 +30,9 @@ impl Node {
             self.on_voter_list(now, wall);
         }
         let flaps = id.writer().filter(|_| id.kind == Kind::HEADER).map(|node| holddown::flaps_of(&self.view, node));
-        match self.view.apply(self.gossip.state(), id, now, wall) {
+        let change = self.view.apply(self.gossip.state(), id, now, wall);
+        self.journal.record_change(id, &change, wall);
+        match change {
             Change::Nothing => {}
             Change::Services(changes) => {
                 changes.iter().for_each(|change| self.on_service(change, now));
@@ -74,6 +77,7 @@ impl Node {
 
     pub(crate) fn on_service(&mut self, change: &ServiceChange, now: Instant) {
         let ServiceChange { service, before } = change;
+        self.journal.touch_service(service);
         let after = self.view.services().get(service).cloned();
         let count = |force: Option<&crate::view::InForce>| force.and_then(|f| f.service.mode.count()).unwrap_or(0);
         self.scheduler.mark_slots(snapshot!(self), service, count(before.as_ref()).max(count(after.as_ref())));
@@ -127,6 +131,7 @@ impl Node {
         if node == self.me {
             return;
         }
+        self.journal.touch_node(node);
         let before = self.view.set_member(node, state);
         if before == Some(state) {
             return;

@@ -39,28 +39,61 @@ fn allocation_rows<'a>(
     claims: impl Iterator<Item = (NodeId, AllocId, &'a Allocation)>,
     services: impl IntoIterator<Item = (&'a ServiceKey, &'a InForce)>,
 ) -> Vec<AllocationRow> {
-    let view = node.view();
     let mut rows: Vec<(ReplicaKey, AllocationRow)> = Vec::new();
-    let mut leaving = miss::leaving(node);
+    let mut leaving = miss::leaving(node, None);
     for (at, id, alloc) in claims {
         rows.push((alloc.replica.clone(), allocation_row(node, at, id, alloc, leaving.remove(&(at, id)))));
     }
-    let mut open = BTreeMap::new();
-    for (key, force) in services {
-        open.extend(unclaimed(node, key, force).into_iter().map(|replica| (replica, force.clone())));
-        // Add finished slots whose allocations are gone.
-        let ends =
-            view.finished(key).filter(|end| !view.of_replica(&end.replica).any(|(at, _, a)| is_end_of(end, at, a)));
-        rows.extend(ends.map(|end| (end.replica.clone(), finished_row(node, end))));
-    }
-    forecast::keep_old_revisions(view, &mut open, |_| true);
-    let waiting = open.iter().zip(all_reasons(node, &open));
-    rows.extend(waiting.map(|((replica, force), why)| (replica.clone(), waiting_row(node, replica, force, why))));
+    let services: Vec<_> = services.into_iter().collect();
+    rows.extend(services.iter().flat_map(|(key, _)| finished_rows(node, key)));
+    let waiting = waiting_replicas(node, services);
+    rows.extend(waiting.iter().map(|waiting| (waiting.replica.clone(), waiting_row(node, waiting))));
     rows.sort_by(|a, b| (&a.0, a.1.epoch).cmp(&(&b.0, b.1.epoch)));
     rows.into_iter().map(|(_, row)| row).collect()
 }
 
-fn allocation_row(node: &Node, at: NodeId, id: AllocId, alloc: &Allocation, leaves: Option<String>) -> AllocationRow {
+/// The rows of a job's finished slots whose allocations are gone.
+pub(super) fn finished_rows(node: &Node, key: &ServiceKey) -> impl Iterator<Item = (ReplicaKey, AllocationRow)> {
+    let view = node.view();
+    let ends = view.finished(key).filter(|end| !view.of_replica(&end.replica).any(|(at, _, a)| is_end_of(end, at, a)));
+    ends.map(|end| (end.replica.clone(), finished_row(node, end)))
+}
+
+/// A replica that has no node.
+pub(super) struct Waiting {
+    pub(super) replica: ReplicaKey,
+    /// The version at which it would start.
+    pub(super) force: InForce,
+    pub(super) reason: WaitReason,
+}
+
+/// The replicas of these services that have no node, in order.
+pub(super) fn waiting_replicas<'a>(
+    node: &Node,
+    services: impl IntoIterator<Item = (&'a ServiceKey, &'a InForce)>,
+) -> Vec<Waiting> {
+    let mut open = BTreeMap::new();
+    for (key, force) in services {
+        open.extend(unclaimed(node, key, force).into_iter().map(|replica| (replica, force.clone())));
+    }
+    forecast::keep_old_revisions(node.view(), &mut open, |_| true);
+    let obstacles = all_reasons(node, &open);
+    let waiting = open.into_iter().zip(obstacles).map(|((replica, force), obstacle)| {
+        let reason =
+            obstacle.or_else(|| node.lease_wait_reason(&replica)).unwrap_or_else(|| claimable_reason(node, &replica));
+        Waiting { replica, force, reason }
+    });
+    waiting.collect()
+}
+
+/// The row of an allocation. `leaves` says why it is still on its node, if that node is drained.
+pub(super) fn allocation_row(
+    node: &Node,
+    at: NodeId,
+    id: AllocId,
+    alloc: &Allocation,
+    leaves: Option<String>,
+) -> AllocationRow {
     let view = node.view();
     let own = node.owned.map.get(&id).map(|own| own.record.clone());
     let record = own.or_else(|| {
@@ -141,9 +174,7 @@ fn finished_row(node: &Node, end: &SlotResult) -> AllocationRow {
     }
 }
 
-fn waiting_row(node: &Node, replica: &ReplicaKey, force: &InForce, obstacle: Option<WaitReason>) -> AllocationRow {
-    let reason =
-        obstacle.or_else(|| node.lease_wait_reason(replica)).unwrap_or_else(|| claimable_reason(node, replica));
+pub(super) fn waiting_row(node: &Node, Waiting { replica, force, reason }: &Waiting) -> AllocationRow {
     AllocationRow {
         id: String::new(),
         replica: replica_text(node.view(), replica),

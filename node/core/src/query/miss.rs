@@ -31,10 +31,13 @@ pub(super) struct Wait {
     pub(super) why: Vec<String>,
 }
 
-/// The services that have a waiting replica.
-pub(super) fn waits(node: &Node) -> BTreeMap<ServiceKey, Wait> {
+/// Those of the given services that have a waiting replica.
+pub(super) fn waits<'a>(
+    node: &Node,
+    services: impl IntoIterator<Item = (&'a ServiceKey, &'a InForce)>,
+) -> BTreeMap<ServiceKey, Wait> {
     let (mut open, mut beside, mut later) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-    for (key, force) in node.view().services() {
+    for (key, force) in services {
         if let Some(first) = unclaimed(node, key, force).into_iter().next() {
             open.insert(first, force.clone());
         } else if let Some(why) = dependency::waits(node.view(), key) {
@@ -53,8 +56,8 @@ pub(super) fn waits(node: &Node) -> BTreeMap<ServiceKey, Wait> {
     unclaimed.chain(beside).chain(later).collect()
 }
 
-/// For each allocation on a drained node, why it is still there.
-pub(super) fn leaving(node: &Node) -> BTreeMap<(NodeId, AllocId), String> {
+/// For each allocation on a drained node, why it is still there. `only` limits the result to one service.
+pub(super) fn leaving(node: &Node, only: Option<&ServiceKey>) -> BTreeMap<(NodeId, AllocId), String> {
     let view = node.view();
     let (mut told, mut turns) = (BTreeMap::new(), BTreeMap::new());
     let (mut claims, mut seeking) = (Vec::new(), BTreeMap::new());
@@ -62,7 +65,8 @@ pub(super) fn leaving(node: &Node) -> BTreeMap<(NodeId, AllocId), String> {
         let Some(known) = view.nodes().get(at) else { continue };
         for (id, alloc) in &known.allocations {
             let replica = &alloc.replica;
-            let Some(force) = view.wanted(replica).filter(|_| alloc.phase.is_live()) else { continue };
+            let is_meant = alloc.phase.is_live() && only.is_none_or(|service| *service == replica.service);
+            let Some(force) = view.wanted(replica).filter(|_| is_meant) else { continue };
             let turn = || drain::slots_to_move(view, &replica.service).into_iter().collect::<BTreeSet<Slot>>();
             let has_turn = turns.entry(&replica.service).or_insert_with(turn).contains(&replica.slot);
             if let Some(why) = drain_obstacle(node, alloc, force, has_turn) {

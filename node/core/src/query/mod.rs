@@ -10,11 +10,13 @@ mod behind;
 mod cluster;
 mod conflict_list;
 mod directories;
+pub mod feed;
 mod logs;
 pub(crate) mod miss;
 mod named;
 mod network;
 mod ports;
+mod problems;
 mod rollouts;
 mod rows;
 mod runs;
@@ -27,10 +29,9 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_gossip::contract::MemberState;
-use dunlin_gossip::hlc::Hlc;
+use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    Allocation, DeviceGroup, DriverKind, PortSpec, ReplicaKey, ServiceKey, ServiceSpec, Slot, StackManifest, StackName,
-    Workload,
+    Allocation, DeviceGroup, DriverKind, PortSpec, ReplicaKey, ServiceKey, ServiceSpec, Slot, StackName, Workload,
 };
 use dunlin_gossip::time::{Instant, Wall};
 
@@ -42,6 +43,7 @@ pub use directories::is_directory_needed;
 pub use logs::{PastAllocationRow, logs_of, node_of_allocation, past_allocations};
 pub use named::{NamedRow, named};
 pub use network::{NetworkHostRow, NetworkMemberRow, NetworkReplicaRow, NetworkReport, NetworkRow, network};
+pub use problems::{ProblemRow, problems};
 pub use rollouts::{FailureRow, RevisionRow, RolloutRow, WriteRow, rollouts, with_followers};
 pub use rows::{
     AllocationRow, MemberCounts, ModelObject, NodeRow, RunRow, ServiceRow, StackRow, StatusRow, TokenRow, WaveNodeRow,
@@ -61,46 +63,49 @@ use crate::view::{InForce, View};
 /// All nodes, in the order of their names.
 #[must_use]
 pub fn nodes(node: &Node) -> Vec<NodeRow> {
-    let view = node.view();
-    let removed = |id| node.gossip().roster().is_removed(id);
-    let known = view.nodes().iter().filter(|(id, n)| (n.header.is_some() || n.state.is_some()) && !removed(**id));
-    let mut rows: Vec<NodeRow> = known
-        .map(|(id, known)| {
-            let header = known.header.as_deref();
-            let text = |value: Option<&String>| value.cloned().unwrap_or_default();
-            let orders = view.orders_of(*id);
-            NodeRow {
-                id: id.to_string(),
-                name: header.map_or_else(String::new, |h| h.name.to_string()),
-                state: known.state,
-                address: header.and_then(|h| h.addresses.first()).map_or_else(String::new, ToString::to_string),
-                zone: text(header.and_then(|h| h.labels.get("zone"))),
-                cordoned: orders.cordoned,
-                drained: orders.drain.is_some(),
-                drained_until_ms: orders.drain.and_then(|drain| drain.until()).map(|until| until.0),
-                taints: orders.taints.iter().map(ToString::to_string).collect(),
-                labels: header.map(|h| h.labels.clone().into()).unwrap_or_default(),
-                cpu_milli: header.map_or(0, |h| h.allocatable.cpu_milli),
-                memory_bytes: header.map_or(0, |h| h.allocatable.memory_bytes),
-                cpu_reserved_milli: known.reserved.base.cpu_milli,
-                memory_reserved_bytes: known.reserved.base.memory_bytes,
-                allocations: known.allocations.len(),
-                devices: header.map(|h| h.supply.devices.iter().map(device_text).collect()).unwrap_or_default(),
-                drivers: header.map(|h| h.drivers.iter().map(|d| driver_word(*d)).collect()).unwrap_or_default(),
-                version: text(header.map(|h| &h.version)),
-                me: *id == view.me(),
-                voter: node.voters().voters.contains(id),
-            }
-        })
-        .collect();
+    let mut rows: Vec<NodeRow> = node.view().nodes().keys().filter_map(|id| node_row(node, *id)).collect();
     rows.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
     rows
+}
+
+/// The row of a node, unless it is unknown or removed.
+fn node_row(node: &Node, id: NodeId) -> Option<NodeRow> {
+    let view = node.view();
+    let known = view.nodes().get(&id).filter(|known| known.header.is_some() || known.state.is_some())?;
+    if node.gossip().roster().is_removed(id) {
+        return None;
+    }
+    let header = known.header.as_deref();
+    let text = |value: Option<&String>| value.cloned().unwrap_or_default();
+    let orders = view.orders_of(id);
+    Some(NodeRow {
+        id: id.to_string(),
+        name: header.map_or_else(String::new, |h| h.name.to_string()),
+        state: known.state,
+        address: header.and_then(|h| h.addresses.first()).map_or_else(String::new, ToString::to_string),
+        zone: text(header.and_then(|h| h.labels.get("zone"))),
+        cordoned: orders.cordoned,
+        drained: orders.drain.is_some(),
+        drained_until_ms: orders.drain.and_then(|drain| drain.until()).map(|until| until.0),
+        taints: orders.taints.iter().map(ToString::to_string).collect(),
+        labels: header.map(|h| h.labels.clone().into()).unwrap_or_default(),
+        cpu_milli: header.map_or(0, |h| h.allocatable.cpu_milli),
+        memory_bytes: header.map_or(0, |h| h.allocatable.memory_bytes),
+        cpu_reserved_milli: known.reserved.base.cpu_milli,
+        memory_reserved_bytes: known.reserved.base.memory_bytes,
+        allocations: known.allocations.len(),
+        devices: header.map(|h| h.supply.devices.iter().map(device_text).collect()).unwrap_or_default(),
+        drivers: header.map(|h| h.drivers.iter().map(|d| driver_word(*d)).collect()).unwrap_or_default(),
+        version: text(header.map(|h| &h.version)),
+        me: id == view.me(),
+        voter: node.voters().voters.contains(&id),
+    })
 }
 
 /// All services in force.
 #[must_use]
 pub fn services(node: &Node) -> Vec<ServiceRow> {
-    let mut waits = miss::waits(node);
+    let mut waits = miss::waits(node, node.view().services());
     let row =
         |(key, force): (&ServiceKey, &InForce)| service_row(node, key, force, waits.remove(key).unwrap_or_default());
     node.view().services().iter().map(row).collect()
@@ -257,25 +262,24 @@ pub fn tokens(node: &Node) -> Vec<TokenRow> {
 #[must_use]
 pub fn stacks(node: &Node) -> Vec<StackRow> {
     let view = node.view();
-    let row = |(name, (_, manifest)): (&StackName, &(Hlc, StackManifest))| {
-        let (replicas_wanted, ready) = count_replicas(node, view.services_of(name));
-        StackRow {
-            stack: name.to_string(),
-            services: manifest.services.keys().map(ToString::to_string).collect(),
-            deployed: manifest.deployed.0,
-            in_force: view.is_whole(name),
-            replicas_wanted,
-            ready,
-            wave: wave_row(node, name),
-        }
-    };
     // Also list new stacks that are still in their first wave.
-    let empty = (Hlc::default(), StackManifest::default());
-    let held = view.stacks();
-    let new = view.waves().map(|(name, _)| name).filter(|name| !held.contains_key(*name));
-    let mut all: Vec<_> = held.iter().chain(new.map(|name| (name, &empty))).collect();
-    all.sort_by_key(|(name, _)| (*name).clone());
-    all.into_iter().map(row).collect()
+    let names: BTreeSet<&StackName> = view.stacks().keys().chain(view.waves().map(|(name, _)| name)).collect();
+    names.into_iter().filter_map(|name| stack_row(node, name, count_replicas(node, view.services_of(name)))).collect()
+}
+
+/// The row of a stack with these numbers of wanted and ready replicas, if the stack exists.
+fn stack_row(node: &Node, name: &StackName, (replicas_wanted, ready): (usize, usize)) -> Option<StackRow> {
+    let view = node.view();
+    let (manifest, wave) = (view.stacks().get(name).map(|(_, manifest)| manifest), wave_row(node, name));
+    (manifest.is_some() || wave.is_some()).then(|| StackRow {
+        stack: name.to_string(),
+        services: manifest.iter().flat_map(|manifest| manifest.services.keys()).map(ToString::to_string).collect(),
+        deployed: manifest.map_or(0, |manifest| manifest.deployed.0),
+        in_force: view.is_whole(name),
+        replicas_wanted,
+        ready,
+        wave,
+    })
 }
 
 /// The replicas that a service should have. A global service has one on each node where it could run.

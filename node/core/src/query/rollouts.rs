@@ -109,7 +109,7 @@ pub fn rollouts(node: &Node) -> Vec<RolloutRow> {
     node.view().services().iter().map(|(key, force)| row(node, key, force)).collect()
 }
 
-fn row(node: &Node, key: &ServiceKey, force: &InForce) -> RolloutRow {
+pub(super) fn row(node: &Node, key: &ServiceKey, force: &InForce) -> RolloutRow {
     let view = node.view();
     let policy = view.update_policy(key);
     let asked = view.last_written(key).map_or(force.revision, |(asked, _)| asked);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use dunlin_core::contract::{EventReason, Problem, WaitReason};
+use dunlin_core::contract::{EventReason, Fault, Problem, WaitReason};
 
 const PAGE: &str = include_str!("../../../../docs/src/reference/reasons.md");
 
@@ -11,6 +11,10 @@ type Row = (&'static str, String);
 
 fn waiting_rows() -> Vec<Row> {
     WaitReason::CODES.iter().map(|(code, meaning)| (*code, meaning.trim().to_owned())).collect()
+}
+
+fn problem_rows() -> Vec<Row> {
+    Fault::CODES.iter().map(|(code, meaning)| (*code, meaning.trim().to_owned())).collect()
 }
 
 fn event_rows() -> Vec<Row> {
@@ -27,8 +31,13 @@ fn error_rows() -> Vec<Row> {
     codes.map(|entry| (entry.code, format!("`{}` | {}", entry.kind.as_str(), entry.meaning.trim()))).collect()
 }
 
-fn sections() -> [(&'static str, Vec<Row>); 3] {
-    [("Waiting replicas", waiting_rows()), ("Events", event_rows()), ("Errors", error_rows())]
+fn sections() -> [(&'static str, Vec<Row>); 4] {
+    [
+        ("Waiting replicas", waiting_rows()),
+        ("Problems", problem_rows()),
+        ("Events", event_rows()),
+        ("Errors", error_rows()),
+    ]
 }
 
 #[test]

@@ -31,6 +31,9 @@ problems! {
             NotANumber { key: String, text: String } => error("{key}={text} is not a number"),
             NotARange { text: String } => error("{text} is not an IPv4 range") remedy("write 10.200.0.0/16"),
             NotABoolean { key: String, text: String } => error("{key}={text} is neither true nor false"),
+            NotATopic { text: String, topics: String } =>
+                error("{text} is not a topic") remedy("choose from {topics}"),
+            NotNodeIds { limit: usize } => error("nodes is not a list of at most {limit} node ids"),
             NotAnAllocation => error("allocation is not a valid allocation id"),
             NotAVersion { text: String } => error("{text} is not a version") remedy("`dunlin conflicts` lists them"),
             NotAToken { text: String } => error("{text} is not a token id") remedy("`dunlin token ls` lists them"),

@@ -1,0 +1,55 @@
+//! The kinds of things that can be wrong in a cluster: the `reason` of a row of `GET /v1/problems`.
+
+use super::codes::coded_enum;
+
+coded_enum! {
+    /// A kind of fault. The variants are in the order of urgency: causes before their effects, and warnings last.
+    pub enum Fault {
+        /// A node was declared down. Its replicas start on other nodes.
+        "node-down" => NodeDown,
+        /// Replicas have exited at least twice in a row, and are restarted each time.
+        "crash-loop" => CrashLoop,
+        /// Replicas have failed, and their restart policy does not restart them.
+        "replica-failed" => ReplicaFailed,
+        /// Slots of a job, or of a cron service's last ended run, have failed permanently.
+        "job-failed" => JobFailed,
+        /// Replicas have no node, because they failed on the nodes that tried them.
+        "start-failed" => StartFailed,
+        /// Replicas fail their health check.
+        "unhealthy" => Unhealthy,
+        /// No node can take some replicas, or a dependency of theirs has failed.
+        "unplaced" => Unplaced,
+        /// A rollout has stopped after failures.
+        "rollout-failed" => RolloutFailed,
+        /// A deploy has stopped in its first wave.
+        "wave-stopped" => WaveStopped,
+        /// A node does not answer, and is not declared down yet.
+        "node-suspect" => NodeSuspect,
+        /// A new revision has failed, and the service returns or has returned to the previous one.
+        "rolled-back" => RolledBack,
+        /// Something blocks a rollout, which has started no replica for two minutes.
+        "rollout-stuck" => RolloutStuck,
+        /// Replicas have not become ready within five minutes of their claim.
+        "slow-start" => SlowStart,
+        /// Replicas have exited once, and have not been running again for a minute yet.
+        "crashed" => Crashed,
+        /// An operator has paused an unfinished rollout.
+        "rollout-paused" => RolloutPaused,
+        /// Concurrent writes differ, and one of them is not in force.
+        "conflict" => Conflict,
+    }
+}
+
+impl Fault {
+    /// The position in the order of urgency, from 0.
+    #[must_use]
+    pub fn rank(&self) -> usize {
+        Self::CODES.iter().position(|(code, _)| *code == self.code()).unwrap_or(Self::CODES.len())
+    }
+
+    /// `error` if something that should run does not, or else `warning`.
+    #[must_use]
+    pub fn severity(&self) -> &'static str {
+        if self.rank() < Self::NodeSuspect.rank() { "error" } else { "warning" }
+    }
+}

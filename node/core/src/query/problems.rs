@@ -1,0 +1,216 @@
+//! What is wrong now: the rows of `GET /v1/problems`, worst first.
+//!
+//! A service has one row for each kind of fault, however many replicas have it. The row names one of them as the
+//! example, with the allocation whose log tells more.
+
+mod replicas;
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+use dunlin_gossip::contract::MemberState;
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{ServiceKey, StackName};
+use dunlin_gossip::time::{Duration, Wall};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::allocations::{Waiting, waiting_replicas};
+use super::waves::wave_row;
+use super::{ConflictRow, RolloutRow, conflicts, rollouts};
+use crate::allocation::ending::exit_code_in;
+use crate::contract::Fault;
+use crate::engine::Node;
+use crate::text::{listed, node_name, replica_text};
+use crate::view::InForce;
+
+/// A blocked rollout counts as stuck after this long without a new replica (a guess: most images arrive sooner).
+const STUCK_AFTER: Duration = Duration::from_secs(120);
+
+/// Something that is wrong now.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
+pub struct ProblemRow {
+    /// Identifies the problem for as long as it lasts.
+    pub key: String,
+    /// Orders the problems: the lowest is the worst. Equal ranks are ordered by `key`.
+    pub rank: usize,
+    /// `error` or `warning`.
+    pub severity: &'static str,
+    /// A stable code, such as `crash-loop`.
+    pub reason: &'static str,
+    /// The kind of the subject: `node`, `service`, `stack` or `conflict`.
+    pub kind: &'static str,
+    /// The name of the node, service, stack or conflict.
+    pub subject: String,
+    /// How many replicas have the problem; 1 if it is not one of replicas.
+    pub count: usize,
+    /// One replica that has it, as `stack/service.slot`.
+    pub replica: Option<String>,
+    /// The name of that replica's node, or of the node that is the subject.
+    pub node: Option<String>,
+    /// What is wrong and why, as one sentence for people.
+    pub text: String,
+    /// A command that tells more or solves it; empty if the text names one.
+    pub remedy: String,
+    /// When it began (milliseconds since 1970), as far as the answering node knows.
+    pub since_ms: Option<u64>,
+    /// The exit code of that replica's last run, if it had one.
+    pub exit_code: Option<i32>,
+    /// That replica's restarts on its node.
+    pub restarts: u32,
+    /// The id of the allocation whose log tells more.
+    pub allocation: Option<String>,
+    /// True if that allocation is gone, so that `dunlin logs` needs `--previous`.
+    pub previous: bool,
+}
+
+impl ProblemRow {
+    fn new(fault: &Fault, kind: &'static str, subject: String, text: String) -> Self {
+        Self {
+            key: format!("{}:{subject}", fault.code()),
+            rank: fault.rank(),
+            severity: fault.severity(),
+            reason: fault.code(),
+            kind,
+            subject,
+            count: 1,
+            replica: None,
+            node: None,
+            text,
+            remedy: String::new(),
+            since_ms: None,
+            exit_code: None,
+            restarts: 0,
+            allocation: None,
+            previous: false,
+        }
+    }
+}
+
+/// All problems of the cluster, worst first.
+#[must_use]
+pub fn problems(node: &Node, wall: Wall) -> Vec<ProblemRow> {
+    let view = node.view();
+    let mut waiting: BTreeMap<ServiceKey, Vec<Waiting>> = BTreeMap::new();
+    for replica in waiting_replicas(node, view.services()) {
+        waiting.entry(replica.replica.service.clone()).or_default().push(replica);
+    }
+    let mut rows: Vec<ProblemRow> = view.nodes().keys().filter_map(|id| of_node(node, *id)).collect();
+    for (key, force) in view.services() {
+        let waiting = waiting.remove(key).unwrap_or_default();
+        rows.extend(of_service(node, (key, force), &waiting, &rollouts::row(node, key, force), wall));
+    }
+    rows.extend(view.waves().filter_map(|(stack, _)| of_stack(node, stack)));
+    rows.extend(of_conflicts(node));
+    rows.sort_by(|a, b| (a.rank, &a.key).cmp(&(b.rank, &b.key)));
+    rows
+}
+
+/// The problem of a node that is down or suspect.
+pub(super) fn of_node(node: &Node, id: NodeId) -> Option<ProblemRow> {
+    let known = node.view().nodes().get(&id)?;
+    let live = known.allocations.values().filter(|alloc| alloc.phase.is_live()).count();
+    let (fault, text) = match known.state? {
+        MemberState::Down => (Fault::NodeDown, format!("is down; it had {}", count_of(live, "replica"))),
+        MemberState::Suspect => (Fault::NodeSuspect, format!("does not answer; it has {}", count_of(live, "replica"))),
+        MemberState::Alive | MemberState::Left => return None,
+    };
+    if node.gossip().roster().is_removed(id) {
+        return None;
+    }
+    let name = node_name(node.view(), id);
+    Some(ProblemRow {
+        // Two nodes can have one name.
+        key: format!("{}:{name}:{id}", fault.code()),
+        node: Some(name.clone()),
+        remedy: "dunlin doctor".to_string(),
+        since_ms: node.journal.absent_since(id).map(|since| since.0),
+        ..ProblemRow::new(&fault, "node", name, text)
+    })
+}
+
+/// The problems of a service's replicas and of its rollout.
+pub(super) fn of_service(
+    node: &Node,
+    (key, force): (&ServiceKey, &InForce),
+    waiting: &[Waiting],
+    rollout: &RolloutRow,
+    wall: Wall,
+) -> Vec<ProblemRow> {
+    let mut rows = replicas::problems(node, (key, force), waiting, rollout.replicas, wall);
+    // The rollout of a job only repeats the state of its slots.
+    if force.service.mode.job().is_none() {
+        rows.extend(of_rollout(node, (key, force), rollout, wall));
+    }
+    rows
+}
+
+fn of_rollout(
+    node: &Node,
+    (key, force): (&ServiceKey, &InForce),
+    rollout: &RolloutRow,
+    wall: Wall,
+) -> Option<ProblemRow> {
+    let view = node.view();
+    let (asked, _) = view.last_written(key)?;
+    let failure = view.failures(key, asked).min_by_key(|failure| failure.at);
+    let failed_at = failure.map(|failure| failure.at);
+    let (fault, verb, since) = match rollout.state {
+        "failed" => (Fault::RolloutFailed, "has failed", failed_at),
+        "rolling-back" => (Fault::RolledBack, "is rolling back", failed_at),
+        "rolled-back" => (Fault::RolledBack, "was rolled back", failed_at),
+        "paused" if rollout.updated < rollout.replicas => {
+            (Fault::RolloutPaused, "has stopped", view.rollout(key).map(|(hlc, _)| hlc.wall()))
+        }
+        "updating" if rollout.from.is_some() && !rollout.detail.is_empty() => {
+            let new = view.of_service(key).filter(|(.., alloc)| alloc.revision == force.revision && alloc.ready_once);
+            let progress = new.map(|(.., alloc)| alloc.since).fold(force.hlc.wall(), Wall::max);
+            (Fault::RolloutStuck, "is stuck", Some((progress.plus(STUCK_AFTER) <= wall).then_some(progress)?))
+        }
+        _ => return None,
+    };
+    let progress = match fault {
+        Fault::RolledBack => String::new(),
+        _ => format!(" at {} of {}", rollout.updated, rollout.replicas),
+    };
+    let text = format!("the rollout {verb}{progress}: {}", rollout.detail);
+    let log = failure.and_then(|failure| replicas::find_log(node, &failure.replica, failure.revision));
+    Some(ProblemRow {
+        replica: failure.map(|failure| replica_text(view, &failure.replica)),
+        node: failure.map(|failure| node_name(view, failure.node)),
+        remedy: format!("dunlin rollout status {key}"),
+        since_ms: since.map(|since| since.0),
+        exit_code: failure.and_then(|failure| exit_code_in(&failure.reason)),
+        allocation: log.map(|log| log.id.to_string()),
+        previous: log.is_some_and(|log| log.is_gone),
+        ..ProblemRow::new(&fault, "service", key.to_string(), text)
+    })
+}
+
+/// The problem of a stack whose deploy has stopped in its first wave.
+pub(super) fn of_stack(node: &Node, stack: &StackName) -> Option<ProblemRow> {
+    let wave = wave_row(node, stack).filter(|wave| wave.stays)?;
+    let since_ms = node.view().wave(stack).map(|wave| wave.deployed.wall().0);
+    Some(ProblemRow { since_ms, ..ProblemRow::new(&Fault::WaveStopped, "stack", stack.to_string(), wave.text) })
+}
+
+/// One problem for each conflict.
+pub(super) fn of_conflicts(node: &Node) -> Vec<ProblemRow> {
+    let row = |conflict: ConflictRow| {
+        let nodes: Vec<String> = conflict.versions.iter().map(|version| version.node.clone()).collect();
+        let text = format!("has concurrent writes that differ, made on {}", listed(nodes));
+        ProblemRow {
+            remedy: "dunlin conflicts".to_string(),
+            since_ms: conflict.versions.iter().map(|version| version.at_ms).max(),
+            ..ProblemRow::new(&Fault::Conflict, "conflict", conflict.what, text)
+        }
+    };
+    conflicts(node).into_iter().map(row).collect()
+}
+
+/// `1 replica`, `2 replicas`.
+fn count_of(count: usize, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}

@@ -1,0 +1,224 @@
+//! Finds the faults of a service's replicas, and merges equal ones into one row.
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{AllocId, Allocation, Phase, RefusalReason, ReplicaKey, RevisionId, ServiceKey, SlotResult};
+use dunlin_gossip::time::{Duration, Wall};
+use dunlin_gossip::wire::RecordId;
+
+use super::{ProblemRow, count_of};
+use crate::allocation::ending::exit_code_in;
+use crate::contract::{Fault, WaitReason};
+use crate::engine::Node;
+use crate::query::allocations::Waiting;
+use crate::text::{node_name, replica_text};
+use crate::view::InForce;
+
+/// A crash stays a problem this long after it, so that a replica that runs for some seconds each time does not flicker.
+const CRASH_SHOWN: Duration = Duration::from_secs(60);
+/// A replica that has never been ready counts as slow after this long (a guess).
+const SLOW_START: Duration = Duration::from_secs(300);
+
+/// The allocation whose log tells about a fault.
+#[derive(Clone, Copy)]
+pub(super) struct Log {
+    pub(super) id: AllocId,
+    pub(super) is_gone: bool,
+}
+
+/// The fault of one replica.
+struct Case<'a> {
+    fault: Fault,
+    replica: &'a ReplicaKey,
+    since: Option<Wall>,
+    source: Source<'a>,
+}
+
+/// The record that shows a fault.
+enum Source<'a> {
+    /// An allocation, and the text that says why.
+    Allocation(NodeId, AllocId, &'a Allocation, &'a str),
+    End(&'a SlotResult),
+    Waiting(&'a Waiting),
+}
+
+/// One row for each kind of fault that replicas of the service have. `wanted` is the desired number of replicas.
+pub(super) fn problems(
+    node: &Node,
+    (key, force): (&ServiceKey, &InForce),
+    waiting: &[Waiting],
+    wanted: usize,
+    wall: Wall,
+) -> Vec<ProblemRow> {
+    let view = node.view();
+    let placed = view.of_service(key).filter_map(|(at, id, alloc)| of_allocation(node, force, (at, id, alloc), wall));
+    let ended = failed_slots(node, key, force).into_iter().map(|end| Case {
+        fault: Fault::JobFailed,
+        replica: &end.replica,
+        since: Some(end.at),
+        source: Source::End(end),
+    });
+    let has_failed = waiting.first().is_some_and(|first| has_start_failures(node, key, first.force.revision));
+    let unplaced = waiting.iter().filter_map(|waiting| of_waiting(node, waiting, has_failed));
+    // The first replica stays the example, so that the row changes rarely.
+    let mut groups: BTreeMap<usize, (Case<'_>, usize)> = BTreeMap::new();
+    for case in placed.chain(ended).chain(unplaced) {
+        let since = case.since;
+        let (example, count) = groups.entry(case.fault.rank()).or_insert((case, 0));
+        example.since = example.since.into_iter().chain(since).min();
+        *count += 1;
+    }
+    groups.into_values().map(|(example, count)| row(node, &example, count, wanted)).collect()
+}
+
+fn of_allocation<'a>(
+    node: &'a Node,
+    force: &InForce,
+    (at, id, alloc): (NodeId, AllocId, &'a Allocation),
+    wall: Wall,
+) -> Option<Case<'a>> {
+    let view = node.view();
+    if (alloc.ready && alloc.restarts == 0) || !view.is_up(at) || view.finish(&alloc.replica).is_some() {
+        return None;
+    }
+    let written = || node.gossip().state().value(&RecordId::allocation(at, id)).map(|record| record.hlc().wall());
+    let is_down = !alloc.ready && alloc.restarts > 0 && !alloc.detail.is_empty();
+    let crashes = node.journal.crashes(id).filter(|crashes| is_down || wall < crashes.last.plus(CRASH_SHOWN));
+    // Without a journal entry, the crashes happened before this agent started.
+    let count = crashes.map_or(if is_down { alloc.restarts } else { 0 }, |crashes| crashes.count);
+    let (fault, since, why) = match alloc.phase {
+        Phase::Failed if alloc.revision == force.revision && force.service.mode.job().is_none() => {
+            (Fault::ReplicaFailed, written(), &alloc.detail)
+        }
+        Phase::Failed | Phase::Exited | Phase::Stopping => return None,
+        Phase::Unhealthy if count < 2 => (Fault::Unhealthy, written(), &alloc.detail),
+        _ if count > 0 => {
+            let is_loop = count > 1 || (!alloc.ready_once && alloc.restarts > 1);
+            let since = if alloc.ready_once { crashes.map(|c| c.first).or_else(written) } else { Some(alloc.since) };
+            let why = crashes.map(|c| &c.detail).filter(|why| !why.is_empty()).unwrap_or(&alloc.detail);
+            (if is_loop { Fault::CrashLoop } else { Fault::Crashed }, since, why)
+        }
+        _ if !alloc.ready_once && alloc.since.plus(SLOW_START) <= wall => {
+            (Fault::SlowStart, Some(alloc.since), &alloc.detail)
+        }
+        _ => return None,
+    };
+    Some(Case { fault, replica: &alloc.replica, since, source: Source::Allocation(at, id, alloc, why) })
+}
+
+/// The failed slots of a job. Of a cron service only the last run with results counts: a later success heals it.
+fn failed_slots<'a>(node: &'a Node, key: &ServiceKey, force: &InForce) -> Vec<&'a SlotResult> {
+    let view = node.view();
+    if view.tally(key).failed == 0 {
+        return Vec::new();
+    }
+    let mut ends: Vec<&SlotResult> = match force.service.mode.cron() {
+        Some(_) => view.last_runs(key).into_iter().next().map(|(_, ends)| ends).unwrap_or_default(),
+        None => view.finished(key).collect(),
+    };
+    ends.retain(|end| !end.succeeded);
+    ends
+}
+
+/// True if a revision of the service has failed on some node recently.
+fn has_start_failures(node: &Node, key: &ServiceKey, revision: RevisionId) -> bool {
+    let mut refusals = node.view().refusals_of(key).flat_map(|(_, by)| by.values());
+    refusals.any(|refusal| {
+        refusal.revision == revision
+            && matches!(
+                refusal.reason,
+                RefusalReason::StartFailed(_) | RefusalReason::RestartsExhausted | RefusalReason::NeverReady
+            )
+    })
+}
+
+fn of_waiting<'a>(node: &Node, waiting: &'a Waiting, has_failed: bool) -> Option<Case<'a>> {
+    let fault = match waiting.reason {
+        WaitReason::Claimable | WaitReason::FirstWave | WaitReason::Dependency { has_failed: false, .. } => {
+            return None;
+        }
+        WaitReason::NoNodeFits { .. } if has_failed => Fault::StartFailed,
+        WaitReason::NoNodeFits { .. }
+        | WaitReason::Dependency { .. }
+        | WaitReason::NoVoters
+        | WaitReason::NoMajority { .. }
+        | WaitReason::VotersRemoved { .. }
+        | WaitReason::LeaseRefused { .. } => Fault::Unplaced,
+    };
+    // A replica has waited since its deploy, unless it lost its node or was refused later.
+    let (view, replica) = (node.view(), &waiting.replica);
+    let lost = view.of_replica(replica).filter_map(|(at, ..)| node.journal.absent_since(at)).max();
+    let refusals =
+        view.refusals(replica).filter_map(|(by, _)| node.gossip().state().value(&RecordId::refusal(by, replica)));
+    let refused = refusals.map(|record| record.hlc().wall()).min();
+    let since = [Some(waiting.force.hlc.wall()), lost, refused].into_iter().flatten().max();
+    Some(Case { fault, replica, since, source: Source::Waiting(waiting) })
+}
+
+/// The newest allocation of a replica that ran this revision.
+pub(super) fn find_log(node: &Node, replica: &ReplicaKey, revision: RevisionId) -> Option<Log> {
+    let current = node.view().of_replica(replica).filter(|(.., alloc)| alloc.revision == revision);
+    let current = current.map(|(_, id, alloc)| (alloc.epoch, Log { id, is_gone: false }));
+    let past = node.past.iter().filter(|past| past.revision == revision && past.replica == *replica);
+    let past = past.map(|past| (past.epoch, Log { id: past.id, is_gone: true }));
+    past.chain(current).max_by_key(|(epoch, _)| *epoch).map(|(_, log)| log)
+}
+
+fn row(node: &Node, example: &Case<'_>, count: usize, wanted: usize) -> ProblemRow {
+    let (view, replica) = (node.view(), replica_text(node.view(), example.replica));
+    let (at, log, why, exit_code, restarts) = match example.source {
+        Source::Allocation(at, id, alloc, why) => {
+            let text = if why.is_empty() { format!("its phase is {}", alloc.phase.as_str()) } else { why.to_string() };
+            (Some(at), Some(Log { id, is_gone: false }), text, exit_code_in(why), alloc.restarts)
+        }
+        Source::End(end) => {
+            (Some(end.node), find_log(node, &end.replica, end.revision), end.detail.clone(), end.code, 0)
+        }
+        Source::Waiting(waiting) => {
+            let log = find_log(node, &waiting.replica, waiting.force.revision);
+            (None, log.filter(|_| example.fault == Fault::StartFailed), waiting.reason.to_string(), None, 0)
+        }
+    };
+    let remedy = match log {
+        Some(Log { is_gone: false, .. }) => format!("dunlin logs {replica}"),
+        Some(Log { is_gone: true, .. }) => format!("dunlin logs --previous {replica}"),
+        None if at.is_some() => format!("dunlin ps {}", example.replica.service),
+        None => format!("dunlin explain {replica}"),
+    };
+    let text = format!("{}: {why}", describe(&example.fault, count, wanted));
+    ProblemRow {
+        count,
+        replica: Some(replica),
+        node: at.map(|at| node_name(view, at)),
+        remedy,
+        since_ms: example.since.map(|since| since.0),
+        exit_code,
+        restarts,
+        allocation: log.map(|log| log.id.to_string()),
+        previous: log.is_some_and(|log| log.is_gone),
+        ..ProblemRow::new(&example.fault, "service", example.replica.service.to_string(), text)
+    }
+}
+
+/// Says how many replicas have a fault: `2 of 3 replicas keep crashing`.
+fn describe(fault: &Fault, count: usize, wanted: usize) -> String {
+    let (one, many) = match fault {
+        Fault::CrashLoop => ("keeps crashing", "keep crashing"),
+        Fault::Crashed => ("has crashed", "have crashed"),
+        Fault::Unhealthy => ("is unhealthy", "are unhealthy"),
+        Fault::StartFailed => ("cannot start", "cannot start"),
+        Fault::Unplaced => ("has no node", "have no node"),
+        Fault::SlowStart => ("is still not ready", "are still not ready"),
+        _ => ("has failed", "have failed"),
+    };
+    let verb = if count == 1 { one } else { many };
+    if wanted > count {
+        format!("{count} of {wanted} replicas {verb}")
+    } else {
+        format!("{} {verb}", count_of(count, "replica"))
+    }
+}
