@@ -93,7 +93,7 @@ fn status_metrics_doctor_and_events_show_peer_state() {
     for (path, verbs) in document["paths"].as_object().expect("paths") {
         // These paths need query parameters or do not return JSON.
         let others = ["/v1/logs", "/v1/explain", "/v1/dns", "/v1/dns/zone", "/v1/registries/digest", "/metrics"];
-        if verbs["get"].is_object() && !others.contains(&path.as_str()) {
+        if verbs["get"].is_object() && path != "/v1/changes" && !others.contains(&path.as_str()) {
             let (status, body) = get(node, path);
             assert!(status.contains("200") && serde_json::from_str::<Value>(&body).is_ok(), "{path}: {status}");
         }
@@ -333,7 +333,9 @@ fn answers_conform_to_their_schemas() {
     assert!(deployed.status.success(), "{}", text(&deployed.stderr));
     let document: Value = serde_json::from_str(&get(node, "/v1/openapi.json").1).expect("JSON");
     let mut checked = 0;
-    for (path, verbs) in document["paths"].as_object().expect("paths") {
+    // The stream of changes never ends. Its rows are those of the listings.
+    for (path, verbs) in document["paths"].as_object().expect("paths").iter().filter(|(path, _)| *path != "/v1/changes")
+    {
         let schema = &verbs["get"]["responses"]["200"]["content"]["application/json"]["schema"];
         let (status, body) = get(node, &format!("{path}?replica=shop/web.1&name=web.shop"));
         if verbs["get"].is_null() {

@@ -27,9 +27,11 @@ use sources::Wake;
 pub(crate) use sources::{Sources, StopSignals};
 
 use crate::api::call::Call;
+use crate::api::changes::hub::Hub;
 use crate::api::queue::answer_listing;
 use crate::api::read;
 use crate::api::relay;
+use crate::api::usage::{self, Samples};
 use crate::disk::{Disk, Progress};
 use crate::dns::NameServer;
 use crate::driver::Drivers;
@@ -85,6 +87,8 @@ pub(crate) struct Agent {
     pub(crate) network: Network,
     pub(crate) events: EventLog,
     pub(crate) counters: Counters,
+    changes: Hub,
+    samples: Samples,
     pulse: Arc<Pulse>,
     at_hand: CurrentRecord,
     pending: BTreeMap<RequestId, Pending>,
@@ -125,6 +129,8 @@ impl Agent {
             network,
             events: EventLog::new(),
             counters: Counters::new(clock::wall()),
+            changes: Hub::new(),
+            samples: Samples::default(),
             pulse,
             at_hand,
             pending: BTreeMap::new(),
@@ -133,6 +139,7 @@ impl Agent {
             out: first,
             end: None,
         };
+        agent.node.keep_journal();
         agent.refresh_logins();
         agent.flush_outputs();
         agent.names.publish(agent.node.has_come_up());
@@ -157,7 +164,8 @@ impl Agent {
                 return end;
             }
             let deadlines = [self.node.next_deadline(), self.names.next(), self.network.next_deadline(&self.node)];
-            let deadline = deadlines.into_iter().flatten().min();
+            let deadline =
+                deadlines.into_iter().flatten().chain(self.changes.next_deadline(&self.node, &self.events)).min();
             let wake = sources.next(signals, deadline, self.certs.pause()).await;
             let (what, began) = (wake.what(), clock::now());
             let is_call = matches!(wake, Wake::Api(_));
@@ -176,6 +184,7 @@ impl Agent {
             }
             self.names.publish(self.node.has_come_up());
             self.names.measure(began, || self.net.quic_stats().rtt);
+            self.changes.run(&mut self.node, &self.events);
             self.counters.record_renewals(began, self.node.gossip().renewals());
             let took = clock::now().since(began);
             self.counters.record_turn(took);
@@ -195,6 +204,9 @@ impl Agent {
                 // This must precede any start: a container keeps the DNS settings that it started with.
                 if let DriverEvent::Adopted(_) | DriverEvent::Drivers(_) = &event {
                     self.names.serve_containers(self.drivers.bridge());
+                }
+                if let DriverEvent::Used { alloc, used } = event {
+                    self.samples.record(alloc, used, clock::wall());
                 }
                 self.handle(Input::Driver(event));
             }
@@ -238,7 +250,8 @@ impl Agent {
                     let (ack, timeout) = (Ack::Nodes(1), Duration::ZERO);
                     self.request_unattended(Request::RemoveNode { node: peer, ack, timeout });
                 }
-                let command = relay::serve(peer, &header, (send, recv), Arc::clone(&self.drivers), &self.net);
+                let drivers = Arc::clone(&self.drivers);
+                let command = relay::serve(peer, &header, (send, recv), drivers, (&self.net, &self.samples));
                 let _gone = command.map(|wanted| self.log_exec(&wanted));
                 return;
             }
@@ -318,6 +331,10 @@ impl Agent {
             Call::Registries(back) => drop(back.send(self.keyring.rows())),
             Call::Doctor(back) => drop(back.send(self.examine())),
             Call::Rotate(back) => drop(back.send(self.rotate_for_operator())),
+            Call::Changes(newcomer) => self.changes.subscribe(newcomer),
+            Call::Usage(of, back) => {
+                drop(back.send(usage::select(&self.node, &self.samples, of.as_ref(), clock::wall())))
+            }
             Call::Events(back) => drop(back.send(self.events.follow())),
         }
     }

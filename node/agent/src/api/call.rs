@@ -20,8 +20,10 @@ use dunlin_gossip::wire::RecordId;
 use dunlin_names::Zone;
 use tokio::sync::{broadcast, mpsc, oneshot};
 
+use super::changes::hub::{Newcomer, Subscription};
 use super::queue::CallQueue;
 use super::types::registry::RegistryRow;
+use super::usage::UsageSources;
 use crate::api::exec_events::ExecRequest;
 use crate::identity::seeds::SeedSearch;
 use crate::status::doctor::LoopChecks;
@@ -44,6 +46,7 @@ pub(crate) enum Listing {
     Cluster,
     Volumes,
     Network,
+    Problems,
     Metrics,
 }
 
@@ -170,6 +173,10 @@ pub(crate) enum Call {
     Doctor(oneshot::Sender<LoopChecks>),
     /// Starts a CA rotation.
     Rotate(oneshot::Sender<Result<StartedRotation, Problem>>),
+    /// Subscribes to the stream of changes.
+    Changes(Newcomer),
+    /// Returns this node's measured usage and the other nodes to ask, among these or else among all.
+    Usage(Option<BTreeSet<NodeId>>, oneshot::Sender<UsageSources>),
     /// Subscribes to events.
     Events(oneshot::Sender<EventSubscription>),
 }
@@ -308,6 +315,14 @@ impl LoopHandle {
 
     pub(crate) async fn rotate(&self) -> Result<StartedRotation, Problem> {
         self.send_call(Call::Rotate).await?
+    }
+
+    pub(crate) async fn changes(&self, since: Option<String>) -> Result<Subscription, Problem> {
+        self.send_call(|back| Call::Changes((since, back))).await
+    }
+
+    pub(crate) async fn usage(&self, nodes: Option<BTreeSet<NodeId>>) -> Result<UsageSources, Problem> {
+        self.send_call(|back| Call::Usage(nodes, back)).await
     }
 
     pub(crate) async fn events(&self) -> Result<EventSubscription, Problem> {

@@ -5,6 +5,7 @@
 //! workloads on other nodes.
 
 pub(crate) mod call;
+pub mod changes;
 mod deadline;
 mod deploy;
 mod exec;
@@ -25,6 +26,7 @@ pub mod session;
 mod table;
 mod trust;
 pub mod types;
+pub(crate) mod usage;
 mod volumes;
 
 use std::io;

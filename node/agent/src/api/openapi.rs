@@ -75,6 +75,9 @@ fn types_of(route: Route) -> (Option<Content>, Content) {
         Route::ResolveName => answers::<dns::Explained>(),
         Route::Zone => (None, Content::Text("text/dns")),
         Route::Events => (None, Content::Events),
+        Route::Changes => (None, Content::Text("text/event-stream")),
+        Route::List(Listing::Problems) => answers::<Vec<query::ProblemRow>>(),
+        Route::Usage => answers::<Vec<types::UsageRow>>(),
         Route::Logs => (None, Content::Bytes("The replica's output and errors, unchanged")),
         Route::Exec => (
             Some(of::<ExecBody>()),

@@ -15,6 +15,7 @@ use serde::Serialize;
 
 use crate::api::call::{Listing, OutputLocation, OutputOf, Question, ResolvedNode, SharedName};
 use crate::api::queue::Rows;
+use crate::host::clock;
 use crate::run::Agent;
 use crate::status::metrics;
 
@@ -38,11 +39,12 @@ impl Agent {
             Listing::Network => rows(query::network(node)),
             Listing::Volumes => rows(query::volumes(node)),
             Listing::Rollouts => rows(query::rollouts(node)),
+            Listing::Problems => rows(query::problems(node, clock::wall())),
             Listing::Tokens => rows(query::tokens(node)),
             Listing::Status => rows(self.snapshot()),
             Listing::Metrics => {
-                let snapshot = self.snapshot();
-                Box::new(move || metrics::text(&snapshot).into_bytes())
+                let (snapshot, problems) = (self.snapshot(), query::problems(node, clock::wall()));
+                Box::new(move || metrics::text(&snapshot, &problems).into_bytes())
             }
         }
     }

@@ -26,7 +26,10 @@ use tokio::time::{Instant, timeout_at};
 use crate::api::call::OutputLocation;
 use crate::api::exec_events::ExecRequest;
 use crate::api::session::ExecBody;
+use crate::api::types::UsageRow;
+use crate::api::usage::Samples;
 use crate::driver::{Drivers, LOOKUP_TIMEOUT};
+use crate::host::clock;
 use crate::images;
 use crate::storage::survey;
 
@@ -67,6 +70,8 @@ enum Request {
     ResolveImage(Lookup),
     /// A request of one image store to another.
     Images(images::Request),
+    /// The usage of the node's allocations, as JSON of [`UsageRow`]s.
+    Usage,
 }
 
 /// Round-trip times from one agent to its linked peers, in microseconds.
@@ -171,6 +176,7 @@ async fn send_request(net: &Net, node: NodeId, request: &Request) -> Result<(Sen
         | Request::RoundTrips
         | Request::Leave
         | Request::Survey
+        | Request::Usage
         | Request::ResolveImage(_)
         | Request::Images(_) => REPLY_TIMEOUT,
     };
@@ -200,6 +206,11 @@ pub(crate) fn is_leave_request(header: &[u8]) -> bool {
 /// Opens a stream on which another agent answers one inquiry.
 pub(crate) async fn open_survey(net: &Net, node: NodeId) -> Result<(SendHalf, RecvHalf), Problem> {
     send_request(net, node, &Request::Survey).await
+}
+
+/// Opens a stream on which another agent sends the usage of its allocations.
+pub(crate) async fn open_usage(net: &Net, node: NodeId) -> Result<(SendHalf, RecvHalf), Problem> {
+    send_request(net, node, &Request::Usage).await
 }
 
 /// Opens a stream on which another agent's image store answers one request.
@@ -309,14 +320,14 @@ pub(crate) fn serve(
     header: &[u8],
     (mut send, mut recv): (SendHalf, RecvHalf),
     drivers: Arc<Drivers>,
-    net: &Net,
+    (net, samples): (&Net, &Samples),
 ) -> Option<ExecRequest> {
     let request: Result<Request, _> = serde_json::from_slice(header);
     let wanted = match &request {
         Ok(Request::Exec { by, command }) => ExecRequest::new(command, Requester::new(by), peer),
         Ok(_) | Err(_) => None,
     };
-    let trips = matches!(request, Ok(Request::RoundTrips)).then(|| write_trips(&own_trips(net))).unwrap_or_default();
+    let document = request.as_ref().map(|request| answer_at_once(request, net, samples)).unwrap_or_default();
     tokio::spawn(async move {
         let sent = async {
             match request {
@@ -327,9 +338,9 @@ pub(crate) fn serve(
                     drop(drivers);
                     copy(output, &mut send, &mut recv).await?;
                 }
-                Ok(Request::RoundTrips) => {
+                Ok(Request::RoundTrips | Request::Usage) => {
                     send.write_u8(ACCEPTED).await?;
-                    send.write_all(&trips).await?;
+                    send.write_all(&document).await?;
                 }
                 Ok(Request::Leave) => send.write_u8(ACCEPTED).await?,
                 Ok(Request::Survey) => {
@@ -373,6 +384,15 @@ pub(crate) fn serve(
         }
     });
     wanted
+}
+
+/// The answer to a request that reads the loop's state. Empty for other requests.
+fn answer_at_once(request: &Request, net: &Net, samples: &Samples) -> Vec<u8> {
+    match request {
+        Request::RoundTrips => write_trips(&own_trips(net)),
+        Request::Usage => super::read::json::<Vec<UsageRow>>(&samples.rows(clock::wall())),
+        _ => Vec::new(),
+    }
 }
 
 async fn refuse(send: &mut SendHalf, why: &str) -> io::Result<()> {

@@ -42,7 +42,7 @@ use super::types::{
     WhatIfBody, WrittenBody,
 };
 use super::{Context, MAX_READERS};
-use super::{network, volumes};
+use super::{changes, network, usage, volumes};
 use crate::api::read;
 use crate::api::relay::{self, OutputRange, Trips};
 use crate::dns::RESOLV_CONF;
@@ -92,6 +92,12 @@ where
             Route::Zone => zone(&context).await,
             Route::OpenApi => json(StatusCode::OK, &openapi::document()),
             Route::Events => events(&context, query.flag("follow")?).await,
+            Route::Changes => {
+                // A browser sends the header when it reconnects, and keeps the outdated query.
+                let last = head.headers.get("last-event-id").and_then(|id| id.to_str().ok());
+                changes::follow(&context, query.text("topics"), last.or_else(|| query.text("since"))).await
+            }
+            Route::Usage => usage::collect(&context, query.text("nodes")).await,
             Route::Logs => logs(&context, &query).await,
             Route::Exec => exec::exec(&context, &by, body).await,
             Route::RoundTrips => round_trips(&context).await,

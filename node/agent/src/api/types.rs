@@ -5,6 +5,7 @@
 mod event;
 pub mod image;
 pub mod registry;
+mod usage;
 
 use std::collections::BTreeMap;
 
@@ -18,6 +19,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use event::EventRow;
+pub use usage::UsageRow;
 
 pub use crate::status::snapshot::PeerSnapshot;
 

@@ -11,7 +11,7 @@ use tokio::sync::broadcast;
 use crate::api::types::EventRow;
 
 /// The number of events kept in memory.
-const KEPT: usize = 1_000;
+pub(crate) const KEPT: usize = 1_000;
 /// How many events a slow follower may lag behind. Beyond that it misses events and is notified.
 const LAG: usize = 256;
 
@@ -19,6 +19,8 @@ const LAG: usize = 256;
 #[derive(Debug)]
 pub(crate) struct EventLog {
     kept: VecDeque<Arc<str>>,
+    /// The number of events since the start, dropped ones included.
+    count: u64,
     followers: broadcast::Sender<Arc<str>>,
     /// The name of each node in the last event about it.
     names: BTreeMap<NodeId, String>,
@@ -26,7 +28,7 @@ pub(crate) struct EventLog {
 
 impl EventLog {
     pub(crate) fn new() -> Self {
-        Self { kept: VecDeque::new(), followers: broadcast::channel(LAG).0, names: BTreeMap::new() }
+        Self { kept: VecDeque::new(), count: 0, followers: broadcast::channel(LAG).0, names: BTreeMap::new() }
     }
 
     /// Returns the name to use for a node in an event. By the time of a removal event the node's records are gone, so
@@ -57,7 +59,18 @@ impl EventLog {
             self.kept.pop_front();
         }
         self.kept.push_back(Arc::clone(&line));
+        self.count += 1;
         let _nobody_follows = self.followers.send(line);
+    }
+
+    /// The number of events since the start.
+    pub(crate) const fn count(&self) -> u64 {
+        self.count
+    }
+
+    /// The stored events after the first `seen`, each with its number, oldest first.
+    pub(crate) fn since(&self, seen: u64) -> impl Iterator<Item = (u64, &Arc<str>)> {
+        (self.count - self.kept.len() as u64..).zip(&self.kept).skip_while(move |(number, _)| *number < seen)
     }
 
     /// Returns the stored events, and a receiver for new ones.

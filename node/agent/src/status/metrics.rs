@@ -6,6 +6,8 @@
 
 use std::fmt::Write as _;
 
+use dunlin_core::contract::Fault;
+use dunlin_core::query::ProblemRow;
 use dunlin_dns::{AnswerTimes, DnsAnswers};
 use dunlin_gossip::contract::MemberState;
 
@@ -84,6 +86,7 @@ const FAMILIES: &[(&str, Kind, &str)] = &[
     ("dunlin_unreadable_total", Counter, "Packets, frames and records that could not be read."),
     ("dunlin_allocations", Gauge, "Allocations of this node by phase."),
     ("dunlin_replicas", Gauge, "Replicas of all services by state: wanted, ready, or waiting for a node."),
+    ("dunlin_problems", Gauge, "Problems of the cluster by reason; a service counts once for each."),
     ("dunlin_driver_commands_total", Counter, "Commands to drivers, health probes included."),
     ("dunlin_disk_commits_total", Counter, "Commits to disk."),
     ("dunlin_disk_commit_seconds_total", Counter, "Total duration of commits."),
@@ -113,7 +116,7 @@ const FAMILIES: &[(&str, Kind, &str)] = &[
 type Sample = (String, String);
 
 /// Renders all metrics.
-pub(crate) fn text(snapshot: &StatusSnapshot) -> String {
+pub(crate) fn text(snapshot: &StatusSnapshot, problems: &[ProblemRow]) -> String {
     let mut out = String::new();
     for (name, kind, help) in FAMILIES {
         let kind = match kind {
@@ -124,7 +127,8 @@ pub(crate) fn text(snapshot: &StatusSnapshot) -> String {
         // Writing to a string does not fail.
         let _infallible = writeln!(out, "# HELP {name} {help}\n# TYPE {name} {kind}");
         let family = name.strip_prefix("dunlin_").unwrap_or(name);
-        for (labels, value) in samples(family, snapshot) {
+        let samples = if family == "problems" { count_problems(problems) } else { samples(family, snapshot) };
+        for (labels, value) in samples {
             let _infallible = writeln!(out, "{name}{labels} {value}");
         }
     }
@@ -134,6 +138,12 @@ pub(crate) fn text(snapshot: &StatusSnapshot) -> String {
 fn samples(family: &str, snapshot: &StatusSnapshot) -> Vec<Sample> {
     let found = own(family, snapshot).or_else(|| traffic(family, snapshot));
     found.or_else(|| service_network(family, &snapshot.service_network)).unwrap_or_else(|| members(family, snapshot))
+}
+
+/// One sample for each reason, so that zero differs from a missing value.
+fn count_problems(problems: &[ProblemRow]) -> Vec<Sample> {
+    let count = |code: &str| problems.iter().filter(|problem| problem.reason == code).count();
+    Fault::CODES.iter().map(|(code, _)| by("reason", code, count(code))).collect()
 }
 
 /// Samples about the node itself.

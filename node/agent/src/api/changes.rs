@@ -1,0 +1,145 @@
+//! `GET /v1/changes`: the rows of the listings and then their changes, as server-sent events.
+//!
+//! The `hub` computes the changes in the agent's loop. Each viewer has a task that only copies text. A viewer that
+//! reads too slowly subscribes again, and so resumes from the `backlog` or is reset.
+
+mod backlog;
+pub(crate) mod hub;
+mod text;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dunlin_core::Node;
+use dunlin_core::contract::{Problem, RequestProblem};
+use dunlin_core::query::feed::{Feed, Topic};
+use dunlin_gossip::time::Wall;
+use futures_util::stream;
+use tokio::sync::broadcast::{self, error::RecvError};
+use tokio::time::{Instant, timeout_at};
+
+use super::Context;
+use super::call::LoopHandle;
+use super::routes::{Answer, stream_answer, stream_permit};
+use crate::host::clock;
+use backlog::Batch;
+use hub::{Start, Subscription};
+
+/// A stream repeats its `synced` event after this much silence.
+const HEARTBEAT: Duration = Duration::from_secs(10);
+
+/// The text that a new viewer of this node's state gets, without events. It lets a simulated node stand in for an agent.
+#[must_use]
+pub fn snapshot_text(node: &Node, wall: Wall) -> String {
+    let mut feed = Feed::default();
+    feed.mark_all(node);
+    while feed.step(node, wall) {}
+    let rows: String = text::rows(feed.tables().rows(), &Topic::ALL).collect();
+    [text::RESET, &rows, &text::synced("snapshot", &super::read::name(node, node.view().me()), wall)].concat()
+}
+
+/// Opens a stream of the comma-separated `topics`, by default all. `since` is the id of the state that the client has.
+pub(super) async fn follow(context: &Context, topics: Option<&str>, since: Option<&str>) -> Result<Answer, Problem> {
+    let topics = topics.map_or_else(|| Ok(Topic::ALL.to_vec()), parse_topics)?;
+    let permit = stream_permit(context)?;
+    let node = context.handle.names(vec![context.me]).await?.concat();
+    let Subscription { start, id, batches } = context.handle.changes(since.map(str::to_owned)).await?;
+    let (handle, unsent) = (context.handle.clone(), Box::new(std::iter::empty()));
+    let mut viewer = Viewer { handle, node, topics, id, batches, unsent, is_synced: false };
+    viewer.begin(start);
+    let events = stream::unfold(viewer, |mut viewer| async { Some((Ok(viewer.next_event().await?.into()), viewer)) });
+    Ok(stream_answer("text/event-stream", permit, events))
+}
+
+fn parse_topics(text: &str) -> Result<Vec<Topic>, Problem> {
+    let unknown = |name: &str| RequestProblem::NotATopic {
+        text: format!("'{name}'"),
+        topics: Topic::ALL.map(Topic::as_str).join(", "),
+    };
+    let named: Result<Vec<Topic>, _> =
+        text.split(',').map(|name| Topic::parse(name).ok_or_else(|| unknown(name))).collect();
+    let named = named?;
+    Ok(Topic::ALL.into_iter().filter(|topic| named.contains(topic)).collect())
+}
+
+/// One client's position in the stream.
+struct Viewer {
+    handle: LoopHandle,
+    /// The name of this node.
+    node: String,
+    topics: Vec<Topic>,
+    /// The id of the state that the client has once `unsent` is empty.
+    id: String,
+    batches: broadcast::Receiver<Arc<Batch>>,
+    unsent: Box<dyn Iterator<Item = String> + Send>,
+    /// False while the client lacks the `synced` event after its last rows.
+    is_synced: bool,
+}
+
+impl Viewer {
+    fn begin(&mut self, start: Start) {
+        let topics = self.topics.clone();
+        self.is_synced = false;
+        self.unsent = match start {
+            Start::Reset(rows) => Box::new([text::RESET.to_owned()].into_iter().chain(text::rows(&rows, &topics))),
+            Start::Resume(missed) => {
+                Box::new(missed.into_iter().flat_map(move |batch| text::rows(&batch.changes, &topics)))
+            }
+        };
+    }
+
+    /// The next event. None once the agent stops.
+    async fn next_event(&mut self) -> Option<String> {
+        let heartbeat = Instant::now() + HEARTBEAT;
+        loop {
+            if let Some(event) = self.unsent.next() {
+                self.is_synced = false;
+                return Some(event);
+            }
+            if !self.is_synced {
+                self.is_synced = true;
+                return Some(text::synced(&self.id, &self.node, clock::wall()));
+            }
+            match timeout_at(heartbeat, self.batches.recv()).await {
+                Ok(Ok(batch)) => {
+                    self.id.clone_from(&batch.id);
+                    self.unsent = Box::new(text::rows(&batch.changes, &self.topics));
+                }
+                Ok(Err(RecvError::Lagged(_))) => {
+                    let Subscription { start, id, batches } = self.handle.changes(Some(self.id.clone())).await.ok()?;
+                    (self.id, self.batches) = (id, batches);
+                    self.begin(start);
+                }
+                Ok(Err(RecvError::Closed)) => return None,
+                Err(_silence) => self.is_synced = false,
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dunlin_core::query::feed::Tables;
+
+    use super::*;
+    use crate::api::call::Call;
+
+    #[tokio::test]
+    async fn viewer_that_lags_subscribes_again_from_its_last_id_and_is_reset() {
+        let ((handle, mut calls), (sender, batches)) = (LoopHandle::new(), broadcast::channel(1));
+        let (node, id, unsent) = ("n1".to_owned(), "a-1".to_owned(), Box::new(std::iter::empty()));
+        let mut viewer = Viewer { handle, node, topics: Topic::ALL.to_vec(), id, batches, unsent, is_synced: true };
+        for id in ["a-2", "a-3"] {
+            sender.send(Arc::new(Batch { id: id.to_owned(), changes: Tables::default().take_changes() })).unwrap();
+        }
+        let hub = async {
+            let Some(Call::Changes((since, back))) = calls.next().await else { panic!("no subscription") };
+            let start = Start::Reset(Tables::default().take_changes());
+            back.send(Subscription { start, id: "a-3".to_owned(), batches: sender.subscribe() }).unwrap();
+            since
+        };
+        let (first, since) = tokio::join!(viewer.next_event(), hub);
+        assert_eq!((first.as_deref(), since.as_deref()), (Some(text::RESET), Some("a-1")));
+        assert!(viewer.next_event().await.unwrap().starts_with("event: synced\nid: a-3\n"));
+    }
+}
