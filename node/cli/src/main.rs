@@ -5,6 +5,7 @@
 #![deny(unsafe_code)]
 
 mod args;
+mod changes;
 mod client;
 mod command;
 mod demo;

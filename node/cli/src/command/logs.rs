@@ -1,5 +1,6 @@
 //! `dunlin logs`: prints the output of replicas, with the replica's name before each line if there are several.
 
+mod cache;
 mod marker;
 mod previous;
 
@@ -11,12 +12,15 @@ use std::time::{Duration, Instant};
 
 use super::CommandResult;
 use super::listing::{matches, with_at_least};
-use super::output::{follow_from, get_with_retry, has_ended, newest, path};
+use super::output::{follow_from, has_ended, newest, path};
+use super::watch::{TICK, Watch};
 use crate::args::Logs;
+use crate::changes::Topic;
 use crate::client::{Client, ResponseBody};
 use crate::failure::{Failure, Kind};
 use crate::render;
 use crate::rows::{AllocationRow, ServiceRow};
+use cache::AllocationCache;
 use marker::Marker;
 
 /// The number of output chunks buffered for a slow terminal before the readers block.
@@ -27,7 +31,7 @@ const CHUNK_SIZE: usize = 16 * 1024;
 const MAX_PARALLEL: usize = 64;
 /// The maximum number of followed logs. Each one uses one of the agent's log readers, which all clients share.
 const MAX_FOLLOWED: usize = 256;
-/// The interval for polling the allocations.
+/// How often a reader checks whether its replica has more output.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// The placeholder for an allocation id while no node has claimed the replica.
 const UNCLAIMED: &str = "-";
@@ -103,6 +107,7 @@ fn fetch_selected(client: &Client, args: &Logs) -> Result<Vec<AllocationRow>, Fa
     let (is_all, mut is_reported) = (args.what.is_empty(), false);
     let is_selected = |row: &AllocationRow, what: &str| matches(&row.replica, what);
     let mut rows: Vec<AllocationRow> = client.get(&with_at_least("allocations", args.at_least))?;
+    let mut watch = Watch::new(client, &[Topic::Allocations], None);
     loop {
         rows.retain(|row| is_all || args.what.iter().any(|what| is_selected(row, what)));
         for what in args.what.iter().filter(|what| !rows.iter().any(|row| is_selected(row, what))) {
@@ -121,8 +126,8 @@ fn fetch_selected(client: &Client, args: &Logs) -> Result<Vec<AllocationRow>, Fa
             note("waiting for the first replica");
         }
         is_reported = true;
-        std::thread::sleep(POLL_INTERVAL);
-        rows = get_with_retry(client, "allocations")?;
+        while !watch.wait(TICK)? {}
+        rows = watch.rows(Topic::Allocations)?;
     }
 }
 
@@ -155,7 +160,8 @@ fn print_failure(mark: &str, failure: &Failure) {
 fn read_all(client: &Client, outputs: Vec<Output>, follow: bool) -> mpsc::Receiver<ReaderEvent> {
     let (lines, print) = mpsc::sync_channel(BACKLOG);
     let at_once = if follow { outputs.len() } else { outputs.len().min(MAX_PARALLEL) };
-    let (left, cache) = (Arc::new(Mutex::new(outputs.into_iter())), Arc::new(AllocationCache::default()));
+    let cache = Arc::new(AllocationCache::new(client, outputs.iter().map(|output| output.replica.clone()).collect()));
+    let left = Arc::new(Mutex::new(outputs.into_iter()));
     for _ in 0..at_once {
         let (client, left, cache, lines) = (client.clone(), Arc::clone(&left), Arc::clone(&cache), lines.clone());
         std::thread::spawn(move || {
@@ -170,29 +176,6 @@ fn read_all(client: &Client, outputs: Vec<Output>, follow: bool) -> mpsc::Receiv
         });
     }
     print
-}
-
-/// All allocations, or the error from fetching them.
-type Rows = Result<Arc<Vec<AllocationRow>>, Failure>;
-
-/// The latest list of allocations and the time of its request. All readers share it, so many readers poll the agent no
-/// more often than one.
-#[derive(Default)]
-struct AllocationCache(Mutex<Option<(Instant, Rows)>>);
-
-impl AllocationCache {
-    /// Returns a list of allocations that was requested after `since`.
-    fn fetch_since(&self, since: Instant, client: &Client) -> Rows {
-        // The lock is held during the request, so that the other readers reuse its response.
-        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, rows)) = last.as_ref().filter(|(requested_at, _)| *requested_at > since) {
-            return rows.clone();
-        }
-        let requested_at = Instant::now();
-        let rows: Rows = get_with_retry(client, "allocations").map(Arc::new);
-        *last = Some((requested_at, rows.clone()));
-        rows
-    }
 }
 
 /// The log of one replica, with the progress of reading it.
@@ -227,7 +210,7 @@ impl Output {
         lines: &mpsc::SyncSender<ReaderEvent>,
     ) -> Result<(), Failure> {
         // There is nothing to read until the replica has a node.
-        if self.id == UNCLAIMED && !self.wait_for_more(client, cache, false)? {
+        if self.id == UNCLAIMED && !self.wait_for_more(cache, false)? {
             return Ok(());
         }
         let mut is_reported = false;
@@ -250,7 +233,7 @@ impl Output {
                     false
                 }
             };
-            if !self.wait_for_more(client, cache, is_whole)? {
+            if !self.wait_for_more(cache, is_whole)? {
                 return Ok(());
             }
         }
@@ -289,11 +272,11 @@ impl Output {
 
     /// Waits until there is more to read. Returns false if the replica is gone, or has finished and `is_whole` says
     /// that all of its output was read.
-    fn wait_for_more(&mut self, client: &Client, cache: &AllocationCache, is_whole: bool) -> Result<bool, Failure> {
+    fn wait_for_more(&mut self, cache: &AllocationCache, is_whole: bool) -> Result<bool, Failure> {
         loop {
             let since = Instant::now();
             std::thread::sleep(POLL_INTERVAL);
-            let rows = cache.fetch_since(since, client)?;
+            let rows = cache.fetch_since(since)?;
             let Some(row) = newest(&rows, &self.replica) else { return Ok(false) };
             let id = allocation_id(row);
             match row.phase.as_str() {

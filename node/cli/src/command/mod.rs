@@ -35,6 +35,7 @@ mod target;
 mod token;
 mod volume;
 mod wait;
+mod watch;
 mod write;
 
 use std::ffi::OsString;
@@ -143,7 +144,7 @@ mod tests {
     use super::*;
 
     /// Starts a mock agent. `answer` maps a request line to a response body, or to `None` to close the connection. The
-    /// returned channel receives every request line.
+    /// returned channel receives every request line. The agent is too old to have the stream of changes.
     pub(super) fn agent(
         dir: &Path,
         mut answer: impl FnMut(&str) -> Option<String> + Send + 'static,
@@ -159,6 +160,11 @@ mod tests {
                 let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
                 let _body = request.take(length.unwrap_or(0)).read_to_end(&mut Vec::new());
                 let first = head.into_iter().next().unwrap_or_default();
+                if first.starts_with("GET /v1/changes") {
+                    let error = r#"{"error": "no such route", "kind": "not-found", "remedy": ""}"#;
+                    let _ignored = write!(&stream, "HTTP/1.1 404 Not Found\r\n\r\n{error}");
+                    continue;
+                }
                 let document = answer(&first);
                 let _ignored = sender.send(first);
                 let Some(document) = document else { continue };

@@ -9,16 +9,16 @@ use dunlin_core::amount::{Dialect, parse_duration};
 use dunlin_gossip::model::Taint;
 
 use super::output::get_with_retry;
+use super::watch::{TICK, Watch};
 use super::{CommandResult, write};
 use crate::args::{NodeEditOptions, NodeEntries};
+use crate::changes::Topic;
 use crate::client::Client;
 use crate::failure::{Failure, Kind};
 use crate::render;
 use crate::render::progress;
 use crate::rows::{AllocationRow, NodeRow};
 
-/// The polling interval of `--wait`.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The longest deadline of a drain.
 const MAX_DEADLINE: Duration = Duration::from_secs(30 * 86_400);
 
@@ -123,10 +123,11 @@ fn report(ordered: &OrderedNode, word: &str, json: bool) -> CommandResult {
 fn wait_until_empty(client: &Client, node: &OrderedNode, started: Instant, within: Duration) -> Result<(), Failure> {
     let line = Mutex::new(String::new());
     let progress_text = || line.lock().map(|line| line.clone()).unwrap_or_default();
+    let (id, watch) = (node.id.clone(), Watch::new(client, &[Topic::Allocations], Some(node.written.hlc)));
+    let mut watch = watch.with_filter(move |row| row["node_id"] == *id);
     progress::with_progress(progress_text, || {
         loop {
-            let rows: Vec<AllocationRow> =
-                get_with_retry(client, &format!("allocations?at_least={}", node.written.hlc))?;
+            let rows: Vec<AllocationRow> = watch.rows(Topic::Allocations)?;
             let left = remaining_replicas(&rows, &node.id);
             if left.is_empty() {
                 let nodes: Vec<NodeRow> = get_with_retry(client, "nodes")?;
@@ -149,7 +150,7 @@ fn wait_until_empty(client: &Client, node: &OrderedNode, started: Instant, withi
             if let Ok(mut line) = line.lock() {
                 *line = format!("{} left on {}: {}", left.len(), node.name, text.lines().next().unwrap_or_default());
             }
-            std::thread::sleep(POLL_INTERVAL);
+            watch.wait(TICK)?;
         }
     })
 }

@@ -11,7 +11,7 @@ use crate::failure::{Failure, Kind};
 use crate::rows::AllocationRow;
 
 /// How long to wait for the local agent to restart, for example during an upgrade.
-const RESTART_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const RESTART_TIMEOUT: Duration = Duration::from_secs(60);
 /// The pause between two attempts to reach the agent.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 

@@ -6,18 +6,17 @@ use std::time::{Duration, Instant};
 use dunlin_agent::api::types::{RolloutBody, RolloutWord, WrittenBody};
 use serde_json::Value;
 
-use super::listing::{fetch, matches, show, with_at_least};
-use super::output::get_with_retry;
+use super::listing::{fetch, matches, show};
+use super::watch::{TICK, Watch};
 use super::{CommandResult, write};
 use crate::args::{Durability, History, Rollback, Rollout, RolloutStatus};
+use crate::changes::Topic;
 use crate::client::Client;
 use crate::failure::{Failure, Kind};
 use crate::render::table::{Table, cell, short_id};
 use crate::render::{self, age};
 use crate::rows::{self, FromJson as _, RevisionRow, RolloutRow};
 
-/// The polling interval of `--wait`.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The largest clock difference between two nodes, in milliseconds.
 const MAX_CLOCK_SKEW_MS: u64 = 300_000;
 
@@ -61,11 +60,13 @@ fn send_action(
 
 fn status(client: &Client, args: &RolloutStatus) -> CommandResult {
     let until = Instant::now() + Duration::from_secs(args.timeout.into());
-    let (mut shown, mut over_at, mut has_answered) = (String::new(), None, false);
+    let (mut shown, mut over_at) = (String::new(), None);
+    let mut watch = Watch::new(client, &[Topic::Rollouts], args.listing.at_least);
+    // The first request is not retried: an agent that has never answered is not restarting.
+    let mut all = fetch(client, "rollouts", &args.listing)?;
     let (value, rows) = loop {
-        let value = fetch_selected(client, args, has_answered)?;
+        let value = select(all, args)?;
         let rows = Vec::<RolloutRow>::from_json(&value);
-        has_answered = true;
         let (is_over, monitor) = (rows.iter().all(|row| is_over(&row.state)), longest_monitor(&rows));
         over_at = over_at.filter(|_| is_over).or_else(|| is_over.then(Instant::now));
         if !args.wait || over_at.is_some_and(|at| at.elapsed() >= monitor) {
@@ -84,7 +85,8 @@ fn status(client: &Client, args: &RolloutStatus) -> CommandResult {
             let remedy = "dunlin rollout status shows what blocks it; wait longer with --timeout";
             return Err(Failure::new(Kind::TimedOut, format!("not done after {} s: {shown}", args.timeout), remedy));
         }
-        std::thread::sleep(POLL_INTERVAL);
+        watch.wait(TICK)?;
+        all = Value::Array(watch.rows(Topic::Rollouts)?);
     };
     let is_bad = args.wait && rows.iter().any(has_failed);
     if args.listing.json {
@@ -96,13 +98,8 @@ fn status(client: &Client, args: &RolloutStatus) -> CommandResult {
     Ok(if is_bad { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
-/// Fetches the selected rollouts. If the agent has answered before, retries while it restarts.
-fn fetch_selected(client: &Client, args: &RolloutStatus, has_answered: bool) -> Result<Value, Failure> {
-    let mut value: Value = if has_answered {
-        get_with_retry(client, &with_at_least("rollouts", args.listing.at_least))?
-    } else {
-        fetch(client, "rollouts", &args.listing)?
-    };
+/// Keeps the rollouts that the arguments select.
+fn select(mut value: Value, args: &RolloutStatus) -> Result<Value, Failure> {
     if let Some(what) = &args.what {
         retain_matching(&mut value, what);
         if value.as_array().is_some_and(Vec::is_empty) {

@@ -14,15 +14,18 @@ use dunlin_gossip::model::Service;
 use serde_json::{Map, Value, json};
 
 use super::output::{follow_from, get_with_retry, has_ended, newest, path};
+use super::watch::Watch;
 use super::{CommandResult, project, write};
 use crate::args::Run;
+use crate::changes::Topic;
 use crate::client::{Client, percent_encode};
 use crate::failure::Failure;
 use crate::render;
 use crate::render::table::cell;
 use crate::rows::AllocationRow;
 
-/// The polling interval. It doubles up to the maximum while nothing changes, and the end of the output cuts it short.
+/// How often the job's row is checked. If that takes a request to an older agent, the interval doubles up to the maximum
+/// while nothing changes. The end of the output cuts it short.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// After the job has finished, a pause this long means that no more output is in transit.
@@ -167,7 +170,7 @@ struct ReadProgress {
 struct JobFollower<'a> {
     client: &'a Client,
     /// The path that lists the allocations of this job alone.
-    listing: String,
+    service: String,
     replica: String,
     reading: Option<ReadProgress>,
     pieces: (mpsc::SyncSender<Chunk>, mpsc::Receiver<Chunk>),
@@ -177,8 +180,14 @@ struct JobFollower<'a> {
 impl<'a> JobFollower<'a> {
     fn new(client: &'a Client, service: &str) -> Self {
         let pieces = mpsc::sync_channel(BACKLOG);
-        let listing = format!("allocations?service={}", percent_encode(service));
-        Self { client, listing, replica: format!("{service}.1"), reading: None, pieces, last_reason: String::new() }
+        Self {
+            client,
+            service: service.to_owned(),
+            replica: format!("{service}.1"),
+            reading: None,
+            pieces,
+            last_reason: String::new(),
+        }
     }
 
     /// Prints the job's output until it finishes, and returns its exit code.
@@ -186,11 +195,11 @@ impl<'a> JobFollower<'a> {
     /// Returns `None` if the deadline has passed, the job has never run, and no node accepts it. The cluster enforces
     /// the time limit only from the job's start.
     fn follow_to_exit(&mut self, hlc: u64, deadline: Option<Instant>) -> Result<Option<ExitCode>, Failure> {
-        let mut path = format!("{}&at_least={hlc}", self.listing);
+        let first = format!("allocations?service={}&at_least={hlc}", percent_encode(&self.service));
+        let mut rows: Vec<AllocationRow> = get_with_retry(self.client, &first)?;
+        let mut watch = Watch::for_service(self.client, &self.service);
         let (mut pause, mut last) = (POLL_INTERVAL, AllocationRow::default());
         loop {
-            let rows: Vec<AllocationRow> = get_with_retry(self.client, &path)?;
-            path.clone_from(&self.listing);
             let Some(row) = newest(&rows, &self.replica) else {
                 return Err(Failure::failed(format!("{} was removed before it finished", self.replica)));
             };
@@ -198,13 +207,15 @@ impl<'a> JobFollower<'a> {
             if row.ended_ms.is_some() {
                 return self.finish(row).map(Some);
             }
-            pause = if *row == last { (pause * 2).min(MAX_POLL_INTERVAL) } else { POLL_INTERVAL };
+            pause = if *row == last && watch.is_polling() { (pause * 2).min(MAX_POLL_INTERVAL) } else { POLL_INTERVAL };
             last.clone_from(row);
             self.print_for(pause)?;
             let is_late = deadline.is_some_and(|deadline| deadline <= Instant::now());
             if is_late && self.reading.is_none() && is_refused(row) {
                 return Ok(None);
             }
+            watch.wait(Duration::ZERO)?;
+            rows = watch.rows(Topic::Allocations)?;
         }
     }
 

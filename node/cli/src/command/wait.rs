@@ -1,4 +1,4 @@
-//! `--wait` of `deploy` and `restart`: polls the agent until every replica is ready and every job is complete.
+//! `--wait` of `deploy` and `restart`: waits until every replica is ready and every job is complete.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::IsTerminal as _;
@@ -8,22 +8,18 @@ use dunlin_agent::api::types::WrittenBody;
 use dunlin_compose::Project;
 use dunlin_gossip::model::{FailureAction, ServiceName};
 
-use super::listing::with_at_least;
-use super::output::get_with_retry;
+use super::watch::{TICK, Watch};
 use super::{image, rollout};
+use crate::changes::Topic;
 use crate::client::Client;
 use crate::failure::{Failure, Kind};
 use crate::render::table::cell;
 use crate::rows::{RolloutRow, ServiceRow, StackRow};
 
-/// The shortest polling interval.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The polling interval for image transfers. Each poll queries other nodes.
 const IMAGE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The most image transfers that one line describes.
 const MAX_TRANSFERS: usize = 3;
-/// The longest pause between two polls, however slow they are.
-const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 
 /// A deploy or restart of one stack to wait for.
 #[derive(Debug)]
@@ -59,7 +55,7 @@ impl StackWait {
     /// # Errors
     /// The agent does not return the services' rollouts.
     pub(super) fn for_restart(client: &Client, hlc: u64, services: &[String]) -> Result<Vec<Self>, Failure> {
-        let rollouts = fetch_rollouts(client, hlc)?;
+        let rollouts = rollouts_by_service(&mut Watch::new(client, &[Topic::Rollouts], Some(hlc)))?;
         let mut stacks: BTreeMap<&str, BTreeMap<String, Duration>> = BTreeMap::new();
         for service in services {
             let stack = service.split_once('/').map_or("", |(stack, _)| stack);
@@ -83,11 +79,9 @@ impl StackWait {
         let show = std::io::stderr().is_terminal();
         let (mut shown, mut ready_at) = (String::new(), None);
         let (mut images, mut images_at) = (Vec::new(), Instant::now());
+        let mut watch = Watch::new(client, &[Topic::Stacks, Topic::Services, Topic::Rollouts], Some(written.hlc));
         loop {
-            let looked = Instant::now();
-            let (open, monitor) = self.poll(client, written)?;
-            // Poll less often if the agent is slow, as it is with many services.
-            let pause = (looked.elapsed() * 4).clamp(POLL_INTERVAL, LONGEST_PAUSE);
+            let (open, monitor) = self.check(&mut watch, written)?;
             ready_at = if open.is_empty() { ready_at.or_else(|| Some(Instant::now())) } else { None };
             if ready_at.is_some_and(|at| at.elapsed() >= monitor) {
                 eprintln!("all ready or complete after {:.2} s", started.elapsed().as_secs_f64());
@@ -107,7 +101,7 @@ impl StackWait {
                 eprintln!("waiting for {line}");
                 shown = line;
             }
-            std::thread::sleep(pause);
+            watch.wait(TICK)?;
         }
     }
 
@@ -115,15 +109,15 @@ impl StackWait {
     ///
     /// # Errors
     /// A job or rollout failed, was rolled back, or cannot continue by itself.
-    fn poll(&self, client: &Client, written: &WrittenBody) -> Result<(Vec<Pending>, Duration), Failure> {
+    fn check(&self, watch: &mut Watch, written: &WrittenBody) -> Result<(Vec<Pending>, Duration), Failure> {
         // Check the first wave first: until it ends, the previous revisions may still be active.
-        if let Some(text) = describe_wave(client, &self.stack)? {
+        if let Some(text) = describe_wave(watch, &self.stack)? {
             return Ok((vec![Pending { text, see: "ps" }], Duration::ZERO));
         }
         let hlc = written.hlc;
-        let services: Vec<ServiceRow> = get_with_retry(client, &with_at_least("services", Some(hlc)))?;
+        let services: Vec<ServiceRow> = watch.rows(Topic::Services)?;
         let services: BTreeMap<&String, &ServiceRow> = services.iter().map(|row| (&row.service, row)).collect();
-        let rollouts = fetch_rollouts(client, hlc)?;
+        let rollouts = rollouts_by_service(watch)?;
         let (mut open, mut longest) = (Vec::new(), Duration::ZERO);
         for (service, monitor) in &self.services {
             // An older agent does not report which revisions it wrote.
@@ -161,9 +155,8 @@ impl StackWait {
     }
 }
 
-/// Fetches the rollouts by service, once the agent has the write with timestamp `hlc`.
-fn fetch_rollouts(client: &Client, hlc: u64) -> Result<BTreeMap<String, RolloutRow>, Failure> {
-    let rows: Vec<RolloutRow> = get_with_retry(client, &with_at_least("rollouts", Some(hlc)))?;
+fn rollouts_by_service(watch: &mut Watch) -> Result<BTreeMap<String, RolloutRow>, Failure> {
+    let rows: Vec<RolloutRow> = watch.rows(Topic::Rollouts)?;
     Ok(rows.into_iter().map(|row| (row.service.clone(), row)).collect())
 }
 
@@ -234,8 +227,8 @@ fn pending_rollout(rollout: &RolloutRow) -> Result<Option<Pending>, Failure> {
 ///
 /// # Errors
 /// The wave cannot continue by itself.
-fn describe_wave(client: &Client, stack: &str) -> Result<Option<String>, Failure> {
-    let rows: Vec<StackRow> = get_with_retry(client, "stacks")?;
+fn describe_wave(watch: &mut Watch, stack: &str) -> Result<Option<String>, Failure> {
+    let rows: Vec<StackRow> = watch.rows(Topic::Stacks)?;
     let Some(row) = rows.into_iter().find(|row| row.stack == stack) else { return Ok(None) };
     let Some(wave) = row.wave else {
         // Another node has ended the wave and written the full deploy.

@@ -72,6 +72,12 @@ plain!(u64, Value::as_u64, [u64, usize, u32, u16, u8]);
 plain!(i64, Value::as_i64, [i64, i32]);
 plain!(Map<String, Value>, |value: &Value| value.as_object().cloned(), [Score]);
 
+impl FromJson for Value {
+    fn from_json(value: &Value) -> Self {
+        value.clone()
+    }
+}
+
 impl<T: FromJson> FromJson for Option<T> {
     fn from_json(value: &Value) -> Self {
         (!value.is_null()).then(|| T::from_json(value))

@@ -1,0 +1,264 @@
+//! Gives a command that waits the current rows of some listings, and wakes it when they change.
+//!
+//! The first read is a plain listing, so a command that has nothing to wait for opens no stream. The first wait opens
+//! the stream of changes. If the agent is too old for that, the listings are polled.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::{Duration, Instant};
+
+use serde_json::Value;
+
+use super::output::{RESTART_TIMEOUT, get_with_retry};
+use crate::changes::{Changes, Message, Topic};
+use crate::client::{Client, percent_encode};
+use crate::failure::{Failure, Kind};
+use crate::rows::FromJson;
+
+/// The shortest and the longest pause between two polls of an older agent.
+const SHORTEST_PAUSE: Duration = Duration::from_millis(100);
+const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+/// How long a command sleeps at most before it checks its own timeouts.
+pub(super) const TICK: Duration = Duration::from_millis(250);
+
+/// Selects the rows that a command needs.
+type Filter = Arc<dyn Fn(&Value) -> bool + Send + Sync>;
+
+/// The state of the connection.
+enum Link {
+    Opening,
+    Open,
+    Lost(Failure),
+    Unsupported,
+}
+
+/// The rows as of the last `synced` event.
+struct Mirror {
+    tables: BTreeMap<Topic, BTreeMap<String, Value>>,
+    link: Link,
+    /// True if the rows changed since the last wait.
+    has_changed: bool,
+    synced_at: Instant,
+}
+
+/// The mirror, and the signal that it has changed.
+type Shared = (Mutex<Mirror>, Condvar);
+
+fn lock(shared: &Shared) -> MutexGuard<'_, Mirror> {
+    shared.0.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Follows some listings of one agent.
+pub(super) struct Watch {
+    client: Client,
+    topics: &'static [Topic],
+    at_least: Option<u64>,
+    /// The only service whose allocations are listed.
+    service: Option<String>,
+    filter: Filter,
+    shared: Option<Arc<Shared>>,
+    /// The time that the listings took since the last wait.
+    spent: Duration,
+}
+
+impl Watch {
+    /// Prepares to follow these topics. All rows will include the write with the stamp `at_least`.
+    pub(super) fn new(client: &Client, topics: &'static [Topic], at_least: Option<u64>) -> Self {
+        let filter = Arc::new(|_: &Value| true);
+        Self { client: client.clone(), topics, at_least, service: None, filter, shared: None, spent: Duration::ZERO }
+    }
+
+    /// Prepares to follow the allocations of one service.
+    pub(super) fn for_service(client: &Client, service: &str) -> Self {
+        let name = service.to_owned();
+        let watch = Self::new(client, &[Topic::Allocations], None).with_filter(move |row| row["service"] == *name);
+        Self { service: Some(service.to_owned()), ..watch }
+    }
+
+    /// Lets the stream drop the other rows, to save memory. A listing still has them.
+    pub(super) fn with_filter(self, filter: impl Fn(&Value) -> bool + Send + Sync + 'static) -> Self {
+        Self { filter: Arc::new(filter), ..self }
+    }
+
+    /// True if each read is a request to the agent.
+    pub(super) fn is_polling(&self) -> bool {
+        self.shared.as_deref().is_none_or(|shared| matches!(lock(shared).link, Link::Unsupported))
+    }
+
+    /// The current rows of a topic.
+    ///
+    /// # Errors
+    /// A listing is needed, and the agent stays unreachable.
+    pub(super) fn rows<T: FromJson>(&mut self, topic: Topic) -> Result<Vec<T>, Failure> {
+        if let Some(shared) = self.shared.as_deref().filter(|_| !self.is_polling()) {
+            return Ok(lock(shared)
+                .tables
+                .get(&topic)
+                .into_iter()
+                .flat_map(BTreeMap::values)
+                .map(T::from_json)
+                .collect());
+        }
+        let service = self.service.iter().map(|service| format!("service={}", percent_encode(service)));
+        let query: Vec<String> = service.chain(self.at_least.map(|hlc| format!("at_least={hlc}"))).collect();
+        let began = Instant::now();
+        let list =
+            get_with_retry(&self.client, format!("{}?{}", topic.as_str(), query.join("&")).trim_end_matches('?'));
+        self.spent += began.elapsed();
+        list.map(|list: Value| Vec::from_json(&list))
+    }
+
+    /// Waits until the rows may have changed, or for `longest`. Returns false if they have not changed.
+    ///
+    /// It waits longer while the agent restarts, so that the caller never decides on outdated rows.
+    ///
+    /// # Errors
+    /// The agent stays unreachable or silent.
+    pub(super) fn wait(&mut self, longest: Duration) -> Result<bool, Failure> {
+        let shared = match &self.shared {
+            Some(shared) => Arc::clone(shared),
+            None => Arc::clone(self.shared.insert(self.open())),
+        };
+        let (began, mut mirror) = (Instant::now(), lock(&shared));
+        loop {
+            let left = longest.saturating_sub(began.elapsed());
+            let is_overdue = mirror.synced_at.elapsed() > RESTART_TIMEOUT;
+            let timeout = match &mirror.link {
+                Link::Unsupported => break,
+                Link::Lost(failure) if is_overdue => return Err(failure.clone()),
+                // A command that was suspended gives its stream some time to catch up.
+                Link::Opening | Link::Open if is_overdue && began.elapsed() > LONGEST_PAUSE => {
+                    let what = format!("the agent has sent nothing for {} s", RESTART_TIMEOUT.as_secs());
+                    return Err(Failure::new(Kind::TimedOut, what, "check its process and its log"));
+                }
+                Link::Open if is_overdue => TICK,
+                Link::Open if mirror.has_changed || left.is_zero() => {
+                    return Ok(std::mem::take(&mut mirror.has_changed));
+                }
+                Link::Open => left,
+                Link::Opening | Link::Lost(_) => TICK,
+            };
+            mirror = shared.1.wait_timeout(mirror, timeout).unwrap_or_else(PoisonError::into_inner).0;
+        }
+        // Poll less often if the agent is slow, as it is with many services.
+        let pause = (std::mem::take(&mut self.spent) * 4).min(LONGEST_PAUSE);
+        std::thread::sleep(pause.max(SHORTEST_PAUSE.min(longest)));
+        Ok(true)
+    }
+
+    fn open(&self) -> Arc<Shared> {
+        let mirror =
+            Mirror { tables: BTreeMap::new(), link: Link::Opening, has_changed: true, synced_at: Instant::now() };
+        let shared = Arc::new((Mutex::new(mirror), Condvar::new()));
+        let changes = Changes::new(&self.client, self.topics).at_least(self.at_least);
+        let (weak, filter) = (Arc::downgrade(&shared), Arc::clone(&self.filter));
+        std::thread::spawn(move || follow(changes, &weak, &filter));
+        shared
+    }
+}
+
+/// Applies the stream to the mirror, until the watch is dropped or the agent turns out to be too old.
+fn follow(mut changes: Changes, shared: &Weak<Shared>, filter: &Filter) {
+    let (mut is_reset, mut edits) = (false, Vec::new());
+    loop {
+        let link = match changes.next_message() {
+            Message::Reset => {
+                (is_reset, edits) = (true, Vec::new());
+                continue;
+            }
+            Message::Rows { topic, put, delete } => {
+                edits.extend(put.into_iter().map(|(key, row)| (topic, key, Some(row).filter(|row| filter(row)))));
+                edits.extend(delete.into_iter().map(|key| (topic, key, None)));
+                continue;
+            }
+            Message::Synced { .. } => Link::Open,
+            Message::Lost(failure) => Link::Lost(failure),
+            Message::Unsupported(_) => Link::Unsupported,
+        };
+        let Some(shared) = shared.upgrade() else { return };
+        let mut mirror = lock(&shared);
+        if matches!(link, Link::Open) {
+            mirror.apply(std::mem::take(&mut is_reset), std::mem::take(&mut edits));
+        }
+        mirror.link = link;
+        shared.1.notify_all();
+        if matches!(mirror.link, Link::Unsupported) {
+            return;
+        }
+    }
+}
+
+impl Mirror {
+    /// Sets rows and deletes those without a value, after it has deleted all if `is_reset`.
+    fn apply(&mut self, is_reset: bool, edits: Vec<(Topic, String, Option<Value>)>) {
+        if is_reset {
+            self.tables.clear();
+        }
+        self.has_changed |= is_reset;
+        self.synced_at = Instant::now();
+        for (topic, key, row) in edits {
+            let table = self.tables.entry(topic).or_default();
+            self.has_changed |= table.remove(&key).is_some() || row.is_some();
+            table.extend(row.map(|row| (key, row)));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{BufRead as _, BufReader, Write as _};
+    use std::os::unix::net::{UnixListener, UnixStream};
+
+    use super::*;
+    use crate::command::tests::agent;
+    use crate::rows::NodeRow;
+
+    fn names(watch: &mut Watch) -> Vec<String> {
+        watch.rows::<NodeRow>(Topic::Nodes).expect("rows").into_iter().map(|row| row.name).collect()
+    }
+
+    #[test]
+    fn older_agent_is_polled() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let requests = agent(dir.path(), |_| Some(r#"[{"name": "oslo"}]"#.to_owned()));
+        let mut watch = Watch::new(&Client::new(dir.path()), &[Topic::Nodes], Some(7));
+        assert!(watch.wait(Duration::ZERO).expect("an answer") && watch.is_polling());
+        assert_eq!(names(&mut watch), ["oslo"]);
+        assert!(requests.recv().expect("a request").contains("/v1/nodes?at_least=7 "));
+    }
+
+    /// Answers one request with these events. Returns the request line and the open connection.
+    fn serve(socket: &UnixListener, events: &str) -> (String, UnixStream) {
+        let (mut stream, _) = socket.accept().expect("a connection");
+        let lines = BufReader::new(&stream).lines().map_while(Result::ok);
+        let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
+        write!(stream, "HTTP/1.1 200 OK\r\n\r\n{events}").expect("room");
+        (head.into_iter().next().unwrap_or_default(), stream)
+    }
+
+    #[test]
+    fn lost_stream_resumes_and_unfinished_batch_is_never_shown() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let socket = UnixListener::bind(dir.path().join("dunlin.sock")).expect("a socket");
+        let put = |name: &str| {
+            format!("event: rows\ndata: {{\"topic\":\"nodes\",\"put\":{{\"{name}\":{{\"name\":\"{name}\"}}}}}}\n\n")
+        };
+        let agent = std::thread::spawn(move || {
+            let (reset, synced) = ("event: reset\ndata: {}\n\n", "event: synced\nid: a-1\ndata: {}\n\n");
+            drop(serve(&socket, &[reset, &put("oslo"), synced].concat()));
+            let (second, _) = serve(&socket, &put("half"));
+            (second, serve(&socket, &[reset, &put("rome"), synced].concat()))
+        });
+        let mut watch = Watch::new(&Client::new(dir.path()), &[Topic::Nodes], None);
+        loop {
+            watch.wait(TICK).expect("an agent");
+            match names(&mut watch).join(" ").as_str() {
+                "rome" => break,
+                other => assert_eq!(other, "oslo"),
+            }
+        }
+        let (second, (third, _open)) = agent.join().expect("three requests");
+        assert!(second.contains("since=a-1"), "{second}");
+        assert!(!third.contains("since="), "{third}");
+    }
+}
