@@ -5,8 +5,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use dunlin_core::Node;
 use dunlin_gossip::limits::{MAX_REPLICAS, MAX_SERVICES};
 use dunlin_gossip::rng::Seed;
+use dunlin_gossip::time::Wall;
 
 pub use crate::check::state::Violation;
 pub use crate::report::Report;
@@ -187,6 +189,16 @@ fn run_again(
 pub fn run_scenario(scenario: Scenario, options: &RunOptions) -> Result<Vec<Outcome>, String> {
     let runs = run_source(&Source::Fixed(Arc::new(scenario)), options, false, &ProgressCounters::default())?;
     Ok(runs.into_iter().map(|(outcome, _)| outcome).collect())
+}
+
+/// Runs a scenario until just before its end, and passes the first running node and its wall clock to `read`. None if no
+/// agent runs then.
+pub fn read_node<T>(scenario: Scenario, seed: u64, read: impl FnOnce(&Node, Wall) -> T) -> Option<T> {
+    let time = scenario.end.saturating_sub(1);
+    let mut world = World::new(Arc::new(scenario), Seed(seed));
+    world.advance(time);
+    let (host, node) = world.hosts.iter().find_map(|host| Some((host, host.node.as_deref()?)))?;
+    Some(read(node, host.clock.wall(world.now)))
 }
 
 /// Runs a generated scenario once, with its own number of hosts.
