@@ -4,6 +4,7 @@
 //! `DUNLIN_CACHE_HOSTS` sets the number of hosts, from 3.
 
 use std::fs::{self, File};
+use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::process::{Child, Command, Stdio};
 
@@ -13,7 +14,7 @@ use dunlin_tests::env::{has_program, skip_test};
 use dunlin_tests::hosts::{Host, Hosts, can_run, write_random};
 use dunlin_tests::wait::until;
 use nix::sys::signal::Signal;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 
 /// Engines use no TLS on a loopback address. So each host has a server there, and all servers have one folder.
@@ -46,7 +47,8 @@ impl Registry {
         registry
     }
 
-    /// Pushes `NAME:1` with two layers and this version in its environment. The engine keeps no copy.
+    /// Pushes `NAME:1` with two layers and this version in its environment, as one platform of an index. The engine
+    /// keeps no copy.
     fn push(&self, host: &Host, name: &str, version: &str) {
         let (root, image) = (self.folder.path(), format!("{REGISTRY}/{name}:1"));
         write_random(&root.join("data"), 1 << 20);
@@ -55,8 +57,11 @@ impl Registry {
         fs::write(root.join(".dockerignore"), "docker\naccess.log\n").expect("a file");
         let build = ["DOCKER_BUILDKIT=0", "docker", "build", "-t", &image, &root.display().to_string()];
         host.run("env", &build).expect("docker build");
-        host.docker(&["push", &image]).expect("docker push");
+        let pushed = host.docker(&["push", &image]).expect("docker push");
         host.docker(&["rmi", &image]).expect("docker rmi");
+        // The last line is `1: digest: DIGEST size: BYTES`.
+        let words: Vec<&str> = pushed.split_whitespace().rev().collect();
+        put_index(host, name, words[2], words[0].parse().expect("a size"));
     }
 
     /// The number of requests that begin with this text, such as `GET /v2/app/blobs/`.
@@ -64,10 +69,29 @@ impl Registry {
         fs::read_to_string(self.folder.path().join("access.log")).expect("the log").matches(request).count()
     }
 
-    /// The number of pulls of an image. Each pull reads a manifest, and so does each deploy after it resolved the tag.
+    /// The number of pulls of an image. A deploy resolves the tag and reads the index. A pull reads the index and a
+    /// manifest.
     fn count_pulls(&self, name: &str) -> usize {
-        self.count(&format!("GET /v2/{name}/manifests/")) - self.count(&format!("HEAD /v2/{name}/manifests/1"))
+        let deploys = self.count(&format!("HEAD /v2/{name}/manifests/1"));
+        (self.count(&format!("GET /v2/{name}/manifests/")) - deploys).div_ceil(2)
     }
+}
+
+/// Moves the tag `1` to an index that lists a manifest for several architectures.
+fn put_index(host: &Host, name: &str, digest: &str, size: u64) {
+    let media_type = |kind: &str| format!("application/vnd.docker.distribution.{kind}.v2+json");
+    let manifests = ["amd64", "arm64"].map(|architecture| {
+        let platform = json!({"os": "linux", "architecture": architecture});
+        json!({"mediaType": media_type("manifest"), "digest": digest, "size": size, "platform": platform})
+    });
+    let kind = media_type("manifest.list");
+    let index = json!({"schemaVersion": 2, "mediaType": kind, "manifests": manifests}).to_string();
+    let head = format!("host: {REGISTRY}\r\ncontent-type: {kind}\r\ncontent-length: {}", index.len());
+    let mut socket = host.within(|| TcpStream::connect(REGISTRY)).expect("the registry");
+    write!(socket, "PUT /v2/{name}/manifests/1 HTTP/1.0\r\n{head}\r\n\r\n{index}").expect("a request");
+    let mut answer = String::new();
+    socket.read_to_string(&mut answer).expect("an answer");
+    assert!(answer.contains("201 Created"), "{answer}");
 }
 
 impl Drop for Registry {
@@ -157,8 +181,8 @@ fn global_service_is_pulled_once(hosts: &Hosts, registry: &Registry) {
     let blobs = registry.count("GET /v2/web/blobs/");
     println!("{} hosts: {} manifests and {blobs} blobs", hosts.all.len(), registry.count("GET /v2/web/manifests/"));
     assert_eq!(registry.count_pulls("web"), 1);
-    // The deploy reads the configuration, and one engine reads it and at most two layers.
-    assert!(blobs <= 4, "{blobs}");
+    // The engine that pulls may have the lowest layer already.
+    assert!(blobs <= 3, "a configuration and two layers, not {blobs} blobs");
     let rows = list_images(&hosts.all[0]);
     assert_eq!(rows.len(), 1, "{rows:?}");
     assert_eq!((&rows[0]["cached"], &rows[0]["current"]), (&true.into(), &false.into()));

@@ -16,7 +16,7 @@ mod report;
 
 use std::time::{Duration, Instant};
 
-use dunlin_tests::env::has_namespaces;
+use dunlin_tests::env::{has_namespaces, has_program};
 use dunlin_tests::hosts;
 use report::Figure;
 
@@ -88,7 +88,11 @@ fn measure(options: &Options) -> Vec<Figure> {
         figures.extend(network::figures(options.runs));
     }
     if is_wanted("images") && hosts::can_run("figures of images") {
-        figures.extend(images::figures());
+        if has_program("skopeo") {
+            figures.extend(images::figures());
+        } else {
+            eprintln!("skipped: images, which needs skopeo");
+        }
     }
     figures
 }
