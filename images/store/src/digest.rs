@@ -29,6 +29,14 @@ impl Digest {
         hasher.digest()
     }
 
+    /// Computes the digest of a file, without holding it in memory.
+    ///
+    /// # Errors
+    /// The file cannot be read.
+    pub fn of_file(path: &std::path::Path) -> std::io::Result<Self> {
+        Hasher::copy(std::fs::File::open(path)?, std::io::sink()).map(|(digest, _)| digest)
+    }
+
     /// The text with its prefix.
     #[must_use]
     pub fn as_str(&self) -> &str {

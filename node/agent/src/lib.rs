@@ -25,6 +25,7 @@ mod start;
 mod status;
 pub mod storage;
 pub mod uninstall;
+pub mod upgrade;
 mod watchdog;
 
 pub use error::AgentError;

@@ -43,6 +43,7 @@ use crate::network::{Network, Report};
 use crate::registries::Keyring;
 use crate::status::counters::Counters;
 use crate::status::events::EventLog;
+use crate::upgrade::{self, Upgrader};
 use crate::watchdog::Pulse;
 
 /// A turn that takes longer is logged.
@@ -87,6 +88,7 @@ pub(crate) struct Agent {
     pub(crate) network: Network,
     pub(crate) events: EventLog,
     pub(crate) counters: Counters,
+    pub(crate) upgrader: Arc<Upgrader>,
     changes: Hub,
     samples: Samples,
     pulse: Arc<Pulse>,
@@ -112,7 +114,7 @@ pub(crate) struct Parts {
 }
 
 impl Agent {
-    pub(crate) fn new(parts: Parts, node: Node, first: Outputs) -> Self {
+    pub(crate) fn new(parts: Parts, upgrader: Arc<Upgrader>, node: Node, first: Outputs) -> Self {
         let Parts { me, certs, net, disk, drivers, names, network, pulse, at_hand } = parts;
         if network.header().is_some() {
             names.expect_network();
@@ -129,6 +131,7 @@ impl Agent {
             network,
             events: EventLog::new(),
             counters: Counters::new(clock::wall()),
+            upgrader,
             changes: Hub::new(),
             samples: Samples::default(),
             pulse,
@@ -249,6 +252,9 @@ impl Agent {
                     // Nobody waits for the reply, so the timeout has no effect.
                     let (ack, timeout) = (Ack::Nodes(1), Duration::ZERO);
                     self.request_unattended(Request::RemoveNode { node: peer, ack, timeout });
+                }
+                if let Some(request) = upgrade::peers::Request::parse(&header) {
+                    return Arc::clone(&self.upgrader).serve(peer, request, (send, recv));
                 }
                 let drivers = Arc::clone(&self.drivers);
                 let command = relay::serve(peer, &header, (send, recv), drivers, (&self.net, &self.samples));

@@ -13,6 +13,7 @@ use crate::dns::resolvers::WorkloadDns;
 use crate::driver::PublishOn;
 use crate::host::gpus::Gpu;
 use crate::network::NetworkSettings;
+use crate::upgrade::UpgradePolicy;
 
 /// The agent's default port, UDP.
 pub const PORT: u16 = 7400;
@@ -71,6 +72,8 @@ pub struct Settings {
     pub publish_on: PublishOn,
     /// The service network.
     pub network: NetworkSettings,
+    /// Who may replace this program through `dunlin upgrade`.
+    pub upgrades: UpgradePolicy,
     /// The path of this program, which provides the `keep` and `tunnel` commands.
     pub keeper: PathBuf,
 }
@@ -123,6 +126,7 @@ impl Settings {
             network: NetworkSettings { mode: crate::network::NetworkMode::Off, port: crate::network::TUNNEL_PORT },
             rebalance: 0,
             image_cache: true,
+            upgrades: UpgradePolicy::Off,
             keeper: "dunlin".into(),
         }
     }

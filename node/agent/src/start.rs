@@ -40,6 +40,8 @@ use crate::identity::setup::{self, Membership};
 use crate::network::{self, Network};
 use crate::run::{Agent, End, Parts, Sources, StopSignals, offending_record};
 use crate::settings::Settings;
+use crate::upgrade::Upgrader;
+use crate::upgrade::trial::{self, Trial, TrialEnd};
 use crate::watchdog::{self, Pulse};
 use crate::{host, images};
 
@@ -59,6 +61,8 @@ enum Ended {
     Restart,
     /// The host's address has changed to this one. The node boots again there.
     Moved(IpAddr),
+    /// A new binary runs on trial. If it fails, the node boots again.
+    Upgrade(Trial),
     /// Peers know a newer generation of this node. It boots again, unless that keeps happening.
     Overtaken,
     /// The core panicked over a record. The node boots again and skips that record.
@@ -84,9 +88,10 @@ const MAX_LEFT_OUT: usize = 64;
 /// # Errors
 /// [`AgentError`], in one line with the remedy.
 pub fn run(settings: Settings) -> Result<(), AgentError> {
-    let _lock = DataLock::take(&settings.data_dir)?;
+    let mut lock = Some(DataLock::take(&settings.data_dir)?);
     host::open_files::raise();
-    let ended = run_boots(&settings);
+    trial::reap_inherited_children();
+    let ended = run_boots(&settings, &mut lock);
     if let Err(error) = &ended
         && let Some(other_host) = duplicate_node::duplicate_host(error)
     {
@@ -98,7 +103,7 @@ pub fn run(settings: Settings) -> Result<(), AgentError> {
 }
 
 /// Runs one boot after another, until a boot stops or fails.
-fn run_boots(settings: &Settings) -> Result<(), AgentError> {
+fn run_boots(settings: &Settings, lock: &mut Option<DataLock>) -> Result<(), AgentError> {
     let pulse = Pulse::start(settings.keeper.clone());
     let pulse = pulse.map_err(|source| AgentError::System { what: "a thread", source })?;
     let mut stuck = watchdog::was_stuck();
@@ -118,6 +123,13 @@ fn run_boots(settings: &Settings) -> Result<(), AgentError> {
             Ended::Stopped => return Ok(()),
             Ended::Restart => {}
             Ended::Moved(address) => moved_to = Some(address),
+            Ended::Upgrade(trial) => {
+                *lock = None;
+                match trial.run() {
+                    TrialEnd::Stopped => return Ok(()),
+                    TrialEnd::Failed => *lock = Some(DataLock::take(&settings.data_dir)?),
+                }
+            }
             Ended::Overtaken => {
                 if overtaken.record(clock::now()) {
                     return Err(AgentError::Overtaken { data: settings.data_dir.clone() });
@@ -188,7 +200,8 @@ async fn agent(
     if let Ok(routes) = sources.network.try_recv() {
         agent.on_network(routes);
     }
-    let api = api.serve(Arc::clone(&agent.drivers));
+    let upgrader = Arc::clone(&agent.upgrader);
+    let api = api.serve(Arc::clone(&agent.drivers), Arc::clone(&upgrader));
     tracing::info!(node = %agent.me, name = %read::name(&agent.node, agent.me), %cluster, %at, "the node is up");
 
     let prober = tokio::spawn(resolvers::probe(handle.clone(), resolvers, cluster.to_string()));
@@ -196,9 +209,10 @@ async fn agent(
     let releases = tokio::spawn(images::maintain(handle.clone(), Arc::clone(&agent.drivers)));
     let seeds = tokio::spawn(seeds::search(settings.join.clone(), agent.me, handle, agent.net.clone(), seeds::resolve));
     let moves = addresses::watch(settings, Arc::clone(&agent.drivers), agent.net.local_addr(), at.ip());
-    let (end, moved) = tokio::select! {
+    let (end, next) = tokio::select! {
         end = agent.run(&mut sources, &mut signals) => (end, None),
         address = moves => (End::Stopped, Some(Ended::Moved(address))),
+        trial = upgrader.next_trial() => (End::Stopped, Some(Ended::Upgrade(trial))),
     };
     if let End::DiskIsOld(_) = end {
         peer_addresses.update(agent.node.gossip().state());
@@ -207,7 +221,7 @@ async fn agent(
     api.stop();
     let ended = close(agent, end, settings, cluster, &elsewhere).await?;
     // A signal that arrived during the shutdown is not sent again, so it must prevent a restart.
-    let Some(name) = signals.pending() else { return Ok(moved.unwrap_or(ended)) };
+    let Some(name) = signals.pending() else { return Ok(next.unwrap_or(ended)) };
     tracing::info!("{name}: the agent stops; its workloads keep running");
     Ok(Ended::Stopped)
 }
@@ -277,7 +291,9 @@ async fn begin(
         }
     };
     let (pulse, at_hand) = (Arc::clone(pulse), guard.at_hand);
-    let agent = Agent::new(Parts { me, certs, net, disk, drivers, names, network, pulse, at_hand }, node, first);
+    let upgrader = Upgrader::new(settings, me, net.clone(), handle.clone());
+    let agent =
+        Agent::new(Parts { me, certs, net, disk, drivers, names, network, pulse, at_hand }, upgrader, node, first);
     Ok(Ok(Started { agent, sources, api, handle, resolvers, cluster, at, elsewhere, skipped }))
 }
 

@@ -20,7 +20,7 @@ const POLL: Duration = Duration::from_millis(500);
 /// A turn that is still running after this many polls is stuck.
 const STUCK_POLLS: u32 = 9;
 /// The environment variable that tells the next process why it was started.
-const REASON_VARIABLE: &str = "DUNLIN_WAS_STUCK";
+pub(crate) const REASON_VARIABLE: &str = "DUNLIN_WAS_STUCK";
 /// In test builds only: this variable makes the loop hang once, after the given number of milliseconds.
 #[cfg(feature = "test-faults")]
 const STICK: &str = "DUNLIN_TEST_STICK_AFTER_MS";

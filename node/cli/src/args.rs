@@ -23,6 +23,7 @@ mod run;
 mod secret;
 mod sim;
 mod trust;
+mod upgrade;
 mod volume;
 
 use std::net::SocketAddr;
@@ -51,6 +52,7 @@ pub(crate) use run::Run;
 pub(crate) use secret::Secret;
 pub(crate) use sim::{Sim, SimFromCluster, SimInit, SimPlace, SimSweep};
 pub(crate) use trust::{Ca, Token};
+pub(crate) use upgrade::Upgrade;
 pub(crate) use volume::Volume;
 
 /// Run containers and processes on a cluster of hosts without a master
@@ -328,6 +330,7 @@ pub(crate) enum Command {
     /// Exits with 1 if a check fails.
     #[command(after_help = "Example:\n  dunlin doctor")]
     Doctor(Listing),
+    Upgrade(Upgrade),
     /// Query, export or benchmark the cluster's DNS
     #[command(subcommand)]
     Dns(Dns),

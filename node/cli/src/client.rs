@@ -58,7 +58,7 @@ impl RequestInfo {
             "conflicts" => "dunlin conflicts",
             "images" => "dunlin image ls",
             "network" => "dunlin network hosts",
-            "nodes" => "dunlin nodes",
+            "nodes" | "upgrade" => "dunlin nodes",
             "registries" => "dunlin registry ls",
             "restart" | "rollouts" => "dunlin rollout status",
             "tokens" => "dunlin token ls",

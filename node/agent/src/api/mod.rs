@@ -26,6 +26,7 @@ pub mod session;
 mod table;
 mod trust;
 pub mod types;
+mod upgrade;
 pub(crate) mod usage;
 mod volumes;
 
@@ -50,6 +51,7 @@ use tokio::task::JoinHandle;
 
 use crate::driver::Drivers;
 use crate::settings::Settings;
+use crate::upgrade::Upgrader;
 use call::LoopHandle;
 use deadline::WriteDeadline;
 
@@ -80,6 +82,7 @@ pub(crate) struct Context {
     pub(crate) handle: LoopHandle,
     pub(crate) net: Net,
     pub(crate) drivers: Arc<Drivers>,
+    pub(crate) upgrader: Arc<Upgrader>,
     pub(crate) me: NodeId,
     pub(crate) at: SocketAddr,
     pub(crate) settings: Settings,
@@ -137,10 +140,10 @@ impl Api {
     }
 
     /// Starts serving requests.
-    pub(crate) fn serve(self, drivers: Arc<Drivers>) -> Serving {
+    pub(crate) fn serve(self, drivers: Arc<Drivers>, upgrader: Arc<Upgrader>) -> Serving {
         let Self { listener, path, net, handle, me, at, settings } = self;
         let readers = Arc::new(Semaphore::new(MAX_READERS));
-        let context = Arc::new(Context { handle, net, drivers, me, at, settings, readers });
+        let context = Arc::new(Context { handle, net, drivers, upgrader, me, at, settings, readers });
         Serving { path, task: tokio::spawn(accept(listener, context)) }
     }
 }

@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 
 use super::call::Listing;
 use super::session::ExecBody;
-use super::table::{ID, ImageRoute, ROUTES, Route};
+use super::table::{ID, ImageRoute, ROUTES, Route, UpgradeRoute};
 use super::types::{self, ErrorBody, EventRow, WrittenBody, image};
 use crate::dns;
 use crate::status::snapshot::StatusSnapshot;
@@ -71,6 +71,7 @@ fn types_of(route: Route) -> (Option<Content>, Content) {
         Route::Image(ImageRoute::Push) => takes::<image::PushBody, image::PushedImage>(),
         Route::Image(ImageRoute::Remove) => takes::<image::RemoveImageBody, image::RemovedImages>(),
         Route::Image(ImageRoute::Endpoint) => answers::<image::ImageEndpoint>(),
+        Route::Upgrade(route) => upgrade_types(route),
         Route::Doctor => answers::<Vec<types::CheckRow>>(),
         Route::ResolveName => answers::<dns::Explained>(),
         Route::Zone => (None, Content::Text("text/dns")),
@@ -109,6 +110,16 @@ fn types_of(route: Route) -> (Option<Content>, Content) {
         Route::RemoveToken => answers::<WrittenBody>(),
         Route::RemoveVolume => answers::<WrittenBody>(),
         Route::HouseVolume => answers::<WrittenBody>(),
+    }
+}
+
+fn upgrade_types(route: UpgradeRoute) -> (Option<Content>, Content) {
+    match route {
+        UpgradeRoute::Survey => answers::<Vec<types::upgrade::NodeBinary>>(),
+        UpgradeRoute::Lock => answers::<types::upgrade::RunHolder>(),
+        UpgradeRoute::Upload => (Some(Content::Bytes("A dunlin binary")), of::<String>()),
+        UpgradeRoute::Step => takes::<types::upgrade::StepBody, ()>(),
+        UpgradeRoute::Finish => answers::<()>(),
     }
 }
 

@@ -33,7 +33,7 @@ use crate::host::clock;
 use crate::images;
 use crate::storage::survey;
 
-const ACCEPTED: u8 = 0;
+pub(crate) const ACCEPTED: u8 = 0;
 const REFUSED: u8 = 1;
 /// Maximum length of a refusal's reason.
 const MAX_REASON: u64 = 4 * 1024;

@@ -42,7 +42,7 @@ use super::types::{
     WhatIfBody, WrittenBody,
 };
 use super::{Context, MAX_READERS};
-use super::{changes, network, usage, volumes};
+use super::{changes, network, upgrade, usage, volumes};
 use crate::api::read;
 use crate::api::relay::{self, OutputRange, Trips};
 use crate::dns::RESOLV_CONF;
@@ -87,6 +87,7 @@ where
         match route {
             Route::List(listing) => list(&context, listing, &query).await,
             Route::Image(route) => super::images::answer(&context, route, id, body).await,
+            Route::Upgrade(route) => upgrade::answer(&context, &by, route, (id, query.text("node")), body).await,
             Route::Doctor => json(StatusCode::OK, &doctor(&context).await?),
             Route::ResolveName => resolve_name(&context, &query).await,
             Route::Zone => zone(&context).await,

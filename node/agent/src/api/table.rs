@@ -45,6 +45,17 @@ pub(super) enum Route {
     RegistryLogout,
     RegistryDigest,
     Image(ImageRoute),
+    Upgrade(UpgradeRoute),
+}
+
+/// The routes that replace the binaries of agents.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum UpgradeRoute {
+    Survey,
+    Lock,
+    Upload,
+    Step,
+    Finish,
 }
 
 /// The routes of the image store.
@@ -121,6 +132,11 @@ pub(super) const ROUTES: &[(Method, &str, Route)] = &[
     (Method::GET, "/v1/tokens", Route::List(Listing::Tokens)),
     (Method::POST, "/v1/tokens", Route::NewToken),
     (Method::DELETE, "/v1/tokens/{id}", Route::RemoveToken),
+    (Method::GET, "/v1/upgrade", Route::Upgrade(UpgradeRoute::Survey)),
+    (Method::POST, "/v1/upgrade/runs/{id}", Route::Upgrade(UpgradeRoute::Lock)),
+    (Method::PUT, "/v1/upgrade/runs/{id}", Route::Upgrade(UpgradeRoute::Upload)),
+    (Method::DELETE, "/v1/upgrade/runs/{id}", Route::Upgrade(UpgradeRoute::Finish)),
+    (Method::POST, "/v1/upgrade/steps", Route::Upgrade(UpgradeRoute::Step)),
     (Method::GET, "/v1/usage", Route::Usage),
     (Method::GET, "/v1/volumes", Route::List(Listing::Volumes)),
     (Method::DELETE, "/v1/volumes/{id}", Route::RemoveVolume),
@@ -155,6 +171,18 @@ impl ImageRoute {
     }
 }
 
+impl UpgradeRoute {
+    const fn about(self) -> &'static str {
+        match self {
+            Self::Survey => "The binary that each node runs, or the node with the given id",
+            Self::Lock => "Take or renew the lock for a run of an upgrade; returns the run that holds it",
+            Self::Upload => "Upload the binary of a run; returns its digest",
+            Self::Step => "Have a node check the uploaded binary, switch to it, or go back",
+            Self::Finish => "Free the lock of a run, and delete its upload",
+        }
+    }
+}
+
 impl Route {
     /// The route of a request, and the value of `{id}` in its path.
     pub(super) fn of<'a>(method: &Method, path: &'a str) -> Option<(Self, &'a str)> {
@@ -185,6 +213,7 @@ impl Route {
             Self::SetNetworkPool => "Move the service network to another address range",
             Self::List(Listing::Metrics) => "Metrics in the Prometheus text format",
             Self::Image(route) => route.about(),
+            Self::Upgrade(route) => route.about(),
             Self::Registries => "Logins at image registries, without their passwords",
             Self::RegistryLogin => "Check a login at an image registry, and give it to all nodes",
             Self::RegistryLogout => "Remove the login at a registry; the id is its host",
@@ -232,7 +261,8 @@ impl Route {
             Self::List(Listing::Allocations) => &[("service", "string", false), AT_LEAST],
             Self::List(_) | Self::Doctor | Self::Zone | Self::Plan | Self::WhatIf => &[AT_LEAST],
             Self::Image(ImageRoute::List | ImageRoute::Transfers) => &[AT_LEAST],
-            Self::Image(_) => &[],
+            Self::Upgrade(UpgradeRoute::Survey) => &[("node", "string", false), AT_LEAST],
+            Self::Image(_) | Self::Upgrade(_) => &[],
             Self::Registries => &[AT_LEAST],
             Self::RegistryDigest => &[("image", "string", true), AT_LEAST],
             Self::RegistryLogin | Self::RegistryLogout => &[],

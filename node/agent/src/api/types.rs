@@ -5,6 +5,7 @@
 mod event;
 pub mod image;
 pub mod registry;
+pub mod upgrade;
 mod usage;
 
 use std::collections::BTreeMap;

@@ -19,6 +19,11 @@ fn processes() -> impl Iterator<Item = u32> {
     fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok())
 }
 
+/// The children of a process, including zombies.
+pub(crate) fn children(of: u32) -> Vec<u32> {
+    processes().filter(|pid| ProcStat::read(*pid).is_ok_and(|stat| stat.parent == of)).collect()
+}
+
 /// All descendants of a process, except zombies.
 #[must_use]
 pub(crate) fn descendants(of: u32) -> Vec<u32> {

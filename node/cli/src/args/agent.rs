@@ -147,6 +147,11 @@ pub(crate) struct Agent {
     /// pulls every image by itself, pulls for no other node, and deletes its cached copies.
     #[arg(long, value_name = "on|off")]
     pub(crate) image_cache: Option<String>,
+    /// Choose who may replace this binary with `dunlin upgrade`: cluster, local, off [default: cluster]
+    ///
+    /// `cluster` accepts the command from any node, and `local` only through this agent's own socket.
+    #[arg(long, value_name = "WHO")]
+    pub(crate) upgrades: Option<String>,
     /// Read options from a TOML file
     ///
     /// Keys have the names of the options, except that `token` and `data-dir` are not allowed; use `token-file` for the

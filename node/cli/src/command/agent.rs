@@ -15,6 +15,7 @@ use dunlin_agent::host::gpus;
 use dunlin_agent::identity::setup::SetupError;
 use dunlin_agent::network::{NetworkMode, NetworkSettings, TUNNEL_PORT};
 use dunlin_agent::settings::{PORT, Settings};
+use dunlin_agent::upgrade::UpgradePolicy;
 use dunlin_core::amount::{Dialect, parse_cpus, parse_duration, parse_size};
 use dunlin_gossip::model::{DeviceGroup, ExtraCapacity, ExtraResources, MAX_DEVICES, Resources, device_kind};
 use dunlin_names::Fqdn;
@@ -66,6 +67,7 @@ struct ConfigFile {
     rebalance: Option<u32>,
     image_cache: Option<String>,
     certificate_lifetime: Option<String>,
+    upgrades: Option<String>,
 }
 
 pub(super) fn run(args: &Agent, data_dir: &Path) -> CommandResult {
@@ -126,6 +128,10 @@ fn workload_dns(text: Option<&String>) -> Result<WorkloadDns, Failure> {
 
 fn publish_on(text: Option<&str>) -> Result<PublishOn, Failure> {
     text.map_or(Ok(PublishOn::Auto), str::parse).map_err(|wrong| Failure::usage(wrong, "dunlin agent --publish-on all"))
+}
+
+fn upgrades(text: Option<&str>) -> Result<UpgradePolicy, Failure> {
+    text.map_or(Ok(UpgradePolicy::Cluster), str::parse).map_err(|wrong| Failure::usage(wrong, "--upgrades local"))
 }
 
 /// Parses the first mode that is set, in the order: command line, environment, file.
@@ -207,6 +213,7 @@ pub(super) fn settings(args: &Agent, data_dir: &Path) -> Result<Settings, Failur
         image_cache: image_cache(args.image_cache.as_deref().or(file.image_cache.as_deref()))?,
         ports: ports(args.ports.as_deref().or(file.ports.as_deref()))?,
         certificate_lifetime: lifetime(args.certificate_lifetime.as_deref().or(file.certificate_lifetime.as_deref()))?,
+        upgrades: upgrades(args.upgrades.as_deref().or(file.upgrades.as_deref()))?,
         keeper,
     })
 }

@@ -33,6 +33,7 @@ mod secret;
 mod sim;
 mod target;
 mod token;
+mod upgrade;
 mod volume;
 mod wait;
 mod watch;
@@ -73,6 +74,7 @@ pub(crate) fn run(cli: Cli) -> CommandResult {
         Command::Nodes(args) => listing::nodes(&client, &args),
         Command::Status(args) => listing::status(&client, &args),
         Command::Doctor(args) => doctor::run(&client, &args),
+        Command::Upgrade(args) => upgrade::run(&client, &args, &data_dir),
         Command::Events(args) => events::run(&client, &args),
         Command::Logs(args) => logs::run(&client, &args),
         Command::Exec(args) => exec::run(&client, &args),

@@ -1,0 +1,75 @@
+//! `dunlin upgrade`: replaces the binary of one node after another, and goes back if one fails.
+//!
+//! [`rolling`] drives agents that upgrade themselves. [`systemd`] handles a local agent that is too old for that.
+
+mod lock;
+mod report;
+mod rolling;
+mod systemd;
+
+use std::path::Path;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use dunlin_agent::api::types::upgrade::NodeBinary;
+use dunlin_agent::upgrade::UpgradeError;
+use dunlin_agent::upgrade::files::{self, Processor};
+use dunlin_store::Digest;
+
+use super::CommandResult;
+use crate::args::Upgrade;
+use crate::client::Client;
+use crate::failure::{Failure, Kind};
+use report::Report;
+
+/// The shortest prefix that is accepted as a node's id.
+const SHORTEST_ID: usize = 4;
+
+/// What every part of an upgrade needs to know.
+struct Job<'a> {
+    client: &'a Client,
+    args: &'a Upgrade,
+    digest: Digest,
+}
+
+impl Job<'_> {
+    fn timeout(&self) -> Duration {
+        Duration::from_secs(self.args.timeout.into())
+    }
+}
+
+pub(super) fn run(client: &Client, args: &Upgrade, data_dir: &Path) -> CommandResult {
+    let unusable = |error: UpgradeError| Failure::usage(format!("{}: {error}", args.file.display()), "");
+    Processor::of(&args.file).map_err(unusable)?;
+    let job = Job { client, args, digest: files::digest(&args.file).map_err(unusable)? };
+    let mut report = Report::new(&job.digest, args.json);
+    match client.get::<Vec<NodeBinary>>("upgrade") {
+        Ok(nodes) => {
+            // Report an unknown node before the lock is taken.
+            select(nodes, args)?;
+            lock::hold(client, &mut report, |run, nodes, report| {
+                rolling::run(&job, run, select(nodes, args)?, report)
+            })?;
+        }
+        // The agent does not know the route.
+        Err(failure) if failure.kind == Kind::Usage => systemd::run(&job, data_dir, &mut report)?,
+        Err(failure) => return Err(failure),
+    }
+    report.finish().map(|()| ExitCode::SUCCESS)
+}
+
+/// The nodes that the arguments name, in the order of their upgrade. The coordinator comes last, so that a binary that
+/// is known to work passes on the orders.
+fn select(mut nodes: Vec<NodeBinary>, args: &Upgrade) -> Result<Vec<NodeBinary>, Failure> {
+    let is_named =
+        |node: &NodeBinary, text: &str| node.node == text || (text.len() >= SHORTEST_ID && node.id.starts_with(text));
+    if let Some(text) = args.node.iter().find(|text| !nodes.iter().any(|node| is_named(node, text))) {
+        return Err(Failure::usage(format!("there is no node {text}"), "dunlin nodes"));
+    }
+    nodes.retain(|node| match args.node.as_slice() {
+        [] => args.all || node.me,
+        named => named.iter().any(|text| is_named(node, text)),
+    });
+    nodes.sort_by_key(|node| node.me);
+    Ok(nodes)
+}
