@@ -222,6 +222,11 @@ impl Cluster {
         token.clone_into(&mut self.token);
     }
 
+    /// Sets the extra command-line options for agents that start later.
+    pub fn set_options(&mut self, options: &[&str]) {
+        self.options = options.iter().map(ToString::to_string).collect();
+    }
+
     /// Starts one more node on loopback. It joins with the current token.
     ///
     /// # Panics

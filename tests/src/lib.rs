@@ -7,6 +7,7 @@ pub mod large;
 pub mod netns;
 pub mod parity;
 pub mod query;
+pub mod upgrade;
 pub mod web;
 
 pub use dunlin_test_host::wait;

@@ -1,10 +1,13 @@
 //! Tests a cluster that mixes the previous release with this build. Each version admits the other and runs what the
-//! other deploys. Every host is upgraded and downgraded without restarting a workload.
+//! other deploys. Every host is upgraded and downgraded without restarting a workload. [`command`] does that with
+//! `dunlin upgrade`, under HTTP load.
 //!
 //! `cargo run --release -p dunlin-tests --bin upgrade -- PREVIOUS [CURRENT]`
 //!
 //! The arguments are the two binaries; CURRENT defaults to this build. The program fails at the first check that does
 //! not hold. `.ci/previous` builds the released binary from git, and `.ci/nightly` runs both.
+
+mod command;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -96,6 +99,7 @@ fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
+    command::check(previous, current);
     check_versions(previous, current);
     check_versions(current, previous);
     println!("the two versions are compatible");
