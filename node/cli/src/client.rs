@@ -87,6 +87,16 @@ impl RequestBody {
     }
 }
 
+/// Closes a response that another thread is reading.
+pub(crate) struct Closer(UnixStream);
+
+impl Closer {
+    /// Ends the response, and wakes a read that waits for it.
+    pub(crate) fn close(&self) {
+        let _already_closed = self.0.shutdown(std::net::Shutdown::Both);
+    }
+}
+
 /// Percent-encodes text for a query string (RFC 3986 section 2.1).
 pub(crate) fn percent_encode(text: &str) -> String {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_' | b'~' | b'/');
@@ -321,6 +331,11 @@ impl Client {
 }
 
 impl ResponseBody {
+    /// Returns a handle with which another thread can close this response.
+    pub(crate) fn closer(&self) -> std::io::Result<Closer> {
+        self.reader.get_ref().try_clone().map(Closer)
+    }
+
     fn line(&mut self) -> std::io::Result<String> {
         let mut line = String::new();
         self.reader.by_ref().take(16 * 1024).read_line(&mut line)?;

@@ -1,7 +1,9 @@
 //! `dunlin logs`: prints the output of replicas, with the replica's name before each line if there are several.
 
 mod cache;
+pub(crate) mod follower;
 mod marker;
+pub(crate) mod plain;
 mod previous;
 
 use std::collections::BTreeSet;

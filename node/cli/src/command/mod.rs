@@ -18,7 +18,7 @@ mod install;
 mod last_lines;
 mod listing;
 mod local_paths;
-mod logs;
+pub(crate) mod logs;
 mod network;
 mod node;
 mod node_edit;
