@@ -23,6 +23,7 @@ mod run;
 mod secret;
 mod sim;
 mod trust;
+mod ui;
 mod upgrade;
 mod volume;
 
@@ -52,6 +53,7 @@ pub(crate) use run::Run;
 pub(crate) use secret::Secret;
 pub(crate) use sim::{Sim, SimFromCluster, SimInit, SimPlace, SimSweep};
 pub(crate) use trust::{Ca, Token};
+pub(crate) use ui::Ui;
 pub(crate) use upgrade::Upgrade;
 pub(crate) use volume::Volume;
 
@@ -215,6 +217,7 @@ pub(crate) enum Command {
     /// Nodes keep the last 10 to 20 MB of a process's output, and as much for each of a container's last two runs.
     #[command(after_help = "Examples:\n  dunlin logs shop/web\n  dunlin logs -f web.2 db --tail 100")]
     Logs(Logs),
+    Ui(Ui),
     /// Run a command inside a running replica on any node
     ///
     /// In a container, the command runs as with `docker exec`. For a process workload, it runs on that host with the

@@ -33,6 +33,7 @@ mod secret;
 mod sim;
 mod target;
 mod token;
+mod ui;
 mod upgrade;
 mod volume;
 mod wait;
@@ -77,6 +78,7 @@ pub(crate) fn run(cli: Cli) -> CommandResult {
         Command::Upgrade(args) => upgrade::run(&client, &args, &data_dir),
         Command::Events(args) => events::run(&client, &args),
         Command::Logs(args) => logs::run(&client, &args),
+        Command::Ui(args) => ui::run(&client, &args),
         Command::Exec(args) => exec::run(&client, &args),
         Command::Scale(args) => write::scale(&client, &args),
         Command::Restart(args) => restart::run(&client, &args),

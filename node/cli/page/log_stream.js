@@ -1,0 +1,79 @@
+// Receives the merged logs of several allocations from `dunlin ui`, and keeps the newest lines.
+
+import { call, readLines, sleep } from './api.js';
+import { redrawSoon } from './dom.js';
+
+/** The lines kept in memory. Older ones are dropped. */
+export const MAX_LINES = 20_000;
+/** The number of logs that the command reads for one view. */
+export const MAX_SOURCES = 128;
+const RETRY_MS = 1000;
+
+export class LogStream {
+  /** Each line has `index`, `source`, `text` and `is_error`. */
+  lines = [];
+  /** The number of lines received, which is also the next `index`. */
+  received = 0;
+  #sources = new Map();
+  #view = null;
+  #sentIds = null;
+  #isSending = false;
+  #stop = new AbortController();
+
+  constructor() {
+    this.#receive();
+  }
+
+  close() {
+    this.#stop.abort();
+  }
+
+  /**
+   * Reads the logs of `wanted`, each with `allocation`, `follow` and `tail`. While there is room, a log that is no
+   * longer wanted stays open: its last lines may still be on their way, and they often say why it ended.
+   */
+  setSources(wanted) {
+    const keepOriginal = (source) => [source.allocation, this.#sources.get(source.allocation) ?? source];
+    const all = new Map([...wanted.map(keepOriginal), ...this.#sources]);
+    this.#sources = new Map([...all].slice(0, MAX_SOURCES));
+    this.#sendSources();
+  }
+
+  async #sendSources() {
+    const ids = [...this.#sources.keys()].sort().join();
+    if (this.#view === null || this.#isSending || ids === this.#sentIds) return;
+    this.#isSending = true;
+    this.#sentIds = ids;
+    await call('/logs', { view: this.#view, sources: [...this.#sources.values()] }).catch(() => (this.#sentIds = null));
+    this.#isSending = false;
+  }
+
+  async #receive() {
+    const { signal } = this.#stop;
+    while (!signal.aborted) {
+      try {
+        for await (const batch of readLines('/logs', signal)) {
+          for (const line of batch) if (line) this.#add(JSON.parse(line));
+          if (this.lines.length > MAX_LINES) this.lines.splice(0, this.lines.length - MAX_LINES);
+        }
+      } catch {
+        // The stream of changes fails too, and the page reports that.
+      }
+      this.#view = null;
+      await sleep(RETRY_MS);
+    }
+  }
+
+  #add({ view, allocation, ...line }) {
+    if (view !== undefined) {
+      // A new view sends each log's tail again.
+      this.lines = [];
+      this.#view = view;
+      this.#sentIds = null;
+      this.#sendSources();
+    } else if (this.#sources.has(allocation)) {
+      this.lines.push({ ...line, index: this.received++, source: this.#sources.get(allocation) });
+    }
+    redrawSoon();
+  }
+}

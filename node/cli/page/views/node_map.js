@@ -1,0 +1,54 @@
+// A picture of the nodes by zone: one tile per node, filled as far as its scarcer resource is reserved.
+
+import { h } from '../dom.js';
+import { count } from '../format.js';
+import { href } from '../route.js';
+import { bar, link } from '../widgets.js';
+
+/** Larger clusters get small tiles without text. */
+const MAX_LABELLED = 36;
+const NEARLY_FULL = 0.9;
+
+export const isGone = ({ state }) => state === 'down' || state === 'left';
+
+export const fullness = (node) =>
+  Math.max(node.cpu_reserved_milli / node.cpu_milli || 0, node.memory_reserved_bytes / node.memory_bytes || 0);
+
+export const percent = (fraction) => `${Math.round((fraction || 0) * 100)}%`;
+
+export const loadTone = (fraction) => (fraction >= NEARLY_FULL ? 'warn' : 'load');
+
+function tile(node, isLabelled) {
+  const { name, state, gained } = node;
+  const full = isGone(node) ? 0 : fullness(node);
+  const load = state === 'alive' ? count(node.allocations, 'replica') : (state ?? 'unknown');
+  const attributes = {
+    key: node.id,
+    href: href('node', { name: name || node.id }),
+    class: `${state} ${gained ? 'gained' : loadTone(full)}`,
+    title: `${name}: ${load}, ${percent(full)} reserved`,
+  };
+  // A thousand tab stops would trap the keyboard. The table of nodes has the same links.
+  if (!isLabelled) return h('a.dot', { ...attributes, tabindex: -1, '--fill': percent(full) });
+  return h('a.tile', attributes,
+    h('b', name, gained && h('span.gain', `+${gained}`)),
+    h('span.muted', load),
+    h('span.meter', bar(full, loadTone(full)), percent(full)));
+}
+
+/** Draws the nodes. One that has `gained` replicas in a what-if is highlighted. */
+export function nodeMap(nodes, { hasWhatIf = true } = {}) {
+  const isLabelled = nodes.length <= MAX_LABELLED;
+  const zones = Map.groupBy(nodes.filter((node) => node.state !== 'left'), (node) => node.zone);
+  const zoneBox = ([zone, members]) => {
+    const up = members.filter((node) => !isGone(node));
+    const full = up.length ? `, ${percent(up.reduce((sum, node) => sum + fullness(node), 0) / up.length)} full` : '';
+    return h('div.zone', { key: zone },
+      h('div.title',
+        h('h3', zone ? `Zone ${zone}` : 'No zone'),
+        h('span.muted', `${up.length} of ${members.length} up${full}`),
+        hasWhatIf && zone && h('span.since', link('whatif', { lose: `zone=${zone}` }, 'What if lost?'))),
+      h('div', { class: isLabelled ? 'tiles' : 'dots' }, members.map((node) => tile(node, isLabelled))));
+  };
+  return h('div.zones', [...zones].map(zoneBox));
+}

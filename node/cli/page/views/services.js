@@ -1,0 +1,79 @@
+// The table of stacks and their services, and the view of one service.
+
+import { findRow, rows } from '../cluster.js';
+import { h } from '../dom.js';
+import { clock, count, number, shortId, stackOf, withoutStack } from '../format.js';
+import {
+  applyFilter, badge, bar, facts, filterBox, heading, logsLink, note, paginate, rowLink, section, table,
+} from '../widgets.js';
+import { eventTable } from './events.js';
+import { problemLabel, problemList, problemTone } from './problems.js';
+import { replicaTable } from './replicas.js';
+import { revisionTable, rolloutCard } from './rollout.js';
+
+const TONES = { ready: 'ok', complete: 'idle', scheduled: 'idle', suspended: 'idle', waiting: 'warn', failed: 'bad' };
+
+const problemsOf = (name) => rows('problems').filter(({ kind, subject }) => kind === 'service' && subject === name);
+
+/** The tone and the text of a service's state. Its worst problem says more than `starting`. */
+function stateOf({ service, state }) {
+  const [problem] = problemsOf(service);
+  return problem ? [problemTone(problem), problemLabel(problem)] : [TONES[state] ?? 'busy', state];
+}
+
+function progress(service) {
+  if (service.kind === 'cron') return service.next_run_ms && h('span.muted', `next ${clock(service.next_run_ms)}`);
+  const done = service.kind.endsWith('job') ? service.succeeded : service.ready;
+  const wanted = service.replicas_wanted;
+  return h('span.meter', bar(done / wanted, stateOf(service)[0]), `${number(done)}/${number(wanted)}`);
+}
+
+const COLUMNS = [
+  ['Service', ({ service }) => rowLink('service', { name: service }, withoutStack(service)), 'name indented'],
+  ['State', (service) => badge(...stateOf(service))],
+  ['Ready', progress],
+  ['Runs', (service) => h('code', { title: service.workload }, service.workload), 'wide fill clip'],
+  ['Ports', (service) => service.ports.join(', '), 'wide muted'],
+  ['', (service) => logsLink({ of: service.service }), 'end'],
+];
+
+function stackRow(name) {
+  const stack = findRow('stacks', name);
+  const summary = stack && (stack.wave?.text ?? count(stack.services.length, 'service'));
+  return h('tr.group', { key: name },
+    h('th', { colspan: 3, scope: 'rowgroup' }, rowLink('replicas', { q: `${name}/` }, name), h('span.muted', summary)),
+    h('td.wide', { colspan: 2 }),
+    h('td.end', logsLink({ of: name })));
+}
+
+export function serviceTable() {
+  const all = rows('services');
+  const found = applyFilter(all, (service) => `${service.service} ${stateOf(service)[1]} ${service.workload}`);
+  const whenEmpty = all.length ? 'No service matches.' : ['Nothing is deployed. Try ', h('code', 'dunlin deploy'), '.'];
+  const opensStack = ({ service }, previous) =>
+    stackOf(service) !== stackOf(previous?.service ?? '') && stackRow(stackOf(service));
+  return table(COLUMNS, paginate(found), whenEmpty, opensStack);
+}
+
+export function serviceView({ name }) {
+  const service = findRow('services', name);
+  if (!service) return [heading(name), note('No such service is deployed.')];
+  const rollout = findRow('rollouts', name);
+  const replicas = rows('allocations').filter((row) => row.service === name);
+  return [
+    heading(name, badge(...stateOf(service)), h('div.actions', logsLink({ of: name }, 'Logs', 'button'))),
+    facts([
+      ['Ready', progress(service)],
+      ['Kind', service.kind],
+      ['Schedule', service.schedule],
+      ['Revision', h('code', shortId(service.revision))],
+      ['Ports', service.ports.join(', ')],
+      ['Runs', h('code', service.workload)],
+    ]),
+    problemList(problemsOf(name)),
+    rollout?.from && rollout.state !== 'done' && section('Rollout', rolloutCard(rollout)),
+    section('Replicas', filterBox('Filter replicas'), replicaTable(replicas)),
+    rollout?.revisions.length > 1 && section('Revisions', revisionTable(rollout)),
+    section('Events', eventTable(rows('events').filter((event) => event.service === name), 'events', 10)),
+  ];
+}

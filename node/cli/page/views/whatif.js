@@ -1,0 +1,70 @@
+// The loss of a node or a zone as a picture of before and after. The agent predicts it, as for `dunlin whatif`.
+
+import { poll } from '../api.js';
+import { findRow, rows } from '../cluster.js';
+import { h } from '../dom.js';
+import { bytes, capitalize, count, cpus } from '../format.js';
+import { badge, facts, heading, nodeLink, note, paginate, rowLink, section, table } from '../widgets.js';
+import { isGone, nodeMap } from './node_map.js';
+
+/** A prediction copies the agent's whole view, so it is repeated rarely. */
+const REFRESH_MS = 30_000;
+const MAX_NAMES = 8;
+
+const COLUMNS = [
+  ['Replica', ({ replica }) => rowLink('replica', { name: replica }, replica), 'name'],
+  ['From', ({ from }) => nodeLink(from)],
+  ['To', ({ to, action }) => (to ? nodeLink(to) : badge('bad', action === 'wait' ? 'no node' : action))],
+  ['Why', ({ why }) => why.join('; '), 'fill muted'],
+];
+
+/** The nodes after the predicted moves. Each replica takes its present reservation along. */
+function applyMoves({ gone, changes }) {
+  const nodes = rows('nodes').map((node) => ({ ...node }));
+  const byName = new Map(nodes.filter((node) => !isGone(node)).map((node) => [node.name, node]));
+  const replicas = new Map(rows('allocations').map((row) => [row.replica, row]));
+  const reserve = (node, replica, sign) => {
+    if (!node || !replica) return;
+    node.allocations += sign;
+    node.cpu_reserved_milli += sign * replica.cpu_reserved_milli;
+    node.memory_reserved_bytes += sign * replica.memory_reserved_bytes;
+    if (sign > 0) node.gained = (node.gained ?? 0) + 1;
+  };
+  for (const { replica, from, to } of changes.filter(({ action }) => action !== 'stay')) {
+    reserve(byName.get(from), replicas.get(replica), -1);
+    reserve(byName.get(to), replicas.get(replica), 1);
+  }
+  for (const name of gone) if (byName.has(name)) byName.get(name).state = 'down';
+  return nodes;
+}
+
+function listNames(names) {
+  const rest = names.length - MAX_NAMES;
+  return names.slice(0, MAX_NAMES).join(', ') + (rest > 0 ? ` and ${rest} more` : '');
+}
+
+export function whatIfView({ lose = '' }) {
+  const [label, value] = lose.split('=');
+  const title = heading(`What if ${label} ${findRow('nodes', value)?.name ?? value} were lost?`);
+  const { value: result, error } = poll('/v1/whatif', REFRESH_MS, { body: { changes: [{ lose }] } });
+  if (!result) return [title, note(error ? capitalize(error) : 'Asking the agent…')];
+  const { moves, unplaceable, headroom } = result;
+  const outcome = unplaceable
+    ? badge('bad', `${count(unplaceable, 'replica')} would find no node, and ${moves} would move`)
+    : badge('ok', `Every replica would find a node: ${moves} would move`);
+  const unplacedFirst = result.changes.toSorted((a, b) => !b.to - !a.to);
+  return [
+    title,
+    h('p.lead', outcome),
+    facts([
+      ['Nodes lost', listNames(result.gone)],
+      ['Without a replica meanwhile', listNames(result.names_empty)],
+      ['Free afterwards', `${cpus(headroom.cpu_milli)} CPUs, ${bytes(headroom.memory_bytes)}`],
+    ]),
+    h('div.comparison',
+      section('Before', nodeMap(rows('nodes'), { hasWhatIf: false })),
+      section('After', nodeMap(applyMoves(result), { hasWhatIf: false }))),
+    section('Moves', table(COLUMNS, paginate(unplacedFirst), 'No replica would move.')),
+    note('This is a prediction. Nothing in the cluster changes.'),
+  ];
+}

@@ -1,0 +1,176 @@
+//! Answers the browser: the page's files for anybody, and a few routes of the agent for a browser that has logged in.
+
+use std::io;
+use std::net::{TcpListener, TcpStream};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use dunlin_agent::api::types::default_timeout_ms;
+use serde_json::{Value, json};
+
+use super::access::{Access, generate_secret, is_same_origin};
+use super::assets;
+use super::http::{self, Request, send_error, send_json};
+use super::log_views::{LogViews, read_last_lines};
+use crate::client::Client;
+use crate::failure::{Failure, Kind};
+
+/// The maximum number of open connections. Further ones are closed immediately.
+const MAX_CONNECTIONS: usize = 64;
+/// The timeout for each read from the browser and each write to it.
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// The pause after a failed `accept`, which would fail again at once while descriptors are short.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// What a browser that has logged in may ask. The page cannot deploy, run commands, or read tokens and environments.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Route {
+    Changes,
+    Get,
+    Post,
+    OpenLogs,
+    SelectLogs,
+    LastLines,
+}
+
+impl Route {
+    fn of(method: &str, path: &str) -> Option<Self> {
+        match (method, path) {
+            ("GET", "/v1/changes") => Some(Self::Changes),
+            ("GET", "/v1/allocations/past" | "/v1/explain" | "/v1/status" | "/v1/usage") => Some(Self::Get),
+            ("POST", "/v1/rollouts" | "/v1/whatif") => Some(Self::Post),
+            ("GET", "/logs") => Some(Self::OpenLogs),
+            ("POST", "/logs") => Some(Self::SelectLogs),
+            ("GET", "/logs/last") => Some(Self::LastLines),
+            _ => None,
+        }
+    }
+}
+
+/// The state that all connections share.
+pub(super) struct Server {
+    client: Client,
+    port: u16,
+    access: Mutex<Access>,
+    log_views: LogViews,
+}
+
+impl Server {
+    pub(super) fn new(client: &Client, port: u16) -> Result<Self, Failure> {
+        let access = Mutex::new(Access::new(generate_secret()?));
+        Ok(Self { client: client.clone(), port, access, log_views: LogViews::default() })
+    }
+
+    /// Creates a one-time link, which replaces an unused one. The token is in the fragment, so a program that only
+    /// fetches the link, such as a preview in a chat, does not use it up.
+    pub(super) fn create_link(&self) -> Result<String, Failure> {
+        let token = generate_secret()?;
+        let link = format!("http://127.0.0.1:{}/#login={token}", self.port);
+        self.access().set_link(token, Instant::now());
+        Ok(link)
+    }
+
+    /// Serves each connection on its own thread, until the process ends.
+    pub(super) fn serve(self: &Arc<Self>, listener: &TcpListener) {
+        for connection in listener.incoming() {
+            match connection {
+                // Each connection holds one reference.
+                Ok(_) if Arc::strong_count(self) > MAX_CONNECTIONS => {}
+                Ok(mut connection) => {
+                    let server = Arc::clone(self);
+                    // An error means that the browser has left, so there is nobody to tell.
+                    std::thread::spawn(move || server.answer(&mut connection));
+                }
+                Err(_) => std::thread::sleep(ACCEPT_PAUSE),
+            }
+        }
+    }
+
+    fn access(&self) -> MutexGuard<'_, Access> {
+        self.access.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn answer(&self, browser: &mut TcpStream) -> io::Result<()> {
+        browser.set_read_timeout(Some(TIMEOUT))?;
+        browser.set_write_timeout(Some(TIMEOUT))?;
+        browser.set_nodelay(true)?;
+        // Browsers open spare connections. One that stays silent gets no response, which a later request would read.
+        browser.peek(&mut [0])?;
+        let Some(request) = Request::read(&*browser) else {
+            return send_error(browser, 400, "the request is malformed or too large");
+        };
+        if !is_same_origin(request.header("host"), request.header("origin")) {
+            return send_error(browser, 403, "only the page itself, at 127.0.0.1 or localhost, may send requests");
+        }
+        if let Some((content_type, text)) = assets::find(request.path()).filter(|_| request.method == "GET") {
+            return http::send(browser, 200, content_type, text);
+        }
+        if (request.method.as_str(), request.path()) == ("POST", "/login") {
+            let session = self.access().redeem_link(&String::from_utf8_lossy(&request.body), Instant::now());
+            return match session {
+                Some(session) => send_json(browser, 200, &json!({ "session": session })),
+                None => send_error(browser, 401, "this link has been used or has expired"),
+            };
+        }
+        if !self.access().is_logged_in(request.header("authorization")) {
+            return send_error(browser, 401, "this browser is not logged in");
+        }
+        match Route::of(&request.method, request.path()) {
+            Some(route) => self.answer_route(route, &request, browser),
+            None => send_error(browser, 404, "the page has no such route"),
+        }
+    }
+
+    fn answer_route(&self, route: Route, request: &Request, browser: &mut TcpStream) -> io::Result<()> {
+        let api_path = request.target.strip_prefix("/v1/").unwrap_or_default();
+        let invalid = |error| Failure::usage(format!("the request's body is invalid: {error}"), "");
+        let answer = match route {
+            Route::OpenLogs => return self.log_views.stream(&self.client, browser),
+            Route::Changes => match self.client.stream(api_path) {
+                Ok(changes) => return copy_changes(changes, browser),
+                Err(failure) => Err(failure),
+            },
+            Route::LastLines => {
+                let allocation = request.target.strip_prefix("/logs/last?allocation=").unwrap_or_default();
+                read_last_lines(&self.client, allocation).map(Value::from)
+            }
+            Route::Get => self.client.get(api_path),
+            Route::Post => serde_json::from_slice::<Value>(&request.body)
+                .map_err(invalid)
+                .and_then(|body| self.client.post(api_path, &body, Duration::from_millis(default_timeout_ms()))),
+            Route::SelectLogs => serde_json::from_slice(&request.body)
+                .map_err(invalid)
+                .map(|selection| json!({ "is_open": self.log_views.select(selection) })),
+        };
+        match answer {
+            Ok(document) => send_json(browser, 200, &document),
+            Err(failure) => send_error(browser, if failure.kind == Kind::Usage { 400 } else { 502 }, failure.message()),
+        }
+    }
+}
+
+/// Copies the stream until one side closes it. The stream's heartbeat reveals a browser that has left.
+fn copy_changes(mut changes: impl io::Read, browser: &mut TcpStream) -> io::Result<()> {
+    http::start_stream(browser, "text/event-stream")?;
+    io::copy(&mut changes, browser).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn routes_outside_the_list_are_not_forwarded() {
+        assert_eq!(Route::of("POST", "/v1/rollouts"), Some(Route::Post));
+        for (method, path) in [
+            ("POST", "/v1/exec"),
+            ("POST", "/v1/deploy"),
+            ("POST", "/v1/tokens"),
+            ("GET", "/v1/conflicts"),
+            ("GET", "/v1/explain/../tokens"),
+            ("DELETE", "/v1/rollouts"),
+        ] {
+            assert_eq!(Route::of(method, path), None, "{method} {path}");
+        }
+    }
+}
