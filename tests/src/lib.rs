@@ -8,6 +8,7 @@ pub mod netns;
 pub mod parity;
 pub mod query;
 pub mod upgrade;
+pub mod viewer;
 pub mod web;
 
 pub use dunlin_test_host::wait;

@@ -13,6 +13,7 @@ mod idle;
 mod images;
 mod network;
 mod report;
+mod viewers;
 
 use std::time::{Duration, Instant};
 
@@ -25,8 +26,9 @@ const RUNS: usize = 20;
 /// The number of runs for figures that vary little.
 const FEW: usize = 5;
 /// Names of the figures, for `--only`.
-const NAMES: [&str; 9] = ["deploy", "agent", "idle", "dns", "fresh", "kill", "cut", "network", "images"];
-const USAGE: &str = "usage: figures [RUNS] [--only deploy|agent|idle|dns|fresh|kill|cut|network|images]... [--json]";
+const NAMES: [&str; 10] = ["deploy", "agent", "idle", "dns", "fresh", "kill", "cut", "network", "images", "viewers"];
+const USAGE: &str =
+    "usage: figures [RUNS] [--only deploy|agent|idle|dns|fresh|kill|cut|network|images|viewers]... [--json]";
 
 struct Options {
     runs: usize,
@@ -83,6 +85,9 @@ fn measure(options: &Options) -> Vec<Figure> {
         } else {
             eprintln!("skipped: cut, which needs root and network namespaces");
         }
+    }
+    if is_wanted("viewers") {
+        figures.extend(viewers::figures());
     }
     if is_wanted("network") && hosts::can_run("figures of the service network") {
         figures.extend(network::figures(options.runs));
