@@ -4,11 +4,13 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 
-use dunlin_tests::cluster::{Cluster, TIMEOUT, text};
+use dunlin_tests::cluster::{Cluster, TIMEOUT, processes_in, text};
 use dunlin_tests::env::dunlin;
 use dunlin_tests::upgrade::{Binaries, is_same_binary, under_load, workload_processes};
 use dunlin_tests::wait::until;
 use dunlin_tests::web;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use serde_json::Value;
 
 /// Starts a cluster with one replica on each node. The service is global, so that no node can take over a replica if a
@@ -137,12 +139,33 @@ fn second_upgrade_is_refused_and_a_killed_trial_leaves_the_old_binary() {
 
     cluster.kill_agent(2);
     until("the agent on trial to die with its supervisor", TIMEOUT, || {
-        let left = dunlin_tests::cluster::processes_in(&cluster.nodes[2].dir);
+        let left = processes_in(&cluster.nodes[2].dir);
         if left.is_empty() { Ok(()) } else { Err(format!("{left:?}")) }
     });
     cluster.start_agent(2);
     assert_eq!(first.wait().expect("its exit status").code(), Some(1));
     assert_runs(&binaries, &cluster, 2, &binaries.path("old"));
+}
+
+#[test]
+fn sigterm_during_a_trial_stops_both_agents_and_installs_nothing() {
+    let binaries = Binaries::install(dunlin(), 1);
+    let mut cluster = binaries.start_cluster();
+    let mut command = spawn_upgrade(&cluster, &binaries.broken("hangs", "pause()"), &[]);
+    until("the child", TIMEOUT, || {
+        let agents = processes_in(&cluster.nodes[0].dir);
+        let is_staged = |pid: &u32| {
+            fs::read_link(format!("/proc/{pid}/exe")).is_ok_and(|exe| exe.extension() == Some("new".as_ref()))
+        };
+        if agents.iter().any(is_staged) { Ok(()) } else { Err(cluster.nodes[0].log()) }
+    });
+    command.kill().expect("SIGKILL");
+    command.wait().expect("its exit status");
+    let agent = Pid::from_raw(cluster.nodes[0].pid().expect("an agent").cast_signed());
+    kill(agent, Signal::SIGTERM).expect("SIGTERM");
+    assert_eq!(cluster.wait_for_exit(0), Some(0));
+    assert_eq!(processes_in(&cluster.nodes[0].dir), Vec::<u32>::new());
+    assert!(is_same_binary(&binaries.installed[0], &binaries.path("old")));
 }
 
 #[test]

@@ -127,7 +127,7 @@ fn run_boots(settings: &Settings, lock: &mut Option<DataLock>) -> Result<(), Age
                 *lock = None;
                 match trial.run() {
                     TrialEnd::Stopped => return Ok(()),
-                    TrialEnd::Failed => *lock = Some(DataLock::take(&settings.data_dir)?),
+                    TrialEnd::Failed => *lock = Some(trial::relock(&settings.data_dir)?),
                 }
             }
             Ended::Overtaken => {

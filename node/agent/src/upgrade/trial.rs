@@ -24,6 +24,7 @@ use super::files::{RUNNING, UpgradeFiles};
 use super::health::{Baseline, POLL, Probation, Symptom};
 use super::{UpgradeError, blocking};
 use crate::host::open_files;
+use crate::identity::lock::{DataLock, LockError};
 use crate::keeper::reap;
 use crate::run::StopSignals;
 use crate::watchdog;
@@ -153,6 +154,18 @@ impl Trial {
         let error = agent_command(&self.files.installed).exec();
         open_files::raise();
         self.files.restore().err().unwrap_or_else(|| UpgradeError::during("execute the installed binary")(error))
+    }
+}
+
+/// Locks the data directory after a failed trial. A process that the dead child had just forked shares the child's lock
+/// until its `exec`, so a held lock is retried.
+pub(crate) fn relock(data_dir: &Path) -> Result<DataLock, LockError> {
+    let deadline = Instant::now() + STOP_TIMEOUT;
+    loop {
+        match DataLock::take(data_dir) {
+            Err(LockError::Held { .. }) if Instant::now() < deadline => thread::sleep(POLL),
+            result => return result,
+        }
     }
 }
 

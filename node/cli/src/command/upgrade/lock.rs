@@ -54,8 +54,8 @@ fn acquire(client: &Client, run: &str, report: &Report) -> Result<Vec<NodeBinary
     loop {
         let is_ours = take(client, run)?.id == run;
         let nodes: Vec<NodeBinary> = client.get("upgrade")?;
-        let holders = nodes.iter().filter_map(|node| Some((&node.node, node.binary.as_ref()?.run.as_ref()?)));
-        let other = holders.into_iter().find(|(_, holder)| holder.id != run);
+        let mut holders = nodes.iter().filter_map(|node| Some((&node.node, node.binary.as_ref()?.run.as_ref()?)));
+        let other = holders.find(|(_, holder)| holder.id != run);
         match (other, &first_seen) {
             (None, _) if is_ours => return Ok(nodes),
             (Some((node, holder)), Some(first)) if holder != first => {
