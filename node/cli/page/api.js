@@ -14,7 +14,7 @@ export async function logIn(token) {
 async function request(path, options) {
   const headers = { authorization: `Bearer ${localStorage.getItem('session')}` };
   const response = await fetch(path, { ...options, headers }).catch(() => {
-    throw new Error('`dunlin ui` does not answer; is it still running?');
+    throw new Error('the command dunlin ui does not answer');
   });
   session.isRefused = response.status === 401;
   if (!response.ok) throw new Error((await response.json()).error);

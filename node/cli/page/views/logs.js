@@ -50,9 +50,9 @@ function chooseSources({ of, allocation, current, whole }, pastRows) {
   const live = rows('allocations').filter((row) => row.id && belongsTo(row.replica, of));
   const past = pastRows.filter((row) => belongsTo(row.replica, of) && !live.some(({ id }) => id === row.id));
   const earlier = current ? [] : past.filter((row, position) => position < MAX_EARLIER || row.id === allocation);
-  const source = (isEarlier) => ({ id, replica, node, restarts }) => {
-    // A container's tail covers only its last run, and the run before often says why it was restarted.
-    const tail = whole || (restarts > 0 && !current && live.length === 1) ? null : TAIL;
+  const source = (isEarlier) => ({ id, replica, node, restarts, ready }) => {
+    // A container's tail covers only its last run, and in a crash loop the run before says why.
+    const tail = whole || (restarts > 0 && !ready && !current && live.length === 1) ? null : TAIL;
     const age = isEarlier ? earlier.findIndex((row) => row.id === id) + 1 : 0;
     return { allocation: id, follow: !isEarlier, tail, replica, node, age };
   };

@@ -29,12 +29,12 @@ function problemCard(problem, hasExcerpt) {
       h('h3', hasView ? rowLink(kind, { name: subject }, subject) : subject),
       badge(problemTone(problem), problemLabel(problem)),
       since ? h('span.since', 'for ', age(since), h('span.wide', `, since ${clock(since)}`)) : null),
-    h('p', capitalize(problem.text)),
+    h('p', kind === 'node' || kind === 'conflict' ? `${subject} ${problem.text}` : capitalize(problem.text)),
     hasExcerpt && excerpt(problem),
     h('div.actions',
       problem.allocation && logsLink(logs, 'Open the log', 'button'),
       replica && h('span', link('replica', { name: replica }, replica), node && [' on ', nodeLink(node)]),
-      problem.remedy && h('span', 'Try ', h('code', problem.remedy))));
+      problem.remedy && !problem.allocation && h('span', 'Try ', h('code', problem.remedy))));
 }
 
 export function problemList(problems) {

@@ -17,8 +17,9 @@ const USAGE_MS = 15_000;
 const BY_URGENCY = ['bad', 'warn', 'busy', 'ok', 'idle'];
 
 export function replicaTone({ phase, ready, restarts }) {
-  if (['failed', 'unhealthy', 'lost'].includes(phase)) return 'bad';
-  if (['exited', 'stopping'].includes(phase)) return 'idle';
+  if (['failed', 'unhealthy'].includes(phase)) return 'bad';
+  // A lost allocation is history. Its successor, or the replica that waits for one, has a row of its own.
+  if (['exited', 'stopping', 'lost'].includes(phase)) return 'idle';
   if (phase === 'waiting') return 'warn';
   if (ready) return 'ok';
   return restarts > 0 ? 'bad' : 'busy';
@@ -64,7 +65,7 @@ export function replicaTable(replicas) {
 
 export function replicasView({ troubled }) {
   const all = rows('allocations');
-  const toggle = checkbox('Only those not ready', !!troubled, (isOn) => setParams({ troubled: +isOn, page: null }));
+  const toggle = checkbox('Only those in trouble', !!troubled, (isOn) => setParams({ troubled: +isOn, page: null }));
   return [
     heading('Replicas', h('span.muted', number(all.length)), h('div.actions', toggle, filterBox('Filter replicas'))),
     replicaTable(troubled ? all.filter((row) => !['ok', 'idle'].includes(replicaTone(row))) : all),
@@ -97,11 +98,11 @@ function placement(name) {
 
 export function replicaView({ name }) {
   const claims = rows('allocations').filter((row) => row.replica === name);
-  const [row] = claims;
+  const row = claims.find(({ phase }) => phase !== 'lost') ?? claims[0];
   const logs = h('div.actions', logsLink({ of: name }, 'Logs', 'button'));
   if (!row) return [heading(name, logs), note('This replica no longer exists.')];
   const usage = pollUsage([row])(row);
-  const usedOf = (used, reserved, format) => `${usage ? format(used) : '–'} of ${format(reserved)} reserved`;
+  const usedOf = (used, reserved, format) => `${usage ? `${format(used)} used, ` : ''}${format(reserved)} reserved`;
   return [
     heading(name, badge(replicaTone(row), stateOf(row)), logs),
     row.detail && h('p.lead', capitalize(row.detail)),

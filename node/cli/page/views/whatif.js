@@ -43,22 +43,26 @@ function listNames(names) {
   return names.slice(0, MAX_NAMES).join(', ') + (rest > 0 ? ` and ${rest} more` : '');
 }
 
+function outcome({ moves, unplaceable, names_empty: unreachable }) {
+  const moving = `${count(moves, 'replica')} would move`;
+  if (unplaceable) return badge('bad', `${count(unplaceable, 'replica')} would find no node; ${moving}`);
+  if (!unreachable.length) return badge('ok', `Everything would fit; ${moving}`);
+  return badge('warn', `${moving}; ${count(unreachable.length, 'service')} would be unreachable until then`);
+}
+
 export function whatIfView({ lose = '' }) {
   const [label, value] = lose.split('=');
   const title = heading(`What if ${label} ${findRow('nodes', value)?.name ?? value} were lost?`);
   const { value: result, error } = poll('/v1/whatif', REFRESH_MS, { body: { changes: [{ lose }] } });
   if (!result) return [title, note(error ? capitalize(error) : 'Asking the agent…')];
-  const { moves, unplaceable, headroom } = result;
-  const outcome = unplaceable
-    ? badge('bad', `${count(unplaceable, 'replica')} would find no node, and ${moves} would move`)
-    : badge('ok', `Every replica would find a node: ${moves} would move`);
+  const { headroom } = result;
   const unplacedFirst = result.changes.toSorted((a, b) => !b.to - !a.to);
   return [
     title,
-    h('p.lead', outcome),
+    h('p.lead', outcome(result)),
     facts([
       ['Nodes lost', listNames(result.gone)],
-      ['Without a replica meanwhile', listNames(result.names_empty)],
+      ['Unreachable meanwhile', listNames(result.names_empty)],
       ['Free afterwards', `${cpus(headroom.cpu_milli)} CPUs, ${bytes(headroom.memory_bytes)}`],
     ]),
     h('div.comparison',
