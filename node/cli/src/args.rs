@@ -22,6 +22,7 @@ mod rollout;
 mod run;
 mod secret;
 mod sim;
+mod top;
 mod trust;
 mod ui;
 mod upgrade;
@@ -52,6 +53,7 @@ pub(crate) use rollout::{History, Rollback, Rollout, RolloutStatus};
 pub(crate) use run::Run;
 pub(crate) use secret::Secret;
 pub(crate) use sim::{Sim, SimFromCluster, SimInit, SimPlace, SimSweep};
+pub(crate) use top::Top;
 pub(crate) use trust::{Ca, Token};
 pub(crate) use ui::Ui;
 pub(crate) use upgrade::Upgrade;
@@ -194,6 +196,7 @@ pub(crate) enum Command {
     /// below each row. In a pipe or file, each row is one line with all columns.
     #[command(after_help = "Examples:\n  dunlin ps\n  dunlin ps shop/web\n  dunlin ps --json")]
     Ps(Ps),
+    Top(Top),
     /// List stacks
     #[command(after_help = "Example:\n  dunlin stacks --json")]
     Stacks(Listing),
@@ -206,16 +209,6 @@ pub(crate) enum Command {
     /// Show the events that this node has seen
     #[command(after_help = "Examples:\n  dunlin events\n  dunlin events --follow")]
     Events(Events),
-    /// Show the output of replicas on any node
-    ///
-    /// The output of a single replica is printed byte for byte. With several replicas, each line starts with the
-    /// replica's name, lines longer than 64 KiB are split, and a missing final newline is added.
-    ///
-    /// Without --follow, exits with 1 if none of the replicas is on a node. If a replica's output cannot be read, the
-    /// reason goes to standard error, the other replicas continue, and the exit code is not 0.
-    ///
-    /// Nodes keep the last 10 to 20 MB of a process's output, and as much for each of a container's last two runs.
-    #[command(after_help = "Examples:\n  dunlin logs shop/web\n  dunlin logs -f web.2 db --tail 100")]
     Logs(Logs),
     Ui(Ui),
     /// Run a command inside a running replica on any node

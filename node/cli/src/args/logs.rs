@@ -2,8 +2,17 @@
 
 use clap::Args;
 
-/// `dunlin logs`
+/// Show the output of replicas on any node
+///
+/// The output of a single replica is printed byte for byte. With several replicas, each line starts with the
+/// replica's name, lines longer than 64 KiB are split, and a missing final newline is added.
+///
+/// Without --follow, exits with 1 if none of the replicas is on a node. If a replica's output cannot be read, the
+/// reason goes to standard error, the other replicas continue, and the exit code is not 0.
+///
+/// Nodes keep the last 10 to 20 MB of a process's output, and as much for each of a container's last two runs.
 #[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  dunlin logs shop/web\n  dunlin logs -f web.2 db --tail 100")]
 pub(crate) struct Logs {
     /// The services, replicas or stacks to show, such as shop/web, web, web.2 or shop [default: all]
     pub(crate) what: Vec<String>,

@@ -112,7 +112,7 @@ fn forward_input(writer: &Mutex<RequestBody>) {
 }
 
 /// Prints the command's output until it exits. Returns its exit code and the agent's error message, if any.
-fn relay_output(answer: &mut impl Read) -> Result<(u8, String), Failure> {
+pub(super) fn relay_output(answer: &mut impl Read) -> Result<(u8, String), Failure> {
     loop {
         match Frame::read(answer) {
             Ok(Frame::Output(bytes)) => render::print(&bytes)?,

@@ -59,7 +59,7 @@ fn print_nodes(rows: Vec<NodeRow>) -> Result<(), Failure> {
 }
 
 /// Formats a node's state with its flags, such as `alive,cordoned`.
-fn state(row: &NodeRow) -> String {
+pub(super) fn state(row: &NodeRow) -> String {
     let marks = [
         (row.drained, ",drained"),
         (row.cordoned, ",cordoned"),
@@ -98,7 +98,7 @@ fn print_services(rows: Vec<ServiceRow>) -> Result<(), Failure> {
 
 /// Formats why a service's replicas wait. For a cron service, also the next run and the results of the last runs,
 /// newest first.
-fn service_detail(row: &ServiceRow) -> String {
+pub(super) fn service_detail(row: &ServiceRow) -> String {
     let next = row.next_run_ms.map(|at| format!("next {}", render::clock(at)));
     let over: Vec<&str> = row.runs.iter().map(|run| run.state.as_str()).collect();
     let last = (!over.is_empty()).then(|| format!("last {}", over.join(" ")));

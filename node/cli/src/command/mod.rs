@@ -33,6 +33,7 @@ mod secret;
 mod sim;
 mod target;
 mod token;
+mod top;
 mod ui;
 mod upgrade;
 mod volume;
@@ -70,6 +71,7 @@ pub(crate) fn run(cli: Cli) -> CommandResult {
         Command::Whatif(args) => placement::whatif(&client, &args),
         Command::Explain(args) => placement::explain(&client, &args),
         Command::Ps(args) => listing::ps(&client, &args),
+        Command::Top(args) => top::run(&client, &args),
         Command::Stacks(args) => listing::stacks(&client, &args),
         Command::Services(args) => listing::services(&client, &args),
         Command::Nodes(args) => listing::nodes(&client, &args),

@@ -94,7 +94,7 @@ fn print_explained(answer: &Explanation) -> Result<(), Failure> {
 }
 
 /// Formats a node's score, or the reason why it cannot run the replica.
-fn score_or_reason(row: &CandidateRow) -> String {
+pub(super) fn score_or_reason(row: &CandidateRow) -> String {
     if let Some(refused) = &row.refused {
         return refused.clone();
     }

@@ -53,7 +53,8 @@ pub(crate) fn now_ms() -> u64 {
     u64::try_from(now).unwrap_or(u64::MAX)
 }
 
-fn span(seconds: u64) -> String {
+/// Formats a number of seconds in its largest whole unit: `3s`, `5m`, `2h`, `4d`.
+pub(crate) fn span(seconds: u64) -> String {
     match seconds {
         0..60 => format!("{seconds}s"),
         60..3_600 => format!("{}m", seconds / 60),

@@ -22,6 +22,8 @@ read::rows! {
         cordoned: bool,
         drained: bool,
         taints: Vec<String>,
+        labels: Map<String, Value>,
+        version: String,
         cpu_milli: u64,
         memory_bytes: u64,
         cpu_reserved_milli: u64,
@@ -101,6 +103,28 @@ read::rows! {
         exit_code: Option<i64>,
         reason: Option<String>,
         detail: String,
+    }
+
+    /// A row of `GET /v1/problems`.
+    struct ProblemRow from query::ProblemRow {
+        rank: u64,
+        severity: String,
+        reason: String,
+        kind: String,
+        subject: String,
+        replica: String,
+        node: String,
+        text: String,
+        remedy: String,
+        since_ms: Option<u64>,
+        allocation: Option<String>,
+    }
+
+    /// A row of `GET /v1/usage`.
+    struct UsageRow from types::UsageRow {
+        allocation: String,
+        cpu_milli: u64,
+        memory_bytes: u64,
     }
 
     /// A row of `GET /v1/allocations/past`.
@@ -291,6 +315,7 @@ read::rows! {
 
     /// One of the `peers` of `GET /v1/status`.
     struct PeerRow from types::PeerSnapshot {
+        id: String,
         node: String,
         state: String,
         since_ms: Option<u64>,
@@ -331,6 +356,7 @@ read::rows! {
 
     /// The response to `POST /v1/whatif`.
     struct WhatIfResult from ask::Supposed {
+        gone: Vec<String>,
         changes: Vec<Move>,
         moves: u64,
         unplaceable: u64,

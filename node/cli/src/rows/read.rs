@@ -4,7 +4,7 @@
 //! empty, zero or false, and unknown fields are skipped. That would hide a mistyped name, so [`rows!`] checks names and
 //! types at compile time.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_agent::api::types::Verdict;
 use dunlin_core::placement::Score;
@@ -70,7 +70,7 @@ plain!(String, Value::as_str, [String, &str, Option<String>, MemberState, Option
 plain!(bool, Value::as_bool, [bool]);
 plain!(u64, Value::as_u64, [u64, usize, u32, u16, u8]);
 plain!(i64, Value::as_i64, [i64, i32]);
-plain!(Map<String, Value>, |value: &Value| value.as_object().cloned(), [Score]);
+plain!(Map<String, Value>, |value: &Value| value.as_object().cloned(), [Score, BTreeMap<String, String>]);
 
 impl FromJson for Value {
     fn from_json(value: &Value) -> Self {

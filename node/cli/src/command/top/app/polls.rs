@@ -1,0 +1,104 @@
+//! Polls the measurements that change too often for the stream, but only while they are on screen.
+
+use std::collections::BTreeSet;
+
+use super::{App, Link, MAX_OPEN_REQUESTS, View};
+use crate::changes::Topic;
+use crate::command::top::cluster::Subject;
+use crate::command::top::list::{Item, Order};
+use crate::command::top::page::{Content, PageView};
+use crate::command::top::requests::Request;
+
+/// The period at which agents sample the use of CPU and memory, in milliseconds.
+const USAGE_INTERVAL_MS: u64 = 15_000;
+/// The shortest time between two polls of usage while scrolling brings up other nodes, in milliseconds.
+const SCROLL_INTERVAL_MS: u64 = 1_000;
+/// The period for the age of news, in milliseconds.
+const PEERS_INTERVAL_MS: u64 = 5_000;
+/// The most nodes that the agent accepts in one request for usage.
+const MAX_USAGE_NODES: usize = 64;
+
+#[derive(Default)]
+pub(super) struct Poll {
+    /// True while the reply is outstanding.
+    pub(super) is_open: bool,
+    sent_ms: u64,
+}
+
+impl Poll {
+    const fn is_due(&self, wall_ms: u64, interval_ms: u64) -> bool {
+        !self.is_open && wall_ms >= self.sent_ms + interval_ms
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Polls {
+    pub(super) usage: Poll,
+    pub(super) peers: Poll,
+    /// The ids of the nodes in the last poll of usage.
+    usage_nodes: BTreeSet<String>,
+}
+
+impl App {
+    pub(super) fn start_due_polls(&mut self) {
+        // Half of the requests are left for the user's keys.
+        if self.link != Link::Live || self.open_requests >= MAX_OPEN_REQUESTS / 2 {
+            return;
+        }
+        let started = Poll { is_open: true, sent_ms: self.wall_ms };
+        if self.shows_nodes() {
+            if self.polls.peers.is_due(self.wall_ms, PEERS_INTERVAL_MS) {
+                self.polls.peers = started;
+                self.send(Request::Peers);
+            }
+        } else if self.polls.usage.is_due(self.wall_ms, SCROLL_INTERVAL_MS) {
+            let nodes = self.usage_nodes();
+            let is_old = self.polls.usage.is_due(self.wall_ms, USAGE_INTERVAL_MS);
+            if nodes.iter().any(|node| is_old || !self.polls.usage_nodes.contains(*node)) {
+                let nodes: BTreeSet<String> = nodes.into_iter().map(str::to_owned).collect();
+                self.send(Request::Usage(nodes.iter().cloned().collect()));
+                (self.polls.usage, self.polls.usage_nodes) = (started, nodes);
+            }
+        }
+    }
+
+    fn shows_nodes(&self) -> bool {
+        match &self.view {
+            View::List(list) => list.topic == Topic::Nodes,
+            View::Page(PageView { content: Content::Details { target, .. }, .. }) => {
+                matches!(target.subject, Subject::Node(_))
+            }
+            View::Page(_) | View::Logs(_) => false,
+        }
+    }
+
+    /// The ids of the nodes whose usage the view shows. A list that is sorted by usage also needs the rows off screen.
+    fn usage_nodes(&self) -> BTreeSet<&str> {
+        let mut nodes = BTreeSet::new();
+        let mut add = |key: &str| {
+            let row = self.cluster.allocations.get(key).filter(|row| !row.node_id.is_empty() && row.phase != "lost");
+            nodes.extend(row.map(|row| row.node_id.as_str()));
+            nodes.len() < MAX_USAGE_NODES
+        };
+        match &self.view {
+            View::List(list) if list.topic == Topic::Allocations => {
+                let is_by_usage = matches!(list.order, Order::Cpu | Order::Memory);
+                // Ten rows per node find the nodes of a list without a walk through all of a long one.
+                let (first, rows) =
+                    if is_by_usage { (0, 10 * MAX_USAGE_NODES) } else { (list.offset, self.body_height()) };
+                for item in list.items.iter().skip(first).take(rows) {
+                    if let Item::Row(key) = item
+                        && !add(key)
+                    {
+                        break;
+                    }
+                }
+            }
+            View::Page(PageView { content: Content::Details { target, .. }, .. }) => {
+                add(target.allocation.as_deref().unwrap_or_default());
+            }
+            View::List(_) | View::Page(_) | View::Logs(_) => {}
+        }
+        nodes
+    }
+}

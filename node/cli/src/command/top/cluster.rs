@@ -1,0 +1,174 @@
+//! The copy of the cluster that all views read, and the subjects that select parts of it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+use serde_json::{Map, Value};
+
+use crate::changes::Topic;
+use crate::rows::{
+    AllocationRow, EventRow, FromJson, NodeRow, PeerRow, ProblemRow, RolloutRow, ServiceRow, StackRow, UsageRow,
+};
+
+/// The key of a row in the stream of changes.
+pub(super) type Key = Rc<str>;
+
+/// The tables of the stream of changes, and the measurements that are polled. Rows are typed, because JSON values take
+/// several times the memory.
+#[derive(Default)]
+pub(super) struct Cluster {
+    pub(super) problems: BTreeMap<Key, ProblemRow>,
+    pub(super) stacks: BTreeMap<Key, StackRow>,
+    pub(super) services: BTreeMap<Key, ServiceRow>,
+    pub(super) allocations: BTreeMap<Key, Box<AllocationRow>>,
+    pub(super) nodes: BTreeMap<Key, NodeRow>,
+    pub(super) rollouts: BTreeMap<Key, RolloutRow>,
+    /// Keys sort by time.
+    pub(super) events: BTreeMap<Key, EventRow>,
+    /// By allocation id.
+    pub(super) usage: BTreeMap<String, UsageRow>,
+    /// By node id.
+    pub(super) peers: BTreeMap<String, PeerRow>,
+}
+
+impl Cluster {
+    pub(super) fn apply(&mut self, topic: Topic, put: &Map<String, Value>, delete: &[String]) {
+        match topic {
+            Topic::Problems => update(&mut self.problems, put, delete, FromJson::from_json),
+            Topic::Stacks => update(&mut self.stacks, put, delete, FromJson::from_json),
+            Topic::Services => update(&mut self.services, put, delete, FromJson::from_json),
+            Topic::Allocations => update(&mut self.allocations, put, delete, |row| Box::new(FromJson::from_json(row))),
+            Topic::Nodes => update(&mut self.nodes, put, delete, FromJson::from_json),
+            Topic::Rollouts => update(&mut self.rollouts, put, delete, FromJson::from_json),
+            Topic::Events => update(&mut self.events, put, delete, FromJson::from_json),
+        }
+    }
+
+    /// The allocations of a subject, and its replicas that wait for a node.
+    pub(super) fn allocations_of<'a>(&'a self, subject: &Subject) -> Vec<(&'a Key, &'a AllocationRow)> {
+        let all = self.allocations.iter().map(|(key, row)| (key, &**row));
+        all.filter(|(_, row)| subject.covers(&row.service, &row.replica, &row.node)).collect()
+    }
+
+    /// The problems of a subject, worst first. A replica has the problems of its service.
+    pub(super) fn problems_of<'a>(&'a self, subject: &Subject) -> Vec<(&'a Key, &'a ProblemRow)> {
+        let concerns = |row: &ProblemRow| {
+            subject.covers(&row.subject, &row.replica, &row.node) || subject.service() == Some(row.subject.as_str())
+        };
+        let mut rows: Vec<_> = self.problems.iter().filter(|(_, row)| concerns(row)).collect();
+        rows.sort_by_key(|(_, row)| row.rank);
+        rows
+    }
+
+    pub(super) fn node_named(&self, name: &str) -> Option<&NodeRow> {
+        self.nodes.values().find(|node| node.name == name)
+    }
+
+    /// The nodes of a zone that have not left the cluster.
+    pub(super) fn nodes_in<'a>(&'a self, zone: &'a str) -> impl Iterator<Item = &'a NodeRow> {
+        self.nodes.values().filter(move |node| node.zone == zone && node.state != "left")
+    }
+
+    pub(super) fn zone(&self, name: &str) -> Subject {
+        Subject::Zone { name: name.to_owned(), nodes: self.nodes_in(name).map(|node| node.name.clone()).collect() }
+    }
+
+    /// The stack, service, node, zone or replica with this name, in this order. The stack's name may be omitted.
+    pub(super) fn find(&self, name: &str) -> Option<Subject> {
+        let is_named = |full: &str| full == name || full.split_once('/').is_some_and(|(_, short)| short == name);
+        let stack = self.stacks.get(name).map(|row| Subject::Stack(row.stack.clone()));
+        let service = || self.services.values().find(|row| is_named(&row.service));
+        let replica = || self.allocations.values().find(|row| is_named(&row.replica));
+        stack
+            .or_else(|| service().map(|row| Subject::Service(row.service.clone())))
+            .or_else(|| self.node_named(name).map(|node| Subject::Node(node.name.clone())))
+            .or_else(|| self.nodes_in(name).next().map(|_| self.zone(name)))
+            .or_else(|| replica().map(|row| Subject::of(&row.service, &row.replica, "")))
+    }
+
+    /// The numbers of live nodes and of all nodes that have not left.
+    pub(super) fn count_nodes(&self) -> (u64, u64) {
+        let members = self.nodes.values().filter(|node| node.state != "left");
+        members.fold((0, 0), |(alive, all), node| (alive + u64::from(node.state == "alive"), all + 1))
+    }
+
+    /// The numbers of ready and of wanted replicas.
+    pub(super) fn count_replicas(&self) -> (u64, u64) {
+        self.stacks.values().fold((0, 0), |(ready, wanted), row| (ready + row.ready, wanted + row.replicas_wanted))
+    }
+}
+
+fn update<T>(table: &mut BTreeMap<Key, T>, put: &Map<String, Value>, delete: &[String], read: fn(&Value) -> T) {
+    for key in delete {
+        table.remove(key.as_str());
+    }
+    table.extend(put.iter().map(|(key, row)| (Key::from(key.as_str()), read(row))));
+}
+
+/// The part of the cluster that a view shows or a key acts on.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) enum Subject {
+    Cluster,
+    Stack(String),
+    Service(String),
+    Replica { name: String, service: String },
+    Node(String),
+    Zone { name: String, nodes: BTreeSet<String> },
+}
+
+impl Subject {
+    /// The narrowest subject among these names, any of which may be empty.
+    pub(super) fn of(service: &str, replica: &str, node: &str) -> Self {
+        match (service, replica, node) {
+            ("", "", "") => Self::Cluster,
+            ("", "", _) => Self::Node(node.to_owned()),
+            (_, "", _) => Self::Service(service.to_owned()),
+            _ => Self::Replica { name: replica.to_owned(), service: service.to_owned() },
+        }
+    }
+
+    /// True if a row with these names belongs to the subject. `service` may also be the name of a stack.
+    pub(super) fn covers(&self, service: &str, replica: &str, node: &str) -> bool {
+        match self {
+            Self::Cluster => true,
+            Self::Stack(stack) => service.split('/').next() == Some(stack.as_str()),
+            Self::Service(name) => service == name,
+            Self::Replica { name, .. } => replica == name,
+            Self::Node(name) => node == name,
+            Self::Zone { nodes, .. } => nodes.contains(node),
+        }
+    }
+
+    pub(super) fn service(&self) -> Option<&str> {
+        match self {
+            Self::Service(service) | Self::Replica { service, .. } => Some(service),
+            Self::Cluster | Self::Stack(_) | Self::Node(_) | Self::Zone { .. } => None,
+        }
+    }
+
+    pub(super) fn title(&self) -> String {
+        match self {
+            Self::Cluster => "the cluster".to_owned(),
+            Self::Stack(name) | Self::Service(name) | Self::Replica { name, .. } => name.clone(),
+            Self::Node(name) => format!("node {name}"),
+            Self::Zone { name, .. } => format!("zone {name}"),
+        }
+    }
+}
+
+/// What a row stands for.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct Target {
+    pub(super) subject: Subject,
+    /// The allocation that the row names, which may have ended.
+    pub(super) allocation: Option<String>,
+    /// The node that the row names, or empty.
+    pub(super) node: String,
+}
+
+impl From<Subject> for Target {
+    fn from(subject: Subject) -> Self {
+        let node = if let Subject::Node(name) = &subject { name.clone() } else { String::new() };
+        Self { subject, allocation: None, node }
+    }
+}

@@ -1,0 +1,189 @@
+//! The columns of each list, and the cells of one row.
+
+use dunlin_core::text::cpus;
+
+use super::cluster::{Cluster, Subject};
+use super::list::Item;
+use super::text::{Cell, Clock, Tone, bar, count, fraction, percent, plain, state};
+use crate::changes::Topic;
+use crate::command::listing;
+use crate::render::table::short_id;
+use crate::render::{self, bytes};
+use crate::rows::{AllocationRow, EventRow, NodeRow, ProblemRow, RolloutRow, ServiceRow, StackRow};
+
+/// The headings of a list. The last column takes the remaining width.
+pub(super) const fn headings(topic: Topic) -> &'static [&'static str] {
+    match topic {
+        Topic::Problems => &["SEVERITY", "SUBJECT", "SINCE", "REASON", "WHY"],
+        Topic::Stacks => &["STACK", "READY", "PROBLEMS", "SERVICES"],
+        Topic::Services => &["SERVICE", "STATE", "READY", "KIND", "PORTS", "DETAIL"],
+        Topic::Allocations => &["REPLICA", "STATE", "NODE", "AGE", "RESTARTS", "CPU", "MEMORY", "ENDPOINT", "DETAIL"],
+        Topic::Nodes => &["NODE", "STATE", "HEARD", "REPLICAS", "CPU RESERVED", "MEMORY RESERVED", "ADDRESS", "SIZE"],
+        Topic::Rollouts => &["SERVICE", "STATE", "UPDATED", "PROGRESS", "REVISION", "FROM", "DETAIL"],
+        Topic::Events => &["AGE", "LEVEL", "KIND", "SUBJECT", "EVENT"],
+    }
+}
+
+/// The columns that a narrow terminal drops, the least important first.
+pub(super) const OPTIONAL: [&str; 8] =
+    ["ENDPOINT", "ADDRESS", "PORTS", "FROM", "REVISION", "KIND", "REASON", "PROGRESS"];
+
+/// One cell for each heading; none if the row no longer exists.
+pub(super) fn cells(topic: Topic, item: &Item, cluster: &Cluster, clock: &Clock) -> Vec<Cell> {
+    let key = match item {
+        Item::Row(key) => key,
+        Item::Zone(name) => return zone(name, cluster),
+    };
+    let cells = match topic {
+        Topic::Problems => cluster.problems.get(key).map(|row| problem(row, clock)),
+        Topic::Stacks => cluster.stacks.get(key).map(|row| stack(row, cluster)),
+        Topic::Services => cluster.services.get(key).map(|row| service(row, cluster)),
+        Topic::Allocations => cluster.allocations.get(key).map(|row| allocation(row, cluster, clock)),
+        Topic::Nodes => cluster.nodes.get(key).map(|row| node(row, cluster)),
+        Topic::Rollouts => cluster.rollouts.get(key).map(rollout),
+        Topic::Events => cluster.events.get(key).map(|row| event(row, clock)),
+    };
+    cells.unwrap_or_default()
+}
+
+fn problem(row: &ProblemRow, clock: &Clock) -> Vec<Cell> {
+    let subject = Tone::of_state(&row.severity).cell(&row.subject);
+    let since = plain(clock.age(row.since_ms.unwrap_or(0)));
+    vec![state(&row.severity), subject, since, plain(&row.reason), plain(&row.text)]
+}
+
+fn stack(row: &StackRow, cluster: &Cluster) -> Vec<Cell> {
+    let problems = cluster.problems_of(&Subject::Stack(row.stack.clone()));
+    let worst = problems.first().map(|(_, worst)| Tone::of_state(&worst.severity));
+    vec![
+        plain(&row.stack),
+        fraction(row.ready, row.replicas_wanted),
+        worst.map_or_else(|| plain(""), |tone| tone.cell(problems.len().to_string())),
+        row.wave.as_ref().map_or_else(|| plain(row.services.join(", ")), |wave| Tone::Warning.cell(&wave.text)),
+    ]
+}
+
+fn service(row: &ServiceRow, cluster: &Cluster) -> Vec<Cell> {
+    let problems = cluster.problems.values().filter(|problem| problem.subject == row.service);
+    let detail = match (problems.min_by_key(|problem| problem.rank), listing::service_detail(row)) {
+        (Some(worst), _) => Tone::of_state(&worst.severity).cell(&worst.text),
+        (None, detail) if detail == "-" => Tone::Faint.cell(&row.workload),
+        (None, detail) => plain(detail),
+    };
+    vec![plain(&row.service), state(&row.state), readiness(row), plain(&row.kind), plain(row.ports.join(",")), detail]
+}
+
+/// The ready replicas of a service, or the succeeded slots of a job.
+pub(super) fn readiness(row: &ServiceRow) -> Cell {
+    match row.kind.as_str() {
+        "job" | "global-job" => plain(format!("{}/{}", row.succeeded, row.replicas_wanted)),
+        _ => fraction(row.ready, row.replicas_wanted),
+    }
+}
+
+fn allocation(row: &AllocationRow, cluster: &Cluster, clock: &Clock) -> Vec<Cell> {
+    let usage = cluster.usage.get(&row.id);
+    vec![
+        plain(&row.replica),
+        phase(row),
+        plain(&row.node),
+        plain(clock.age(row.since_ms)),
+        if row.restarts == 0 { Tone::Plain } else { Tone::Warning }.cell(row.restarts.to_string()),
+        plain(usage.map_or_else(String::new, |usage| cpu_percent(usage.cpu_milli))),
+        plain(usage.map_or_else(String::new, |usage| bytes(usage.memory_bytes))),
+        plain(row.endpoint.join(",")),
+        plain(&row.detail),
+    ]
+}
+
+/// A replica's phase. Only a ready replica looks good, and one that restarts without becoming ready looks bad.
+pub(super) fn phase(row: &AllocationRow) -> Cell {
+    let tone = match Tone::of_state(&row.phase) {
+        Tone::Good | Tone::Warning if !row.ready && row.restarts > 0 => Tone::Bad,
+        Tone::Good if !row.ready => Tone::Warning,
+        tone => tone,
+    };
+    tone.cell(&row.phase)
+}
+
+/// Formats thousandths of a CPU as a share of one, as `top` and `docker stats` do.
+pub(super) fn cpu_percent(milli: u64) -> String {
+    format!("{}.{}%", milli / 10, milli % 10)
+}
+
+fn node(row: &NodeRow, cluster: &Cluster) -> Vec<Cell> {
+    let indent = if row.zone.is_empty() { "" } else { "  " };
+    vec![
+        plain(format!("{indent}{}", row.name)),
+        Tone::of_state(&row.state).cell(listing::state(row)),
+        heard(row, cluster),
+        plain(row.allocations.to_string()),
+        bar(percent(row.cpu_reserved_milli, row.cpu_milli)),
+        bar(percent(row.memory_reserved_bytes, row.memory_bytes)),
+        plain(&row.address),
+        size(row.cpu_milli, row.memory_bytes),
+    ]
+}
+
+/// How old the agent's last news from a node was when the agent was last polled.
+pub(super) fn heard(row: &NodeRow, cluster: &Cluster) -> Cell {
+    match cluster.peers.get(&row.id).and_then(|peer| peer.view_age_ms) {
+        _ if row.me => Tone::Faint.cell("this"),
+        None => plain(""),
+        Some(0..1_000) => plain("<1s"),
+        Some(age_ms) => plain(render::span(age_ms / 1_000)),
+    }
+}
+
+fn size(cpu_milli: u64, memory_bytes: u64) -> Cell {
+    Tone::Faint.cell(format!("{} CPU, {}", cpus(cpu_milli), bytes(memory_bytes)))
+}
+
+/// The totals of a zone's live nodes.
+fn zone(name: &str, cluster: &Cluster) -> Vec<Cell> {
+    let all = cluster.nodes_in(name).count();
+    let alive: Vec<&NodeRow> = cluster.nodes_in(name).filter(|node| node.state == "alive").collect();
+    let sum = |amount: fn(&NodeRow) -> u64| alive.iter().map(|node| amount(node)).sum::<u64>();
+    let (cpu_milli, memory_bytes) = (sum(|node| node.cpu_milli), sum(|node| node.memory_bytes));
+    let nodes = if alive.len() == all {
+        Tone::Heading.cell(count(all, "node"))
+    } else {
+        Tone::Bad.cell(format!("{}/{all} alive", alive.len()))
+    };
+    vec![
+        Tone::Heading.cell(format!("zone {name}")),
+        nodes,
+        Tone::Plain.cell(""),
+        Tone::Heading.cell(sum(|node| node.allocations).to_string()),
+        bar(percent(sum(|node| node.cpu_reserved_milli), cpu_milli)),
+        bar(percent(sum(|node| node.memory_reserved_bytes), memory_bytes)),
+        Tone::Plain.cell(""),
+        size(cpu_milli, memory_bytes),
+    ]
+}
+
+fn rollout(row: &RolloutRow) -> Vec<Cell> {
+    let done = if row.replicas == 0 { 100 } else { percent(row.updated, row.replicas) };
+    vec![
+        plain(&row.service),
+        state(&row.state),
+        plain(format!("{}/{}", row.updated, row.replicas)),
+        Tone::of_state(&row.state).cell(bar(done).text),
+        plain(short_id(&row.revision)),
+        plain(short_id(&row.from)),
+        plain(&row.detail),
+    ]
+}
+
+fn event(row: &EventRow, clock: &Clock) -> Vec<Cell> {
+    vec![plain(clock.age(row.at)), state(&row.level), plain(&row.kind), plain(event_subject(row)), plain(&row.text)]
+}
+
+/// The subject of an event: `shop/web.2 on n3`, `n3`, or nothing.
+pub(super) fn event_subject(row: &EventRow) -> String {
+    let what = if row.replica.is_empty() { &row.service } else { &row.replica };
+    match (what.as_str(), row.node.as_str()) {
+        (only, "") | ("", only) => only.to_owned(),
+        (what, node) => format!("{what} on {node}"),
+    }
+}

@@ -1,0 +1,199 @@
+//! The page that `d` opens: a subject's problems first, then its fields, its rollout or placement, and its events.
+
+use dunlin_core::text::cpus;
+
+use super::cluster::{Cluster, Subject, Target};
+use super::columns::{self, cpu_percent};
+use super::list::natural_key;
+use super::page::{PageLine, add_section, align, field};
+use super::text::{Cell, Clock, Tone, bar, fraction, percent, plain, state};
+use crate::command::{listing, placement};
+use crate::render::table::{short_id, yes_no};
+use crate::render::{self, bytes};
+use crate::rows::{AllocationRow, Explanation, NodeRow, RolloutRow, ServiceRow, StackRow};
+
+/// The most events, nodes or replicas in a section. The lists show all.
+const MAX_SECTION_ROWS: usize = 20;
+
+pub(super) fn describe(
+    target: &Target,
+    explanation: Option<&Explanation>,
+    cluster: &Cluster,
+    clock: &Clock,
+) -> Vec<PageLine> {
+    let (subject, mut page) = (&target.subject, Vec::new());
+    add_section(&mut page, "Problems", problems(subject, cluster, clock));
+    match subject {
+        Subject::Cluster | Subject::Zone { .. } => {}
+        Subject::Stack(name) => {
+            add_section(&mut page, "Stack", cluster.stacks.get(&**name).map_or_else(Vec::new, stack))
+        }
+        Subject::Service(name) => {
+            add_section(&mut page, "Service", cluster.services.get(&**name).map_or_else(Vec::new, service));
+            if let Some(row) = cluster.rollouts.get(&**name) {
+                add_rollout(&mut page, row, clock);
+            }
+        }
+        Subject::Replica { .. } => {
+            for (_, row) in cluster.allocations_of(subject) {
+                add_section(&mut page, "Replica", allocation(row, cluster, clock));
+            }
+            add_section(&mut page, "Nodes, if it were placed now", explanation.map_or_else(Vec::new, candidates));
+        }
+        Subject::Node(name) => {
+            add_section(&mut page, "Node", cluster.node_named(name).map_or_else(Vec::new, |row| node(row, cluster)));
+        }
+    }
+    if !matches!(subject, Subject::Replica { .. }) {
+        add_section(&mut page, "Replicas that are not ready", unready(subject, cluster));
+    }
+    add_section(&mut page, "Events, newest first", events(subject, cluster, clock));
+    if page.is_empty() {
+        page.push(vec![Tone::Faint.cell("No problems and no events.")]);
+    }
+    page
+}
+
+/// A time with its age.
+fn moment(at_ms: u64, clock: &Clock) -> Cell {
+    plain(if at_ms == 0 { String::new() } else { format!("{} ago, {}", clock.age(at_ms), render::clock(at_ms)) })
+}
+
+/// Lines for the fields that have a value.
+fn fields<const N: usize>(all: [(&str, Cell); N]) -> Vec<PageLine> {
+    all.into_iter().filter(|(_, value)| value.text != "-").map(|(name, value)| field(name, value)).collect()
+}
+
+fn problems(subject: &Subject, cluster: &Cluster, clock: &Clock) -> Vec<PageLine> {
+    let rows = cluster.problems_of(subject).into_iter().take(MAX_SECTION_ROWS);
+    rows.flat_map(|(_, row)| {
+        fields([
+            (&row.reason, Tone::of_state(&row.severity).cell(format!("{}: {}", row.subject, row.text))),
+            ("  since", moment(row.since_ms.unwrap_or(0), clock)),
+            ("  try", plain(&row.remedy)),
+        ])
+    })
+    .collect()
+}
+
+fn stack(row: &StackRow) -> Vec<PageLine> {
+    fields([
+        ("ready", fraction(row.ready, row.replicas_wanted)),
+        ("in force", plain(yes_no(row.in_force))),
+        ("services", plain(row.services.join(", "))),
+        ("first wave", plain(row.wave.as_ref().map_or("", |wave| &wave.text))),
+    ])
+}
+
+fn service(row: &ServiceRow) -> Vec<PageLine> {
+    fields([
+        ("state", state(&row.state)),
+        ("ready", columns::readiness(row)),
+        ("kind", plain(&row.kind)),
+        ("runs", plain(&row.workload)),
+        ("ports", plain(row.ports.join(", "))),
+        ("detail", plain(listing::service_detail(row))),
+    ])
+}
+
+fn add_rollout(page: &mut Vec<PageLine>, row: &RolloutRow, clock: &Clock) {
+    let lines = fields([
+        ("state", state(&row.state)),
+        ("updated", plain(format!("{}/{}", row.updated, row.replicas))),
+        ("order", plain(&row.order)),
+        ("on failure", plain(&row.on_failure)),
+        ("detail", plain(&row.detail)),
+    ]);
+    add_section(page, "Rollout", lines);
+    let failures = row.failures.iter().map(|failure| {
+        let what = format!("{} on {}", failure.replica, failure.node);
+        vec![plain(clock.age(failure.at_ms)), plain(what), Tone::Bad.cell(&failure.reason)]
+    });
+    add_section(page, "Failures", align(failures.collect()));
+    let revisions = row.revisions.iter().map(|kept| {
+        vec![plain(short_id(&kept.revision)), plain(&kept.state), plain(clock.age(kept.at_ms)), plain(&kept.workload)]
+    });
+    add_section(page, "Revisions", align(revisions.collect()));
+}
+
+fn allocation(row: &AllocationRow, cluster: &Cluster, clock: &Clock) -> Vec<PageLine> {
+    let usage = cluster.usage.get(&row.id);
+    let usage = usage.map(|used| format!("{} of a CPU, {}", cpu_percent(used.cpu_milli), bytes(used.memory_bytes)));
+    fields([
+        ("state", columns::phase(row)),
+        ("detail", plain(&row.detail)),
+        ("ready", plain(yes_no(row.ready))),
+        ("node", plain(&row.node)),
+        ("claimed", moment(row.since_ms, clock)),
+        ("restarts", plain(row.restarts.to_string())),
+        ("ended", moment(row.ended_ms.unwrap_or(0), clock)),
+        ("exit code", plain(row.exit_code.map_or_else(String::new, |code| code.to_string()))),
+        ("uses", plain(usage.unwrap_or_default())),
+        ("reserves", plain(format!("{} CPU, {}", cpus(row.cpu_reserved_milli), bytes(row.memory_reserved_bytes)))),
+        ("endpoints", plain(row.endpoint.join(", "))),
+        ("address", plain(row.network_address.clone().unwrap_or_default())),
+        ("revision", plain(short_id(&row.revision))),
+        ("allocation", plain(&row.id)),
+    ])
+}
+
+fn candidates(explanation: &Explanation) -> Vec<PageLine> {
+    let mut lines = fields([
+        ("asks for", plain(explanation.asks.join(", "))),
+        ("blocked", plain(explanation.waits.clone().unwrap_or_default())),
+    ]);
+    lines.extend(explanation.nodes.iter().take(MAX_SECTION_ROWS).map(|row| {
+        let tone = if row.refused.is_some() { Tone::Warning } else { Tone::Plain };
+        field(&row.node, tone.cell(placement::score_or_reason(row)))
+    }));
+    add_remainder(&mut lines, explanation.nodes.len());
+    lines
+}
+
+fn node(row: &NodeRow, cluster: &Cluster) -> Vec<PageLine> {
+    let reserved = |share: u64, part: String, all: String| {
+        let bar = bar(share);
+        bar.tone.cell(format!("{}  {part} of {all} reserved", bar.text))
+    };
+    let (cpu, memory) = (row.cpu_reserved_milli, row.memory_reserved_bytes);
+    let labels = row.labels.iter().map(|(key, value)| format!("{key}={}", value.as_str().unwrap_or_default()));
+    fields([
+        ("state", Tone::of_state(&row.state).cell(listing::state(row))),
+        ("heard", columns::heard(row, cluster)),
+        ("address", plain(&row.address)),
+        ("replicas", plain(row.allocations.to_string())),
+        ("CPU", reserved(percent(cpu, row.cpu_milli), cpus(cpu), cpus(row.cpu_milli))),
+        ("memory", reserved(percent(memory, row.memory_bytes), bytes(memory), bytes(row.memory_bytes))),
+        ("labels", plain(labels.collect::<Vec<_>>().join(", "))),
+        ("taints", plain(row.taints.join(", "))),
+        ("version", plain(&row.version)),
+        ("id", plain(&row.id)),
+    ])
+}
+
+fn unready(subject: &Subject, cluster: &Cluster) -> Vec<PageLine> {
+    let mut rows = cluster.allocations_of(subject);
+    rows.retain(|(_, row)| !row.ready && row.phase != "exited");
+    rows.sort_by_key(|&(_, row)| natural_key(&row.replica));
+    let shown = rows.iter().take(MAX_SECTION_ROWS);
+    let lines =
+        shown.map(|(_, row)| vec![plain(&row.replica), columns::phase(row), plain(&row.node), plain(&row.detail)]);
+    let mut lines = align(lines.collect());
+    add_remainder(&mut lines, rows.len());
+    lines
+}
+
+fn add_remainder(lines: &mut Vec<PageLine>, total: usize) {
+    if total > MAX_SECTION_ROWS {
+        lines.push(vec![Tone::Faint.cell(format!("  and {} more", total - MAX_SECTION_ROWS))]);
+    }
+}
+
+fn events(subject: &Subject, cluster: &Cluster, clock: &Clock) -> Vec<PageLine> {
+    let rows = cluster.events.values().rev().filter(|row| subject.covers(&row.service, &row.replica, &row.node));
+    let lines = rows.take(MAX_SECTION_ROWS).map(|row| {
+        let tone = if row.level == "info" { Tone::Plain } else { Tone::of_state(&row.level) };
+        vec![Tone::Faint.cell(clock.age(row.at)), plain(columns::event_subject(row)), tone.cell(&row.text)]
+    });
+    align(lines.collect())
+}

@@ -1,0 +1,217 @@
+//! The merged logs of a subject: which allocations to read, a bounded buffer of their lines, and the scroll position.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::rc::Rc;
+
+use super::cluster::{Cluster, Subject, Target};
+use super::text::{Filter, count, width, wrap};
+use crate::command::logs::follower::{LogLine, LogSource, MAX_SOURCES};
+use crate::rows::PastAllocationRow;
+
+/// The most lines that are kept. Older ones are dropped.
+pub(super) const MAX_LINES: usize = 10_000;
+/// The most text that is kept, in bytes.
+pub(super) const MAX_BYTES: usize = 4 << 20;
+/// The most existing lines to read from one log, and from all logs together.
+const TAIL: (usize, usize) = (1_000, 5_000);
+
+/// Which allocations of the subject are shown.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Run {
+    Current,
+    /// The allocation that each replica had before its current one.
+    Previous,
+}
+
+pub(super) struct Line {
+    /// The replica and node that wrote the line.
+    pub(super) label: Rc<str>,
+    pub(super) text: Box<str>,
+    pub(super) is_error: bool,
+}
+
+pub(super) struct LogView {
+    pub(super) target: Target,
+    pub(super) run: Run,
+    pub(super) filter: Filter,
+    pub(super) is_wrapped: bool,
+    /// True if the sources have to be computed again.
+    pub(super) is_stale: bool,
+    /// The label of each allocation that is read.
+    labels: BTreeMap<String, Rc<str>>,
+    /// The number of allocations of the subject, including those beyond the limit.
+    available: usize,
+    /// The columns that the longest label takes, with the space after it.
+    pub(super) label_width: usize,
+    lines: VecDeque<Line>,
+    bytes: usize,
+    /// The number of the first line in `lines`. Lines are numbered in the order of their arrival.
+    first: usize,
+    /// The numbers of the lines that pass the filter.
+    matching: VecDeque<usize>,
+    /// The number of the line at the bottom of the screen; none while the view scrolls with new lines.
+    bottom: Option<usize>,
+}
+
+impl LogView {
+    pub(super) fn new(target: Target, run: Run) -> Self {
+        Self {
+            target,
+            run,
+            filter: Filter::default(),
+            is_wrapped: true,
+            is_stale: run == Run::Current,
+            labels: BTreeMap::new(),
+            available: 0,
+            label_width: 0,
+            lines: VecDeque::new(),
+            bytes: 0,
+            first: 0,
+            matching: VecDeque::new(),
+            bottom: None,
+        }
+    }
+
+    /// Selects the current allocations. If they are too many, those that are not ready come first.
+    pub(super) fn select_current(&mut self, cluster: &Cluster) -> Vec<LogSource> {
+        let mut rows = cluster.allocations_of(&self.target.subject);
+        rows.retain(|(_, row)| !row.id.is_empty() && row.phase != "lost");
+        rows.sort_by_key(|(_, row)| (row.ready, !self.labels.contains_key(&row.id)));
+        let mut found: Vec<_> = rows.iter().map(|(_, row)| (&*row.id, &*row.replica, &*row.node)).collect();
+        let Target { subject, allocation, node } = self.target.clone();
+        let replica = subject.title();
+        if let Some(named) = allocation.as_deref().filter(|named| found.iter().all(|(id, ..)| id != named)) {
+            found.insert(0, (named, &replica, &node));
+        }
+        self.select(&found)
+    }
+
+    /// Selects the newest past allocation of each replica. `past` has the newest first.
+    pub(super) fn select_previous(&mut self, past: &[PastAllocationRow]) -> Vec<LogSource> {
+        let mut seen = BTreeSet::new();
+        let is_covered = |row: &&PastAllocationRow| {
+            let service = row.replica.rsplit_once('.').map_or("", |(service, _)| service);
+            self.target.subject.covers(service, &row.replica, &row.node)
+        };
+        let newest = past.iter().filter(is_covered).filter(|row| seen.insert(row.replica.clone()));
+        let found: Vec<_> = newest.map(|row| (&*row.id, &*row.replica, &*row.node)).collect();
+        self.select(&found)
+    }
+
+    /// Takes the id, replica and node of each allocation.
+    fn select(&mut self, found: &[(&str, &str, &str)]) -> Vec<LogSource> {
+        let label = |replica: &str, node: &str| match self.target.subject {
+            Subject::Replica { .. } => node.to_owned(),
+            Subject::Stack(_) | Subject::Service(_) => {
+                format!("{} {node}", replica.split_once('/').map_or(replica, |(_, short)| short))
+            }
+            Subject::Node(_) => replica.to_owned(),
+            Subject::Cluster | Subject::Zone { .. } => format!("{replica} {node}"),
+        };
+        let read = found.iter().take(MAX_SOURCES);
+        self.labels = read.map(|(id, replica, node)| ((*id).to_owned(), label(replica, node).into())).collect();
+        self.available = found.len();
+        self.label_width = self.labels.values().map(|label| width(label) + 1).fold(self.label_width, usize::max);
+        let (follow, tail) = (self.run == Run::Current, Some(TAIL.0.min(TAIL.1 / self.labels.len().max(1))));
+        self.labels.keys().map(|id| LogSource { allocation: id.clone(), follow, tail }).collect()
+    }
+
+    pub(super) fn push(&mut self, line: LogLine) {
+        // The last lines of an allocation may arrive after it has gone.
+        let label = self.labels.get(&*line.allocation).map_or_else(|| "ended".into(), Rc::clone);
+        if self.filter.matches([&*label, &*line.text]) {
+            self.matching.push_back(self.first + self.lines.len());
+        }
+        self.bytes += line.text.len();
+        self.lines.push_back(Line { label, text: line.text.into(), is_error: line.is_error });
+        while self.lines.len() > MAX_LINES || self.bytes > MAX_BYTES {
+            self.bytes -= self.lines.pop_front().map_or(0, |dropped| dropped.text.len());
+            if self.matching.front() == Some(&self.first) {
+                self.matching.pop_front();
+            }
+            self.first += 1;
+        }
+    }
+
+    /// Applies a changed filter to the kept lines.
+    pub(super) fn apply_filter(&mut self) {
+        let numbered = (self.first..).zip(&self.lines);
+        let matching = numbered.filter(|(_, line)| self.filter.matches([&*line.label, &*line.text]));
+        self.matching = matching.map(|(number, _)| number).collect();
+    }
+
+    pub(super) const fn is_following(&self) -> bool {
+        self.bottom.is_none()
+    }
+
+    pub(super) fn toggle_following(&mut self) {
+        self.bottom = if self.is_following() { self.matching.back().copied() } else { None };
+    }
+
+    /// Moves by a number of lines in a window of this size. Moving past the last line follows new lines again.
+    pub(super) fn scroll(&mut self, lines: isize, columns: usize, height: usize) {
+        let end = self.end(columns, height).saturating_add_signed(lines).max(self.first_page_end(columns, height));
+        let is_at_end = end >= self.matching.len();
+        self.bottom = if is_at_end { None } else { self.matching.get(end.saturating_sub(1)).copied() };
+    }
+
+    /// The rows of the window from the top. Each has its line and its part of the text, as a byte offset and the text.
+    pub(super) fn visible(&self, columns: usize, height: usize) -> Vec<(&Line, usize, &str)> {
+        let upwards = self.matching.range(..self.end(columns, height)).rev().filter_map(|number| self.line(*number));
+        let rows = upwards.flat_map(|line| {
+            let mut offset = line.text.len();
+            self.rows(line, columns).into_iter().rev().map(move |part| {
+                offset -= part.len();
+                (line, offset, part)
+            })
+        });
+        let mut rows: Vec<_> = rows.take(height).collect();
+        rows.reverse();
+        rows
+    }
+
+    /// The index in `matching` after the line at the bottom of the window.
+    fn end(&self, columns: usize, height: usize) -> usize {
+        self.bottom.map_or(self.matching.len(), |bottom| {
+            self.matching.partition_point(|number| *number <= bottom).max(self.first_page_end(columns, height))
+        })
+    }
+
+    /// The number of lines that fit a window whose top is the first line; at least one if there is one.
+    fn first_page_end(&self, columns: usize, height: usize) -> usize {
+        let mut used = 0;
+        let fitting = self.matching.iter().filter_map(|number| self.line(*number)).take_while(|line| {
+            let is_first = used == 0;
+            used += self.rows(line, columns).len();
+            is_first || used <= height
+        });
+        fitting.count()
+    }
+
+    fn line(&self, number: usize) -> Option<&Line> {
+        self.lines.get(number.checked_sub(self.first)?)
+    }
+
+    fn rows<'a>(&self, line: &'a Line, columns: usize) -> Vec<&'a str> {
+        if self.is_wrapped { wrap(&line.text, columns.saturating_sub(self.label_width)) } else { vec![&line.text] }
+    }
+
+    /// The numbers of logs and lines, for the title.
+    pub(super) fn summary(&self) -> String {
+        let share = |part: usize, all: usize, noun: &str| {
+            if part == all { count(all, noun) } else { format!("{part} of {}", count(all, noun)) }
+        };
+        let (logs, lines) = (self.labels.len(), self.matching.len());
+        format!("{}, {}", share(logs, self.available, "log"), share(lines, self.lines.len(), "line"))
+    }
+
+    /// What to show while no line is visible.
+    pub(super) fn explain_emptiness(&self) -> &'static str {
+        match self.run {
+            _ if !self.lines.is_empty() => "No line matches. Esc clears the search.",
+            Run::Current if self.labels.is_empty() => "No node runs a replica of it. p shows earlier logs.",
+            Run::Current => "No output yet.",
+            Run::Previous => "No output.",
+        }
+    }
+}

@@ -1,0 +1,201 @@
+//! The text that views are made of: cells with a tone, ages, bars, filters and line wrapping.
+
+use ratatui::text::Span;
+
+use crate::render;
+
+/// The number of columns in a bar.
+const BAR_WIDTH: u64 = 10;
+
+/// What a piece of text means. Drawing picks the colour.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Tone {
+    Plain,
+    Faint,
+    Heading,
+    Good,
+    Warning,
+    Bad,
+}
+
+impl Tone {
+    /// The tone for a state of a node, service or rollout, a replica's phase, or a severity.
+    pub(super) fn of_state(state: &str) -> Self {
+        match state {
+            "alive" | "ready" | "healthy" | "running" | "done" | "complete" | "scheduled" => Self::Good,
+            "down" | "lost" | "failed" | "unhealthy" | "rolled-back" | "error" => Self::Bad,
+            "left" | "exited" | "suspended" | "info" => Self::Faint,
+            _ => Self::Warning,
+        }
+    }
+
+    pub(super) fn cell(self, text: impl Into<String>) -> Cell {
+        Cell { text: text.into(), tone: self }
+    }
+}
+
+/// A piece of text. It may hold terminal codes from users, which drawing removes.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct Cell {
+    pub(super) text: String,
+    pub(super) tone: Tone,
+}
+
+/// A plain cell, or a faint `-` for empty text.
+pub(super) fn plain(text: impl Into<String>) -> Cell {
+    let text = text.into();
+    if text.is_empty() { Tone::Faint.cell("-") } else { Tone::Plain.cell(text) }
+}
+
+/// A cell that shows a state in its tone.
+pub(super) fn state(state: &str) -> Cell {
+    if state.is_empty() { plain("") } else { Tone::of_state(state).cell(state) }
+}
+
+/// A cell such as `2/3`, whose tone says whether any are missing.
+pub(super) fn fraction(have: u64, wanted: u64) -> Cell {
+    let tone = match have {
+        _ if have >= wanted => Tone::Plain,
+        0 => Tone::Bad,
+        _ => Tone::Warning,
+    };
+    tone.cell(format!("{have}/{wanted}"))
+}
+
+/// The share of `total` in percent; 0 if the total is 0.
+pub(super) fn percent(part: u64, total: u64) -> u64 {
+    part.saturating_mul(100).checked_div(total).unwrap_or(0)
+}
+
+/// A bar with its percentage. The tone warns from 75 % and from 90 %, which are guesses.
+pub(super) fn bar(percent: u64) -> Cell {
+    let filled = (percent.min(100) * BAR_WIDTH).div_ceil(100);
+    let bar: String = (0..BAR_WIDTH).map(|column| if column < filled { '█' } else { '·' }).collect();
+    let tone = match percent {
+        0..75 => Tone::Plain,
+        75..90 => Tone::Warning,
+        _ => Tone::Bad,
+    };
+    tone.cell(format!("{bar} {percent:>3}%"))
+}
+
+/// A count with its noun: `1 node`, `2 nodes`.
+pub(super) fn count(number: usize, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
+/// Formats the ages of one frame, and records when the first of them changes. No frame is needed before then.
+pub(super) struct Clock {
+    now_ms: u64,
+    next_change_ms: std::cell::Cell<u64>,
+}
+
+impl Clock {
+    pub(super) const fn new(now_ms: u64) -> Self {
+        Self { now_ms, next_change_ms: std::cell::Cell::new(u64::MAX) }
+    }
+
+    /// The time since `since_ms`, such as `5m`; empty if that is 0, which means unknown.
+    pub(super) fn age(&self, since_ms: u64) -> String {
+        if since_ms == 0 {
+            return String::new();
+        }
+        let age_ms = self.now_ms.saturating_sub(since_ms);
+        let step_ms = if age_ms < 60_000 { 1_000 } else { 60_000 };
+        // Changes fall on whole seconds, so that rows of different ages share one frame.
+        let change_ms = (self.now_ms + step_ms - age_ms % step_ms).next_multiple_of(1_000);
+        self.next_change_ms.set(self.next_change_ms.get().min(change_ms));
+        render::span(age_ms / 1_000)
+    }
+
+    pub(super) fn next_change_ms(&self) -> u64 {
+        self.next_change_ms.get()
+    }
+}
+
+/// The words typed after `/`. A row must contain all of them, except those with a leading `!`, which it must lack.
+/// The case of ASCII letters is ignored.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(super) struct Filter {
+    pub(super) text: String,
+}
+
+impl Filter {
+    pub(super) fn is_empty(&self) -> bool {
+        self.text.trim().is_empty()
+    }
+
+    pub(super) fn matches<'a>(&self, parts: impl IntoIterator<Item = &'a str>) -> bool {
+        if self.is_empty() {
+            return true;
+        }
+        let mut row = parts.into_iter().fold(String::new(), |row, part| row + part + " ");
+        row.make_ascii_lowercase();
+        self.text.to_ascii_lowercase().split_whitespace().all(|word| match word.strip_prefix('!') {
+            Some(unwanted) => unwanted.is_empty() || !row.contains(unwanted),
+            None => row.contains(word),
+        })
+    }
+
+    /// The byte ranges of `text` that a word of the filter matches.
+    pub(super) fn find_in(&self, text: &str) -> Vec<std::ops::Range<usize>> {
+        let (text, words) = (text.to_ascii_lowercase(), self.text.to_ascii_lowercase());
+        let wanted = words.split_whitespace().filter(|word| !word.starts_with('!'));
+        wanted.flat_map(|word| text.match_indices(word).map(|(at, found)| at..at + found.len())).collect()
+    }
+}
+
+/// The number of terminal columns that text takes.
+pub(super) fn width(text: &str) -> usize {
+    if text.is_ascii() { text.len() } else { Span::raw(text).width() }
+}
+
+/// Splits text into at least one row of at most `max` columns, after a space where there is one. Nothing is dropped.
+pub(super) fn wrap(text: &str, max: usize) -> Vec<&str> {
+    let (mut rows, mut rest) = (Vec::new(), text);
+    loop {
+        let mut used = 0;
+        let overflow = rest.char_indices().find(|(at, character)| {
+            used += width(character.encode_utf8(&mut [0; 4]));
+            used > max && *at > 0
+        });
+        let Some((end, _)) = overflow else {
+            rows.push(rest);
+            return rows;
+        };
+        let (row, after) = rest.split_at(rest[..end].rfind(' ').map_or(end, |space| space + 1));
+        rows.push(row);
+        rest = after;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn wrap_breaks_after_spaces_and_counts_wide_characters() {
+        assert_eq!(wrap("no room on nodes", 9), ["no room ", "on nodes"]);
+        assert_eq!(wrap("abcdefg", 3), ["abc", "def", "g"]);
+        assert_eq!(wrap("日本語", 4), ["日本", "語"]);
+        assert_eq!(wrap("ab", 0), ["a", "b"]);
+        assert_eq!(wrap("", 5), [""]);
+    }
+
+    #[test]
+    fn filter_needs_all_words_and_lacks_negated_ones() {
+        let filter = Filter { text: "WEB !healthy !".to_owned() };
+        assert!(filter.matches(["shop/Web.1", "failed"]));
+        assert!(!filter.matches(["shop/web.1", "healthy"]));
+        assert!(!filter.matches(["shop/db.1", "failed"]));
+        assert_eq!(filter.find_in("å web Web"), [3..6, 7..10]);
+    }
+
+    #[test]
+    fn clock_asks_for_a_frame_only_when_an_age_changes() {
+        let clock = Clock::new(1_000_000);
+        assert_eq!((clock.age(0), clock.next_change_ms()), (String::new(), u64::MAX));
+        assert_eq!((clock.age(850_000), clock.next_change_ms()), ("2m".to_owned(), 1_030_000));
+        assert_eq!((clock.age(996_500), clock.next_change_ms()), ("3s".to_owned(), 1_001_000));
+    }
+}
