@@ -1,11 +1,11 @@
 // A picture of the nodes by zone: one tile per node, filled as far as its scarcer resource is reserved.
 
 import { h } from '../dom.js';
-import { count } from '../format.js';
+import { count, number } from '../format.js';
 import { href } from '../route.js';
 import { bar, link } from '../widgets.js';
 
-/** Larger clusters get small tiles without text. */
+/** Larger clusters get small tiles without text, shaded by how full they are. */
 const MAX_LABELLED = 36;
 const NEARLY_FULL = 0.9;
 
@@ -46,7 +46,7 @@ export function nodeMap(nodes, { hasWhatIf = true } = {}) {
     return h('div.zone', { key: zone },
       h('div.title',
         h('h3', zone ? `Zone ${zone}` : 'No zone'),
-        h('span.muted', `${up.length} of ${members.length} up${full}`),
+        h('span.muted', `${number(up.length)} of ${number(members.length)} up${full}`),
         hasWhatIf && zone && h('span.since', link('whatif', { lose: `zone=${zone}` }, 'What if lost?'))),
       h('div', { class: isLabelled ? 'tiles' : 'dots' }, members.map((node) => tile(node, isLabelled))));
   };
