@@ -18,12 +18,13 @@ const SERVICES: [&str; 20] = [
 #[must_use]
 pub fn stream_text(nodes: u32) -> String {
     let line = |name: &str| format!("  - {{name: {name}, replicas: 50%, cpu-milli: 100, memory: 64MiB}}\n");
+    // The run stops before `settle` is over, so the simulator does not report the problems as broken promises.
     let text = format!(
         "name: large\nabout: a large cluster with some problems\nhosts: {nodes}\nstart: running\n\
          zones: {{count: 3, latency: metro}}\nservices:\n{}\
          \x20 - {{name: importer, replicas: 3, crash-after: 300ms}}\n\
          \x20 - {{name: trainer, replicas: 2, cpu-milli: 512000}}\n\
-         timeline:\n  - {{at: 2s, crash-hosts: 1}}\nsettle: 1s\nend: 12s\n",
+         timeline:\n  - {{at: 2s, crash-hosts: 1}}\nsettle: 10s\nend: 12s\n",
         SERVICES.map(line).concat()
     );
     read_node(parse("large", &text).expect("a valid scenario"), 1, snapshot_text).expect("a running node")
