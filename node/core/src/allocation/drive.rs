@@ -131,8 +131,7 @@ impl Node {
             return;
         };
         if own.record.phase == Phase::Stopping {
-            self.remove_allocation(id, now, out);
-            return;
+            return self.remove_allocation(id, now, out);
         }
         if attempt != own.attempt || !own.may_run() || planted(Bug::ExitIgnored) {
             return;
