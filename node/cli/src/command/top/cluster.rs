@@ -45,13 +45,13 @@ impl Cluster {
     }
 
     /// The allocations of a subject, and its replicas that wait for a node.
-    pub(super) fn allocations_of<'a>(&'a self, subject: &Subject) -> Vec<(&'a Key, &'a AllocationRow)> {
+    pub(super) fn allocations_of(&self, subject: &Subject) -> Vec<(&Key, &AllocationRow)> {
         let all = self.allocations.iter().map(|(key, row)| (key, &**row));
         all.filter(|(_, row)| subject.covers(&row.service, &row.replica, &row.node)).collect()
     }
 
     /// The problems of a subject, worst first. A replica has the problems of its service.
-    pub(super) fn problems_of<'a>(&'a self, subject: &Subject) -> Vec<(&'a Key, &'a ProblemRow)> {
+    pub(super) fn problems_of(&self, subject: &Subject) -> Vec<(&Key, &ProblemRow)> {
         let concerns = |row: &ProblemRow| {
             subject.covers(&row.subject, &row.replica, &row.node) || subject.service() == Some(row.subject.as_str())
         };

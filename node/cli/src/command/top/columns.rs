@@ -25,8 +25,8 @@ pub(super) const fn headings(topic: Topic) -> &'static [&'static str] {
 }
 
 /// The columns that a narrow terminal drops, the least important first.
-pub(super) const OPTIONAL: [&str; 8] =
-    ["ENDPOINT", "ADDRESS", "PORTS", "FROM", "REVISION", "KIND", "REASON", "PROGRESS"];
+pub(super) const OPTIONAL: [&str; 9] =
+    ["ENDPOINT", "ADDRESS", "SIZE", "PORTS", "FROM", "REVISION", "KIND", "REASON", "PROGRESS"];
 
 /// One cell for each heading; none if the row no longer exists.
 pub(super) fn cells(topic: Topic, item: &Item, cluster: &Cluster, clock: &Clock) -> Vec<Cell> {

@@ -12,7 +12,7 @@ use super::app::{App, Link, Mode, PREVIEW_ROWS, View};
 use super::cluster::Subject;
 use super::columns::{self, OPTIONAL};
 use super::list::{ListView, Order, TABS, tab_of};
-use super::log_view::{LogView, Run};
+use super::log_view::{LABEL_RULE, LogView, Run};
 use super::page::Content;
 use super::text::{Cell, Clock, Tone, count, fraction, width, wrap};
 use crate::changes::Topic;
@@ -145,7 +145,9 @@ impl Painter {
                 pen.fill(style(worst.unwrap_or(Tone::Plain)).patch(REVERSED));
             }
         }
-        let last = rows.get(list.cursor - list.offset).and_then(|row| row.last());
+        // The last cell explains the row, except for nodes.
+        let last =
+            rows.get(list.cursor - list.offset).and_then(|row| row.last()).filter(|_| list.topic != Topic::Nodes);
         if let Some(cut) = last.filter(|cell| widths.last().is_some_and(|max| width(&cell.text) > *max)) {
             for (y, part) in (height.min(rows.len() + 1)..height + PREVIEW_ROWS).zip(wrap(&cut.text, app.columns())) {
                 Pen::new(buffer, BODY_TOP + 1 + y).text(cut.tone, part);
@@ -166,7 +168,10 @@ fn fit_columns(headings: &[Cell], natural: &[usize], columns: usize) -> Vec<usiz
             *width = 0;
         }
     }
-    widths.push(rest(&widths));
+    // An optional last column is shown whole or not at all.
+    let is_optional = headings.last().is_some_and(|heading| OPTIONAL.contains(&heading.text.as_str()));
+    let rest = rest(&widths);
+    widths.push(if is_optional && rest < *last { 0 } else { rest });
     widths
 }
 
@@ -270,7 +275,8 @@ fn draw_logs(buffer: &mut Buffer, logs: &LogView, app: &App) {
             let colour = LABEL_COLOURS[line.label.bytes().map(usize::from).sum::<usize>() % LABEL_COLOURS.len()];
             pen.write(&line.label, Style::new().fg(colour), logs.label_width);
         }
-        pen.x = 1 + logs.label_width;
+        pen.x = 1 + logs.label_width.saturating_sub(width(LABEL_RULE));
+        pen.text(Tone::Faint, LABEL_RULE);
         let (tone, mut written) = (if line.is_error { Tone::Bad } else { Tone::Plain }, 0);
         let mut found = logs.filter.find_in(part);
         found.sort_by_key(|range| range.start);

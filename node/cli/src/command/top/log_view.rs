@@ -12,6 +12,8 @@ use crate::rows::PastAllocationRow;
 pub(super) const MAX_LINES: usize = 10_000;
 /// The most text that is kept, in bytes.
 pub(super) const MAX_BYTES: usize = 4 << 20;
+/// Separates the labels from the lines.
+pub(super) const LABEL_RULE: &str = " │ ";
 /// The most existing lines to read from one log, and from all logs together.
 const TAIL: (usize, usize) = (1_000, 5_000);
 
@@ -41,7 +43,7 @@ pub(super) struct LogView {
     labels: BTreeMap<String, Rc<str>>,
     /// The number of allocations of the subject, including those beyond the limit.
     available: usize,
-    /// The columns that the longest label takes, with the space after it.
+    /// The columns that the longest label takes, with [`LABEL_RULE`] after it.
     pub(super) label_width: usize,
     lines: VecDeque<Line>,
     bytes: usize,
@@ -111,7 +113,8 @@ impl LogView {
         let read = found.iter().take(MAX_SOURCES);
         self.labels = read.map(|(id, replica, node)| ((*id).to_owned(), label(replica, node).into())).collect();
         self.available = found.len();
-        self.label_width = self.labels.values().map(|label| width(label) + 1).fold(self.label_width, usize::max);
+        self.label_width =
+            self.labels.values().map(|label| width(label) + width(LABEL_RULE)).fold(self.label_width, usize::max);
         let (follow, tail) = (self.run == Run::Current, Some(TAIL.0.min(TAIL.1 / self.labels.len().max(1))));
         self.labels.keys().map(|id| LogSource { allocation: id.clone(), follow, tail }).collect()
     }

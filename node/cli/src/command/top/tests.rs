@@ -147,7 +147,7 @@ fn enter_on_problem_opens_its_log_and_escape_closes_it() {
     let mut viewer = Viewer::new(80, 24);
     assert_eq!(viewer.sources("\n"), ["id-db.1"]);
     viewer.log("db.1", "no such table");
-    viewer.assert_shows(&["Logs of shop/db.1", "n1 no such table"]);
+    viewer.assert_shows(&["Logs of shop/db.1", "n1 │ no such table"]);
     assert!(matches!(viewer.press("\x1b")[..], [Effect::CloseLogs]));
 }
 
@@ -235,6 +235,12 @@ fn nodes_stand_under_their_zone_with_age_of_news() {
 }
 
 #[test]
+fn narrow_list_drops_optional_columns_and_shows_cut_reason_below() {
+    let mut viewer = Viewer::new(40, 12);
+    viewer.assert_shows(&["SEVERITY SUBJECT SINCE WHY", "it keeps cr…", "\nit keeps crashing\n"]);
+}
+
+#[test]
 fn whatif_shows_nodes_before_and_after() {
     let mut viewer = Viewer::new(80, 24);
     assert_eq!(viewer.requests("5jz"), [Request::WhatIf("zone=a".to_owned())]);
@@ -275,7 +281,7 @@ fn logs_follow_new_replicas_and_search_keeps_matching_lines() {
     viewer.log("web.3", "fine");
     viewer.press("/timeout time\n");
     viewer.log("web.10", "timeout two");
-    viewer.assert_shows(&["2 of 3 lines", "web.2 n2 Timeout one\nweb.10 n3 timeout two"]);
+    viewer.assert_shows(&["2 of 3 lines", "web.2 n2 │ Timeout one\nweb.10 n3 │ timeout two"]);
 }
 
 #[test]
@@ -301,9 +307,9 @@ fn scrolled_log_stands_still_until_g() {
     viewer.log("db.1", &"long ".repeat(10));
     viewer.assert_shows(&["line 15.", "line 18.\n? help"]);
     viewer.press("gj");
-    viewer.assert_shows(&["\nn1 line 2.", "line 5.\n? help"]);
+    viewer.assert_shows(&["\nn1 │ line 2.", "line 5.\n? help"]);
     viewer.press("G");
-    viewer.assert_shows(&["line 20.\nn1 long", "\nlong"]);
+    viewer.assert_shows(&["line 20.\nn1 │ long", "\n│ long"]);
 }
 
 #[test]
@@ -312,7 +318,7 @@ fn log_buffer_is_bounded_in_lines_and_bytes() {
     viewer.press("l");
     (0..MAX_LINES + 5).for_each(|n| viewer.log("db.1", &format!("line {n}.")));
     viewer.press("g");
-    viewer.assert_shows(&[&format!("{MAX_LINES} lines"), "─\nn1 line 5."]);
+    viewer.assert_shows(&[&format!("{MAX_LINES} lines"), "─\nn1 │ line 5."]);
     (0..2_000).for_each(|_| viewer.log("db.1", &"x".repeat(4_096)));
     viewer.assert_shows(&[&format!(" {} lines", MAX_BYTES / 4_096)]);
 }
