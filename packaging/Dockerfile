@@ -13,4 +13,5 @@ RUN apt-get update \
 COPY dunlin /usr/local/bin/dunlin
 
 ENTRYPOINT ["dunlin"]
-CMD ["agent"]
+# A new image upgrades this agent, so it refuses `dunlin upgrade`.
+CMD ["agent", "--upgrades", "off"]

@@ -80,7 +80,7 @@ pub(crate) use volume::Volume;
 pub(crate) struct Cli {
     /// Set the agent's data directory [default: $DUNLIN_DATA_DIR if not empty, else /var/lib/dunlin for root, else
     /// ~/.local/share/dunlin]
-    #[arg(long, global = true, value_name = "DIR")]
+    #[arg(long, global = true, value_name = "DIR", display_order = 899)]
     pub(crate) data_dir: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) remote: RemoteOptions,

@@ -45,8 +45,9 @@ pub(super) fn leave(client: &Client, me: &NodeRow, nodes: &[NodeRow], timeout: D
     render::print_line(&format!("node {} has left the cluster", me.name))
 }
 
+/// True for another node that is not known to be down. A suspect node is usually only slow.
 fn is_live_peer(node: &NodeRow) -> bool {
-    !node.me && node.state == "alive"
+    !node.me && matches!(node.state.as_str(), "alive" | "suspect")
 }
 
 /// Drains the node. Waits for the replicas that fit elsewhere, and until the voters can do without this node.

@@ -29,8 +29,8 @@ use crate::render;
 
 /// How long a new agent may take to answer. It normally takes less than a second.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
-/// The pause between two questions to the agent.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The pause between two questions to the agent or to systemd.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) fn run(args: &Install, data_dir: &Path) -> CommandResult {
     let layout = Layout::new(args.root.as_deref(), data_dir)?;
@@ -74,16 +74,17 @@ fn set_up_service(layout: &Layout, config: &str) -> Result<(), Failure> {
 fn wait_for_agent(client: &Client) -> Result<(), Failure> {
     let deadline = Instant::now() + START_TIMEOUT;
     while client.get::<Value>("status").is_err() {
-        let kind = match system::has_agent_crashed() {
-            true => Kind::Failed,
-            false if Instant::now() > deadline => Kind::TimedOut,
-            false => {
-                std::thread::sleep(POLL_INTERVAL);
-                continue;
-            }
+        let failure = |kind, what: &str| {
+            let message = format!("the agent {what}. Its log ends with:\n{}", system::last_log_lines());
+            Failure::new(kind, message, "fix the cause, then run `dunlin install` again")
         };
-        let message = format!("the agent has not started. Its log ends with:\n{}", system::last_log_lines());
-        return Err(Failure::new(kind, message, "fix the cause, then run `dunlin install` again"));
+        if system::has_agent_crashed() {
+            return Err(failure(Kind::Failed, "has exited"));
+        }
+        if Instant::now() > deadline {
+            return Err(failure(Kind::TimedOut, &format!("did not answer within {} s", START_TIMEOUT.as_secs())));
+        }
+        std::thread::sleep(POLL_INTERVAL);
     }
     Ok(())
 }
