@@ -35,7 +35,7 @@ pub enum UninstallError {
     #[error("cannot remove the node's containers: the engine does not answer; start it, or set DOCKER_HOST")]
     NoEngine,
     /// These workloads did not stop.
-    #[error("{} did not stop; look for processes that wait for a disk", .0.join(", "))]
+    #[error("{} did not stop; look for a hung engine, or processes that wait for a disk", .0.join(", "))]
     StillRunning(Vec<String>),
     /// A part of the service network stays.
     #[error(transparent)]

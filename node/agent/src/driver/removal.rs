@@ -22,6 +22,9 @@ use crate::dns::resolvers::Resolvers;
 /// The pause between two checks whether a keeper has exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
+/// How long the removal of containers is retried. On a busy host, a call can time out and take effect later.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// The result of [`remove_workloads`].
 #[derive(Debug, Default)]
 pub(crate) struct Remains {
@@ -63,11 +66,17 @@ async fn remove_containers(engine: &Engine) -> Option<Vec<String>> {
     if !engine.ping(engine::PING_TIMEOUT).await {
         return None;
     }
-    let containers = engine.list(None).await.ok()?;
-    let removed = join_all(containers.iter().map(|container| engine.stop_and_remove(container))).await;
+    let mut containers = engine.list(None).await.ok()?;
+    // The retries start to count after the first round, which includes the grace periods.
+    let mut deadline = None;
+    while !containers.is_empty() && deadline.is_none_or(|deadline| Instant::now() < deadline) {
+        join_all(containers.iter().map(|container| engine.stop_and_remove(container))).await;
+        deadline.get_or_insert_with(|| Instant::now() + RETRY_TIMEOUT);
+        sleep(engine::RETRY_PAUSE).await;
+        containers = engine.list(None).await.ok()?;
+    }
     engine.release_images(async { Some(BTreeSet::new()) }).await;
-    let left = containers.iter().zip(removed).filter(|(_, is_removed)| !is_removed);
-    Some(left.map(|(container, _)| format!("container {:.12}", container.id)).collect())
+    Some(containers.iter().map(|container| format!("container {:.12}", container.id)).collect())
 }
 
 /// Waits until no keeper or guard holds this directory. A guard exits when its lease expires.
