@@ -12,7 +12,8 @@ use dunlin_tests::wait::until;
 use nix::sys::signal::Signal;
 use tempfile::TempDir;
 
-/// The standard Base64 of this password has `+` and `/` at every offset. Engines cannot read those characters.
+/// Engines cannot read `+` and `/` in Base64 credentials. The standard Base64 of this password contains both, however
+/// the password is aligned.
 const PASSWORD: &str = "s3cret???>>>~~~";
 const HTPASSWD: &str = "alice:$2b$04$K7c0hlll/Z0n.FbsCmGjX.3SfvrtAfWKp2.eoB/sdRVHdjBVmcLMG\n";
 const REGISTRY: &str = "127.0.0.1:5000";
@@ -188,7 +189,7 @@ fn registry_login_works_on_all_nodes_after_ca_rotation() {
         logins(&hosts.all[1]).and_then(|rows| if rows[0]["usable"] == true { Ok(()) } else { Err(rows.to_string()) })
     });
 
-    // The registry has the image, so the folder that does not exist is never built.
+    // The registry has the image, so the deploy never builds from the missing folder.
     let service = format!("image: '{image}', build: absent, command: sleep 1000, deploy: {{mode: global}}");
     hosts.deploy("shop", &format!("services: {{app: {{{service}, stop_signal: KILL}}}}"));
     let (first, second) = (&hosts.all[0], &hosts.all[1]);

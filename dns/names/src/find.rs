@@ -33,7 +33,7 @@ pub(crate) enum Found<'a> {
 pub(crate) struct Selection<'a> {
     pub(crate) service: &'a Service,
     pub(crate) instances: Vec<&'a Instance>,
-    /// Instances excluded because their nodes are suspect and others remain.
+    /// Instances that are left out because their nodes are suspect. This happens only if the name has other instances.
     pub(crate) suspects: Vec<&'a Instance>,
     pub(crate) port: Port<'a>,
     pub(crate) order: Order,
@@ -163,7 +163,8 @@ impl Zone {
         }
     }
 
-    /// A name at which no service was found still exists if a dotted service lies below it.
+    /// Returns `found`, if any. Otherwise the name exists only if it is the parent of a service name that contains
+    /// dots.
     fn or_parent<'a>(&self, found: Option<Found<'a>>, labels: &[String], stack: &str) -> Found<'a> {
         match found {
             None | Some(Found::Nothing) if self.parents.contains(labels, stack) => Found::Empty,
@@ -171,8 +172,8 @@ impl Zone {
         }
     }
 
-    /// Filters `instances` by the labels in `front`. `is_whole` is false below a node's name. If it is true, the names
-    /// of desired replicas and declared labels exist even without a matching instance.
+    /// Filters `instances` by the labels in `front`. `is_whole` is true unless the query selects one node. When it is
+    /// true, the names of desired replicas and declared labels exist even without a matching instance.
     fn find_instances<'a>(
         &'a self,
         front: &'a [String],

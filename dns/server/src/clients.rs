@@ -19,7 +19,7 @@ use crate::reply::{ClientQuery, Shared};
 use crate::resolver::Upstream;
 use crate::tally::Tally;
 
-/// How long a query waits for an expected client's address: less than the second after which workloads retry.
+/// How long a query waits for the address of a starting client. Workloads retry after 1 s, so this is shorter.
 const MAX_DELAY: Duration = Duration::from_millis(700);
 /// Maximum delayed queries. Further ones go to the default resolvers at once.
 const MAX_DELAYED: usize = 256;
@@ -47,7 +47,7 @@ impl std::fmt::Debug for Route {
 }
 
 /// A client that is starting. While this value exists, queries from unknown clients are delayed: an engine reports a
-/// container's address only after the container has started, and may have sent its first query.
+/// container's address only after the start, when the container may already have sent a query.
 #[derive(Debug)]
 pub struct ExpectedClient(Arc<ClientUpstreams>);
 

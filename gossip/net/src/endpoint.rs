@@ -266,7 +266,8 @@ impl Net {
     }
 
     /// Checks whether a duplicate of this node, an agent with the same keys, replies at `address` within a second. If
-    /// so, one of the two must exit. Both agents must have this node's own entry in their book.
+    /// so, one of the two must exit. The check works only if both agents have this node's own roster entry in their
+    /// table of peers.
     pub async fn check_duplicate_at(&self, address: SocketAddr, phase: AgentPhase) -> DuplicateCheck {
         let inner = &self.inner;
         let attempt = async {

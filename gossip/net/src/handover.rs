@@ -2,8 +2,8 @@
 //!
 //! Each side identifies the other by the key that the roster admits, and does not verify the certificate. A node needs
 //! a handover exactly when its certificate has expired or is from a retired CA, or when it does not know the peer's CA.
-//! Such a node may do nothing else. The reply includes the removal records, so that the receiver does not pass the CA
-//! on to a removed node.
+//! Until the handover is done, its peer accepts no other request from it. The reply includes the removal records, so
+//! that the receiver does not pass the CA on to a removed node.
 
 use std::sync::Arc;
 use std::time::Duration;

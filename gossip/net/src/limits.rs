@@ -10,7 +10,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 
 /// Maximum hosts that a [`HostRateLimiter`] tracks. Beyond that, all buckets are reset.
 const MAX_HOSTS: usize = 4_096;
-/// A host may have this many times its permit limit in connections that hold or await a permit.
+/// The connections of one host that hold or await a permit are limited to `QUEUE` times its permit limit.
 const QUEUE: usize = 4;
 /// Maximum waiting connections across all hosts. It allows for a cluster whose hosts all start at once.
 const MAX_WAITING: usize = 1_024;
@@ -127,7 +127,8 @@ impl ConcurrencyLimit {
         })
     }
 
-    /// Takes a permit without waiting. A host never holds more than remain free, or a few hosts could take them all.
+    /// Takes a permit without waiting. Refuses a host that already holds as many permits as are still free, so that a
+    /// few hosts cannot take them all.
     pub(crate) fn take(&self, host: Host) -> Option<Permit> {
         let own = self.own(host);
         if self.per_host - own.available_permits() >= self.all.available_permits() {
@@ -136,7 +137,8 @@ impl ConcurrencyLimit {
         Some([own.try_acquire_owned().ok()?, Arc::clone(&self.all).try_acquire_owned().ok()?])
     }
 
-    /// Reserves a spot in the wait queue. Hosts may arrive together: a few behind one address, or a thousand separate.
+    /// Reserves a spot in the wait queue. The queue has room for a few hosts behind one address, or for a thousand
+    /// hosts with their own addresses.
     pub(crate) fn reserve(&self, host: Host) -> Option<Reservation<'_>> {
         // Every connection that holds or awaits a permit holds a clone of this `Arc`.
         let own = Some(self.own(host)).filter(|own| Arc::strong_count(own) <= self.per_host * QUEUE)?;

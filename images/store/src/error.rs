@@ -16,7 +16,7 @@ pub enum StoreError {
         /// The digest of the content.
         found: Digest,
     },
-    /// The write would leave less than the reserve.
+    /// The write would leave less free disk space than the store reserves.
     #[error("the disk of {} is nearly full: {free} bytes are free, {needed} are needed", .path.display())]
     DiskFull {
         /// The store's directory.

@@ -1,4 +1,4 @@
-//! A file or a folder as an image with one layer, so that it travels as images do.
+//! Packs a file or folder as an image with one layer, so that nodes can transfer it like any image.
 //!
 //! The layer is a tar archive whose root is called `root`. It has no times, so equal content gives an equal digest.
 
@@ -173,7 +173,7 @@ pub fn unpack(
         let (uid, gid, mode) = (id(header.uid()?)?, id(header.gid()?)?, header.mode()?);
         write(PackedEntry { path, kind, uid, gid, mode }, &mut entry)?;
     }
-    // The checksum of gzip comes last, and shows a layer that was damaged on this disk.
+    // Read to the end, so that the gzip checksum detects a layer that was damaged on this disk.
     io::copy(&mut archive.into_inner(), &mut io::sink())?;
     Ok(())
 }

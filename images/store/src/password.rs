@@ -32,7 +32,7 @@ impl Password {
     #[must_use]
     pub fn accepts(&self, authorization: &[u8]) -> bool {
         let pair = base64::engine::general_purpose::STANDARD.encode(format!("{}:{}", Self::USER, self.0));
-        // Comparing digests takes a time that tells nothing about the password.
+        // Compare digests, so that the comparison's duration reveals nothing about the password.
         Digest::of(authorization) == Digest::of(format!("Basic {pair}").as_bytes())
     }
 }

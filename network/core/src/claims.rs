@@ -16,7 +16,7 @@ pub struct SubnetTable {
 }
 
 impl SubnetTable {
-    /// Replaces a node's claims. Returns true if it claims other subnets now, or if a subnet has another owner.
+    /// Replaces a node's claims. Returns true if the node's set of subnets or the owner of any subnet changed.
     pub fn replace(&mut self, node: NodeId, before: &[SubnetClaim], after: &[SubnetClaim]) -> bool {
         let owners = |table: &Self| before.iter().map(|claim| table.owner(claim.subnet)).collect::<Vec<_>>();
         let owners_before = owners(self);
@@ -34,7 +34,8 @@ impl SubnetTable {
         !before.iter().map(subnet).eq(after.iter().map(subnet)) || owners(self) != owners_before
     }
 
-    /// The node that has a subnet: a used claim wins, then the older one, then the lower node id.
+    /// The owner of a subnet. A claim whose subnet a container has used wins, then the older claim, then the lower node
+    /// id.
     #[must_use]
     pub fn owner(&self, subnet: Ipv4Net) -> Option<NodeId> {
         let claimants = self.claims.get(&subnet)?.iter();
@@ -82,8 +83,8 @@ impl AddressTable {
     }
 }
 
-/// Merges the concurrent claims of one service. It keeps its older address, and counts as deployed if either claim says
-/// so.
+/// Merges the concurrent claims of one service. The result has the older claim's address, and counts as deployed if
+/// either claim does.
 #[must_use]
 pub fn merge_claims(one: AddressClaim, other: AddressClaim) -> AddressClaim {
     let (since, address) = (one.since, one.address).min((other.since, other.address));

@@ -26,11 +26,11 @@ pub struct NetworkNames {
     allocations: BTreeMap<AllocId, ServiceKey>,
 }
 
-/// A member of the network that asks for names.
+/// A DNS client that is a member of the service network.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Asker {
     node: NodeId,
-    /// None for the members that use their host's network.
+    /// The container's address. `None` for a process or a container on the host's network.
     address: Option<Ipv4Addr>,
     /// Its services: more than one if they share a network namespace. All are of one stack.
     services: Vec<ServiceKey>,
@@ -41,8 +41,9 @@ pub struct Asker {
 pub struct Resolved {
     /// Its addresses. Empty if the name exists and nothing runs.
     pub addresses: Vec<IpAddr>,
-    /// A name relative to the cluster's zone that leads to the same replicas. It is set if clients reach these at their
-    /// hosts, and its records go before `addresses`: the zone knows on which addresses a process listens.
+    /// A name relative to the cluster's zone that leads to the same replicas. It is set if clients reach the replicas
+    /// at their hosts' addresses. Its records take precedence over `addresses`, because only the zone knows on which
+    /// addresses a process listens.
     pub zone_name: Option<String>,
 }
 
@@ -163,7 +164,7 @@ impl NetworkNames {
         Some(resolved)
     }
 
-    /// The services that a name stands for, and the replicas of them that it asks for.
+    /// Returns the services that a name refers to, and which of their replicas it selects.
     fn select(&self, asker: &Asker, name: &str) -> Option<(BTreeSet<&ServiceKey>, Selection)> {
         let whole = || Some((self.find(asker, name)?, Selection::Service));
         let part = || {
@@ -193,7 +194,8 @@ impl NetworkNames {
         label.parse().ok().map(Slot::Number).or_else(|| node().map(|(node, _)| Slot::Node(*node)))
     }
 
-    /// The services with this name in the asker's networks. Those of its own stack hide those of others.
+    /// The services with this name in the asker's networks. A service of the asker's own stack hides services of the
+    /// same name in other stacks.
     fn find(&self, asker: &Asker, name: &str) -> Option<BTreeSet<&ServiceKey>> {
         let stack = &asker.services.first()?.stack;
         let linked = self.services_of(asker).find_map(|own| match own.links.get(name) {
@@ -236,7 +238,8 @@ impl NetworkNames {
             Location::Outside if !is_outside => None,
             Location::Host | Location::Outside => self.map.hosts.get(&replica.node).map(|host| host.service_address),
         };
-        // Clients of a stack from an earlier version use published ports, which only the virtual address translates.
+        // If a stack was deployed without the service network, its clients use published ports. These work at the
+        // virtual address, but not at a container's own address.
         let needs_published_ports = is_outside || !service.port_aliases.is_empty();
         let zone_name = match selection {
             Selection::Service if is_outside => Some(format!("{}.{}", key.service, key.stack)),

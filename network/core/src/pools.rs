@@ -19,7 +19,7 @@ const SUBNET_PREFIX: u8 = 24;
 const SERVICES_PREFIX: u8 = 16;
 /// The prefix lengths of a range. The smallest range holds one subnet and 254 services.
 const RANGE_PREFIXES: RangeInclusive<u8> = 8..=23;
-/// A route with a shorter prefix is a default route or a part of one, as a VPN sets it.
+/// A route with a shorter prefix counts as a default route. VPNs split the default route into such routes.
 const SHORTEST_ROUTE: u8 = 8;
 
 const fn net(first: u8, second: u8, prefix_len: u8) -> Ipv4Net {
@@ -39,7 +39,7 @@ pub enum PoolError {
     Size(Ipv4Net),
     /// The address is not the first of its range.
     HostBits(Ipv4Net),
-    /// The range has addresses of the internet.
+    /// The range includes public addresses.
     Public(Ipv4Net),
 }
 
@@ -156,7 +156,7 @@ impl Pools {
     }
 }
 
-/// The winner among concurrent choices: an operator's latest, or else the first that a node made by itself.
+/// Picks the winner among concurrent choices: the latest choice of an operator, or else the earliest automatic one.
 pub fn winning_choice(choices: impl IntoIterator<Item = PoolChoice>) -> Option<PoolChoice> {
     choices.into_iter().max_by_key(|choice| {
         (choice.is_requested.then_some(choice.since), Reverse(choice.since), choice.first, choice.prefix_len)
@@ -176,7 +176,8 @@ pub fn overlapping_route(range: Ipv4Net, routes: &[Ipv4Net]) -> Option<Ipv4Net> 
     routes.iter().copied().find(|route| route.prefix_len() >= SHORTEST_ROUTE && overlaps(route))
 }
 
-/// Each number below `count` once. `count` is a power of two, so every odd step visits all of them.
+/// Yields each number below `count` once, in an order that depends on the hash. `count` is a power of two, so every odd
+/// step visits all of them.
 fn shuffled(count: u32, hash: u64) -> impl Iterator<Item = u32> {
     let [a, b, c, d, e, f, g, h] = hash.to_le_bytes();
     let (start, step) = (u32::from_le_bytes([a, b, c, d]), u32::from_le_bytes([e, f, g, h]) | 1);

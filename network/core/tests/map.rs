@@ -87,7 +87,7 @@ impl Cluster {
         NetworkNames::new(Arc::new(self.0.clone()), at)
     }
 
-    /// The answer to a container, which both nodes must agree on.
+    /// Resolves a name for a container at both nodes, and checks that they give the same answer.
     fn ask(&self, from: Ipv4Addr, name: &str) -> Option<Vec<IpAddr>> {
         let [one, two] = [ONE, TWO].map(|at| {
             let names = self.names(at);

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use crate::Error;
 
-/// Searched after `PATH`, which lacks them under cron and some service managers.
+/// Folders to search after `PATH`. Under cron and some service managers, `PATH` omits them.
 const SYSTEM_FOLDERS: [&str; 3] = ["/usr/sbin", "/sbin", "/usr/bin"];
 
 /// A program that is installed on this host.

@@ -1,4 +1,4 @@
-//! Creates, adopts and removes the device, and gives both kinds one interface.
+//! Creates, adopts and removes the WireGuard device. The kernel device and the user-space device share one API.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -47,10 +47,11 @@ impl fmt::Display for Kind {
     }
 }
 
-/// Removes the device with its addresses and routes, the process, and the process's files. Missing ones are no error.
+/// Removes the device with its addresses and routes, the process, and the process's files. It is not an error if any of
+/// them is missing.
 ///
 /// # Errors
-/// Without the right to do so, or if `device` is no tunnel.
+/// The caller lacks permission, or `device` is not a tunnel.
 pub fn remove(device: &str, directory: &Path) -> Result<(), Error> {
     let mut routing = Routing::open().map_err(Error::during("open a netlink socket"))?;
     let link = find_tunnel_link(&mut routing, device)?;
@@ -80,7 +81,7 @@ pub(crate) struct Device {
 
 #[derive(Debug)]
 enum Backend {
-    /// The process runs only while this host relays.
+    /// The kernel's device. The tunnel's process runs beside it only while this host is a relay.
     Kernel {
         device: KernelDevice,
         relay: Option<Client>,
@@ -116,7 +117,8 @@ impl Device {
                 return Self::bring_up(config, routing, Backend::UserSpace { process, reason });
             }
             stop_process(&config.directory)?;
-            // A TUN device whose process died keeps its routes, so packets are dropped and take no other way.
+            // Reuse a TUN device whose process died. Its routes stay, so the kernel drops packets instead of routing
+            // them elsewhere.
             if link.kind == "tun" && reason != UserSpaceReason::AlreadyRunning && Tun::create(&config.device).is_ok() {
                 return Self::start_user_space(config, routing, reason);
             }

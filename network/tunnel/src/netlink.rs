@@ -101,7 +101,7 @@ impl Netlink {
         Ok(Self { socket, sequence: 0, buffer: vec![0; MAX_DATAGRAM] })
     }
 
-    /// Opens a socket that hears of every change to the host's devices, addresses and routes.
+    /// Opens a socket that is notified of every change to the host's devices, addresses and routes.
     pub(crate) fn subscribe() -> io::Result<Self> {
         let netlink = Self::open(libc::NETLINK_ROUTE)?;
         let addresses = libc::RTMGRP_IPV4_IFADDR | libc::RTMGRP_IPV6_IFADDR;

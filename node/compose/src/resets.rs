@@ -32,7 +32,8 @@ pub(crate) type Tagged = BTreeMap<(Mark, Shape), MergeTag>;
 pub(crate) struct Resets(BTreeMap<String, Option<Self>>);
 
 impl Resets {
-    /// Collects the tagged keys of a tree, and removes the values tagged `!reset`. The tree bounds the depth.
+    /// Collects the tagged keys of a tree, and removes the values tagged `!reset`. The recursion is no deeper than the
+    /// tree.
     pub(crate) fn extract(node: &mut Node, tagged: &Tagged) -> Self {
         let mut found = BTreeMap::new();
         match &mut node.kind {

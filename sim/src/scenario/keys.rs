@@ -1,5 +1,5 @@
-//! Detects duplicate keys in a mapping. The YAML loader silently keeps the last one, but an author who wrote both meant
-//! both.
+//! Detects duplicate keys in a mapping. The YAML loader silently keeps the last one, which would drop a value that the
+//! author meant to set.
 
 use std::collections::BTreeMap;
 

@@ -3,9 +3,9 @@
 //! then tries one simplification after another until none succeeds.
 //!
 //! A candidate is kept if it breaks the same invariant with the current seed or one of a few others. Other seeds are
-//! needed because each removal shifts all later events, which can hide a rare race. Shrinking never demands more than
-//! the original run did: the settle time stays, steps that end a fault stay (preferably a calm phase, which ends all),
-//! and a fault without effect is not a failure.
+//! needed because each removal shifts all later events, which can hide a rare race. Shrinking never makes the
+//! invariants harder to keep than in the original run. It keeps the settle time and the steps that end a fault,
+//! preferably a calm phase, which ends all faults. A fault without effect does not count as a failure.
 
 use std::sync::Arc;
 
@@ -126,7 +126,8 @@ const fn is_needed(action: &Action, has_calm: bool) -> bool {
 #[derive(PartialEq, Eq, Debug)]
 struct Failure {
     invariant: String,
-    /// The topic of the violation. `limits` and `fault` are one invariant each, so this tells their parts apart.
+    /// The topic of the violation. All limits share the invariant `limits` and all faults share `fault`, so the topic
+    /// says which limit or fault it was.
     which: Option<String>,
     /// For a limit, the service whose replica exceeded it, if known.
     service: Option<ServiceKey>,

@@ -83,9 +83,9 @@ stories! {
             .settle("90s", [0, 1, 2, 3, 4, 5, 6])
     }
 
-    /// Hosts that are both voters and owners are suspended with their clocks, and others take over their replicas. On
-    /// resuming, they consider their expired leases valid until a voter corrects them. Their processes are slow to
-    /// stop.
+    /// Hosts that are both voters and owners are suspended, which stops their clocks. Other hosts take over their
+    /// replicas. On resuming, they consider their expired leases valid until a voter corrects them. Their processes are
+    /// slow to stop.
     suspended_owner_stops_when_voter_reports_lost_lease fails_with LossUnheeded {
         Story::cluster(5)
             .start(Start::Joined)

@@ -1,4 +1,5 @@
-//! Computes the simulator's figures from the events of real agents. It does no I/O, so its tests need no agents.
+//! Computes, from the events of real agents, the same figures that the simulator reports. It does no I/O, so its tests
+//! need no agents.
 //!
 //! Each fact comes from the node where it happened. A replica is running or ready when its owner reports that, and a
 //! member is down when an observer reports that. The simulator instead takes readiness from the process itself. The
@@ -31,7 +32,8 @@ pub struct EventFigures {
     pub false_positives: u64,
     /// How often a replica started on another node than before.
     pub moves: u64,
-    /// Times from the start command to a running process. Only starts after a fault count, unless there are none.
+    /// Times from the start command to a running process. If any replica started after a fault, this covers only those
+    /// starts.
     pub start_ms: Vec<u64>,
     /// Times from running to ready, for the starts that `start_ms` covers.
     pub ready_ms: Vec<u64>,

@@ -8,8 +8,8 @@ use dunlin_sim::scenario::{Scenario, Start};
 
 use super::clock::RealRun;
 
-/// How long both sides keep running after the last step, in nanoseconds. This replaces the file's settling time, which
-/// is sized for the worst seed of a sweep.
+/// How long the real and the simulated cluster keep running after the last step, in nanoseconds. This replaces the
+/// file's settling time, which is sized for the worst seed of a sweep.
 const TAIL: u64 = 25_000_000_000;
 /// A simulated driver adds 2 to 8 ms to a service's start time, and a simulated probe adds 1 to 5 ms.
 const OWN_START_MS: u64 = 5;

@@ -73,7 +73,8 @@ async fn section_8_2_edns() {
         let edns = reply.message.edns.as_ref().expect("an OPT");
         assert_eq!((reply.shape(), edns.options().as_ref().len()), ((0, [1, 0, 0]), 0), "option {code}");
     }
-    // Their content is ignored too (RFC 6891 section 6.1.2): subnets with no or an unknown family, truncated or empty.
+    // The server does not parse an unsupported option (RFC 6891 section 6.1.2). These client subnets are malformed: the
+    // family is missing or unknown, or the option is truncated or empty.
     for subnet in [&[0, 0, 0, 0][..], &[0, 9, 0, 0], &[0, 1, 24, 0, 10], &[0, 1, 99, 0], &[0], &[]] {
         let option = [&[0, 8, 0, u8::try_from(subnet.len()).unwrap()][..], subnet].concat();
         let options = [&option[..], &cookie(&[7; 8]).options, &option].concat();

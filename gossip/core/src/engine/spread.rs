@@ -1,6 +1,7 @@
 //! Forwards merged records: eager links of the broadcast tree get the records at once, lazy links get their hashes.
 //!
-//! Up to [`FULL_MESH`] members, every link is treated as eager, because a duplicate costs less than an extra hop.
+//! In a cluster of at most [`FULL_MESH`] members, every link is treated as eager, because a duplicate costs less than
+//! an extra hop.
 
 use alloc::vec::Vec;
 
@@ -59,9 +60,9 @@ impl Gossip {
     pub(super) fn push_spread(&mut self) {
         self.spread_due = Instant::MAX;
         self.spread_last = self.now;
-        // Include links whose peer has not sent its hello yet. Our hello carried a root hash without these records, and
-        // a walk assumes that records which arrive while a link is up were pushed on it. Otherwise a new node's header
-        // would be delayed until the next sync.
+        // Include links whose peer has not sent its hello yet. Our hello carried a root hash without these records. A
+        // walk would skip them, because it assumes that a record merged while the link is up was pushed on that link.
+        // Without this push, a new node's header would be delayed until the next sync.
         let mut links = self.links.ids();
         let mut mixed = core::mem::take(&mut self.spread);
         let is_awaited = |(_, origin): &mut (Record, Origin)| matches!(origin, Origin::Own(Some(_)));

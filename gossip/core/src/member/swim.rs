@@ -20,7 +20,7 @@ const TRAILER: usize = 32;
 const SWIM_PACKET: usize = MAX_PACKET - TRAILER;
 /// The number of members that receive each round of gossip.
 const FANOUT: usize = 5;
-/// The number of lost members that a view considers. It includes those that are down or have left.
+/// The most lost members (down or left) that a node considers for the view that it sends to a peer.
 const LOST_IN_VIEW: usize = 8;
 
 /// How often each member retransmits a rumour: 4 log10(n + 1), computed in integers as 1.2 log2. The minimum of 6 keeps
@@ -32,7 +32,7 @@ fn transmissions(members: usize) -> u8 {
 
 impl Membership {
     /// Handles the SWIM part of an authenticated packet. `suspect` is the incarnation in which the sender suspects this
-    /// node. The caller has already recorded the sender's clock offset, and with it the contact.
+    /// node. The caller has already recorded the sender's clock offset, which also marks the sender as heard.
     pub(crate) fn on_packet(&mut self, now: Instant, from: NodeId, swim: &[u8], suspect: Option<u16>) {
         let short = from.short();
         let Some(peer) = self.table.get(short) else { return };
@@ -112,7 +112,7 @@ impl Membership {
             let was_local_only = peer.local_only;
             self.apply(now, update, MemberReason::Gossip, true);
             if was_local_only && header.message != Message::Announce {
-                // The sender can report which other members are alive after all.
+                // Request the sender's view: other members that only this node marked down may be alive too.
                 self.send(sender, Message::Announce);
             }
         }
@@ -207,7 +207,8 @@ impl Membership {
         self.timers.set(Slot::Nack, self.nacks.next().unwrap_or(Instant::MAX));
     }
 
-    /// Announces this node to a member and requests its view. A running agent replies; otherwise the host refuses.
+    /// Announces this node to a member and requests its view. If no agent runs there, the host replies "port
+    /// unreachable".
     pub(crate) fn announce(&mut self, node: NodeId) {
         if let Some(peer) = self.table.get(node.short()) {
             self.send_to(peer, peer.boot, Message::Announce);
@@ -221,7 +222,8 @@ impl Membership {
         self.timers = super::Timers::default();
     }
 
-    /// Sends queued rumours to random live members. Suspects are pinged anyway, and are used only if none is alive.
+    /// Sends queued rumours to random live members. Suspects get pings anyway, so they get rumours only if no member is
+    /// alive.
     pub(super) fn gossip(&mut self) {
         let mut chosen = Vec::with_capacity(FANOUT);
         let none_alive = self.alive == 0;

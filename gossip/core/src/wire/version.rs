@@ -3,7 +3,7 @@
 //! **Formats only grow.** A new version adds fields to a value's extension section (`v1`), or adds new kinds. Existing
 //! fields keep their meaning and position. So an older node reads the fields that it knows, stores all bytes and
 //! forwards them. Merging must use only fields that every version knows, or two versions would reach different states.
-//! These fields (the kind of a removal, a header's adopted allocations) precede everything that is appended.
+//! Merging reads the kind of a removal and a header's adopted allocations, and both come before any appended field.
 //!
 //! **Versions are declared.** A node that supports more than the first version declares that in a separate record, in
 //! the same batch as its header. No record means the first version. A declaration applies only to the boot that wrote

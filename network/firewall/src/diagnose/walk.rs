@@ -1,6 +1,7 @@
 //! Sends the first packet of an imaginary connection through another program's chains.
 //!
-//! The walk is optimistic. A rule that may or may not match counts if it lets the packet pass, and not if it drops it.
+//! The walk is optimistic. If a rule's match is uncertain, the walk assumes that an accepting rule matches and that a
+//! dropping rule does not.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -101,7 +102,7 @@ pub(super) struct ForeignTable {
     pub(super) chains: BTreeMap<String, Chain>,
 }
 
-/// The end of a walk through a chain, from the best for the packet to the worst.
+/// The result of a walk through a chain. The variants are ordered from most to least permissive.
 enum Outcome<'a> {
     Accepted,
     Returned,

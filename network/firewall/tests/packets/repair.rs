@@ -84,7 +84,7 @@ fn accept_rules_follow_an_engine_that_starts_and_a_reload_that_flushes_them() {
         lab.apply();
         let listener = server.listen(80);
         lab.one.add_engine_rules(iptables);
-        // Nothing, then a flush of the engine's chain, then a flush that leaves only the dropping policy.
+        // The three cases: no damage, a flush of the engine's chain, and a full flush that leaves only the DROP policy.
         for damage in ["-S", "-F DOCKER-USER", "-F"] {
             lab.one.net.run(&format!("{iptables} {damage}"));
             assert!(client.is_dropped("10.200.1.2:80"), "{iptables} {damage}");

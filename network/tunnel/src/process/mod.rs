@@ -38,7 +38,7 @@ const BYTES_PER_TURN: usize = 256 * 1024;
 /// Reads from the device before the other direction gets its turn.
 const READS_PER_TURN: usize = 64;
 
-/// A request with the way back for its reply.
+/// A request and the channel for its reply.
 type Job = (Request, Sender<io::Result<String>>);
 
 /// Starts the tunnel's process in the background and returns once its control socket listens.
@@ -72,7 +72,7 @@ fn serve(listener: UnixListener) -> io::Result<std::convert::Infallible> {
     std::thread::Builder::new().spawn(move || {
         for stream in listener.incoming().flatten() {
             let (jobs, waker) = (jobs.clone(), waker.try_clone());
-            // A connection that gets no thread is closed, which the other side notices.
+            // If the thread cannot start, the connection closes and the client gets an error.
             let _ = std::thread::Builder::new().spawn(move || serve_connection(&stream, &jobs, waker?));
         }
     })?;

@@ -39,7 +39,7 @@ pub(super) enum Received<'a> {
 struct Identity {
     key: PrivateKey,
     public_key: x25519::PublicKey,
-    /// Lets every message pass. `Peers::limiter` has counted it already.
+    /// A limiter that passes every message, because `Peers::limiter` has already counted it.
     unlimited: Arc<RateLimiter>,
 }
 
@@ -202,8 +202,8 @@ pub(super) struct Peer {
     id: u32,
     public_key: PublicKey,
     identity: Arc<Identity>,
-    /// Made on first use, which costs two multiplications on the curve. It stays when its sessions have expired,
-    /// since it recognises replayed handshakes.
+    /// boringtun's state for this peer. It is created on first use, because that costs two curve multiplications. It
+    /// outlives its sessions, because it detects replayed handshakes.
     sessions: Option<Box<Tunn>>,
     /// False while no session and no handshake needs timers.
     is_active: bool,
@@ -217,7 +217,7 @@ pub(super) struct Peer {
     unanswered_since: Option<Instant>,
     received_bytes: u64,
     sent_bytes: u64,
-    /// The index under which data arrived last.
+    /// The session index of the last data packet received.
     data_index: Option<u32>,
 }
 
@@ -280,7 +280,8 @@ impl Peer {
             Box::new(Tunn::new(key.0.clone(), self.public_key.0.into(), None, None, self.id, Some(unlimited.clone())))
         });
         if !self.is_active {
-            // boringtun dates every event by the last run of its timers. An inactive peer has nothing to send here.
+            // boringtun stamps events with the time of its last timer run, so run the timers first. For an inactive
+            // peer, that produces no datagram.
             let _ = sessions.update_timers(&mut [0; 256]);
             self.is_active = true;
         }
@@ -303,7 +304,7 @@ impl Peer {
         };
         if is_complete {
             self.last_handshake = Some(SystemTime::now());
-            // An empty datagram asks boringtun for the next queued packet. The bound is its queue's.
+            // An empty datagram asks boringtun for the next queued packet. Its queue holds at most 256 packets.
             for _ in 0..256 {
                 if !self.transmit(now, outbox, |sessions, space| sessions.decapsulate(None, &[], space)) {
                     break;
@@ -348,7 +349,8 @@ impl SubnetTable {
         self.prefixes.iter().rev().find_map(owner)
     }
 
-    /// Gives `new` to a peer, even if another holds it, and takes away those of `old` that it still holds.
+    /// Removes the subnets in `old` that this peer still owns. Assigns it the subnets in `new`, even if another peer
+    /// owns them.
     fn replace(&mut self, id: u32, old: &[IpNet], new: &[IpNet]) {
         for subnet in old {
             if self.owners.get(subnet) == Some(&id) {

@@ -14,7 +14,7 @@ use super::types::registry::{LoginBody, RegistryDigest};
 use crate::host::clock;
 use crate::{images, registries};
 
-/// Has the engine check a login, then seals and writes it.
+/// Checks a login through the container engine, then encrypts it and writes it to the replicated state.
 pub(super) async fn login(context: &Arc<Context>, by: &Requester, body: LoginBody) -> Result<Answer, Problem> {
     let body = LoginBody { registry: parse_host(&body.registry)?, ..body };
     if !(1..=MAX_NAME).contains(&body.username.len()) || body.username.contains(char::is_control) {

@@ -35,7 +35,7 @@ async fn running_container_gets_new_name_servers_after_agent_restart() {
     let files = host.dir.path().join("allocs").join(host.alloc().to_string());
     assert!(files.exists());
 
-    // The next agent finds another node's server before it knows its own server's address.
+    // The restarted agent finds another node's DNS server before it knows the address of its own.
     host = host.restart(async || {}).await;
     let alloc = host.alloc();
     assert_eq!(

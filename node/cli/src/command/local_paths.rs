@@ -16,7 +16,8 @@ use crate::failure::Failure;
 
 /// The limit of inline content per deploy. Hex-encoded, it takes half of the 8 MiB that an agent accepts in a request.
 const MAX_CONTENT: usize = 2 << 20;
-/// Larger read-only content goes through the image store, which leaves room in the specification for the rest.
+/// The limit of inline read-only content. Larger content goes through the image store, so that the specification has
+/// room for its other fields.
 const MAX_INLINE: usize = MAX_SPEC / 2;
 
 /// Inspects each mounted path next to the Compose file, with this user's permissions. Large read-only content is pushed

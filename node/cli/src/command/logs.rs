@@ -29,7 +29,8 @@ use marker::Marker;
 const BACKLOG: usize = 64;
 /// The number of bytes per read.
 const CHUNK_SIZE: usize = 16 * 1024;
-/// The number of logs read in parallel. It does not apply to `--follow`, where no log ends to make room for the next.
+/// The number of logs read in parallel. It does not apply to `--follow`: a followed log never ends, so queued logs
+/// would never be read.
 const MAX_PARALLEL: usize = 64;
 /// The maximum number of followed logs. Each one uses one of the agent's log readers, which all clients share.
 const MAX_FOLLOWED: usize = 256;

@@ -1,4 +1,5 @@
-//! `network_mode`, `pid`, `ipc` and `volumes_from`: what a container shares with its host or with a peer.
+//! `network_mode`, `pid`, `ipc` and `volumes_from`: what a container shares with its host or with another container,
+//! its *peer*.
 //!
 //! Each service is read by itself first. [`link_peers`] then looks at the whole file and links services to their peers.
 

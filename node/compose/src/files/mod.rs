@@ -68,7 +68,7 @@ struct Files<'r> {
     paths: PathUses,
 }
 
-/// The context shared by the files of one application: the main one or an included one.
+/// The context shared by the files of one *application*: the main Compose project, or a project that it includes.
 struct Scope<'a> {
     variables: Variables<'a>,
     /// The chain of includes from the main file to this application.
@@ -236,7 +236,7 @@ impl Files<'_> {
             let known = self.declared.entry(key).or_default();
             match known.get(&entry.key) {
                 None => drop(known.insert(entry.key.clone(), entry)),
-                // Networks have no effect, so two declarations of one cannot conflict.
+                // Two declarations of one network are not an error. The first one applies.
                 Some(other) if key == "networks" || merge::is_same(&other.value, &entry.value) => {}
                 Some(other) => {
                     let (path, one) = (format!("{key}.{}", entry.key), key.trim_end_matches('s'));

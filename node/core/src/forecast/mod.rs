@@ -45,7 +45,8 @@ pub struct Move {
     pub from: String,
     /// Its predicted node; empty if it would have none.
     pub to: String,
-    /// The replica that would preempt it, and why it would wait or stay: each reason, and on how many nodes.
+    /// The explanation. It names the replica that would preempt this one, if any. For `wait` and `stay`, it lists each
+    /// reason with the number of nodes to which it applies.
     pub why: Vec<String>,
 }
 
@@ -108,7 +109,8 @@ pub(crate) fn keep_old_revisions(
     }
 }
 
-/// The version at which a replica would start now: `force`, or the previous one before its turn in a rollout.
+/// The version at which a replica would start now. That is `force`, or the previous version if the replica's turn in
+/// the rollout has not come.
 pub(crate) fn due(view: &View, replica: &ReplicaKey, force: &InForce) -> InForce {
     let mut open = BTreeMap::from([(replica.clone(), force.clone())]);
     keep_old_revisions(view, &mut open, |_| true);
@@ -177,7 +179,7 @@ fn turn(seeking: &QueuedReplica<'_>) -> impl Ord + use<> {
 /// not take much longer than dozens.
 #[derive(Default)]
 struct UnplacedCache<'a> {
-    /// By priority: whether any replica has a lower one.
+    /// For each priority, whether any replica has a lower priority.
     lesser: BTreeMap<i32, bool>,
     /// Limits the searches for replicas to preempt, as on a real node.
     search: SearchBudget<'a>,
@@ -208,7 +210,7 @@ impl<'a> UnplacedCache<'a> {
             return Some(why.clone());
         }
         let why = reasons((ground, view, nodes), waiting)?;
-        // A node slot has its own reasons, which are cheap to compute.
+        // Each slot of a global service has its own reasons, which are cheap to compute.
         if !matches!(waiting.replica.slot, Slot::Node(_)) {
             self.told += 1;
             self.why.insert(service, why.clone());
@@ -242,7 +244,8 @@ fn place_all<'a, F: Fn(NodeId) -> Vec<Tenant<'a>>>(
         }
         let Some((_, next)) = open.pop_first() else { break };
         let QueuedReplica { waiting, from, is_kept, round, .. } = next;
-        // A kept replica that was preempted in the meantime has a second entry in the queue.
+        // Skip a replica that was to keep running until its successor is ready, but has been preempted since. It has a
+        // second entry in the queue.
         if is_kept && ended.contains(waiting.replica) {
             continue;
         }
@@ -280,8 +283,8 @@ fn place_all<'a, F: Fn(NodeId) -> Vec<Tenant<'a>>>(
     moves
 }
 
-/// The index of a replica's node, or the reasons why it has none. The outer none means no move: a node slot that does
-/// not suit its node, or a replica that keeps waiting.
+/// The index of a replica's node, or the reasons why it has none. The outer `None` means that there is no move to
+/// report: a global service excludes the slot's node, or the replica keeps waiting.
 type Outcome = Option<(Option<usize>, Vec<String>)>;
 
 /// Places one replica. Also returns the replicas that it preempts, which then need a node themselves.
@@ -338,7 +341,8 @@ fn place_despite_refusals<'a, F: Fn(NodeId) -> Vec<Tenant<'a>>>(
     Some((Some(head), words.map(|words| refusal_text(&words)).into_iter().collect()))
 }
 
-/// Why a replica fits nowhere, with the number of nodes per reason. None for a node slot that does not suit its node.
+/// Why a replica fits nowhere, with the number of nodes per reason. `None` for a slot of a global service that excludes
+/// the slot's node.
 fn reasons<'a>(
     (ground, view, nodes): (&mut PlanLedger<'a>, &View, &[Candidate<'_>]),
     waiting: &WaitingReplica<'a>,

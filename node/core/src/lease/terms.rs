@@ -1,9 +1,9 @@
 //! All durations of leases. The compiler checks the relations between them.
 //!
-//! A voter grants a replica for [`LEASE`], counted on its own clock from when it receives the request. The owner counts
-//! the shorter [`HELD`] on its own clock from when it *sent* the request. Both clocks keep running while a host sleeps.
-//! So the owner's lease expires first unless its clock is much slower, which [`DRIFT`] and [`MARGIN`] allow for. When
-//! it expires, the keeper sends SIGKILL, which takes at most [`KILL`].
+//! A voter grants a replica's lease for [`LEASE`], counted on its own clock from when it receives the request. The
+//! owner counts the shorter [`HELD`] on its own clock from when it *sent* the request. Both clocks keep running while a
+//! host sleeps. So the owner's lease expires first unless its clock is much slower, which [`DRIFT`] and [`MARGIN`]
+//! allow for. When it expires, the keeper sends SIGKILL, which takes at most [`KILL`].
 
 use dunlin_gossip::time::Duration;
 
@@ -35,11 +35,12 @@ pub const LIST_PAUSE: Duration = Duration::from_millis(ms(LEASE) + ms(MARGIN));
 pub const RESET_QUIET: Duration = Duration::from_millis(2 * ms(LEASE));
 /// A voter that is down for this long is replaced, if another node can vote.
 pub const REPLACE_AFTER: Duration = Duration::from_secs(60);
-/// Before it proposes a change, a voter waits this long for each live voter before it.
+/// A voter delays its proposal by this much for each live voter with a lower id.
 pub const TURN: Duration = Duration::from_secs(5);
 /// A proposer that makes no progress for this long (two rounds) backs off.
 pub const STUCK_AFTER: Duration = Duration::from_secs(4);
-/// How long a proposer backs off. Its promises expire in this time, as do those of others that backed off with it.
+/// How long a proposer backs off. The promises made to it expire in this time, as do the promises made to other
+/// proposers that backed off at the same time.
 pub const BACKOFF: Duration = Duration::from_secs(12);
 /// An owner requests epochs this far ahead of its clock, so that a claim needs no further request.
 pub const EPOCHS_AHEAD: Duration = Duration::from_secs(60);
@@ -59,9 +60,11 @@ const _: () = assert!(ms(RENEW) > ms(BATCH_WINDOW));
 const _: () = assert!(3 * ms(RENEW) + ms(REQUEST_TIMEOUT) < ms(HELD) - ms(STOP_AHEAD));
 // A workload that has just started is not stopped before one renewal was tried.
 const _: () = assert!(ms(MIN_TO_START) >= ms(STOP_AHEAD) + ms(RENEW) && ms(MIN_TO_START) < ms(HELD));
-// One lost packet causes no backoff. A proposer that backs off one round late holds no promise when the others return.
+// One lost packet causes no backoff. Even if a proposer backs off one round late, the promises made to it expire before
+// the other proposers retry.
 const _: () = assert!(ms(STUCK_AFTER) >= 2 * ms(RENEW) && ms(BACKOFF) >= ms(LEASE) + ms(RENEW));
-// Later voters may not know of a reset. They form a majority on their own only after two changes, which outlast it.
+// Voters that are added after a reset may not know of it. They form a majority on their own only after two changes of
+// the list, and those take longer than `RESET_QUIET`.
 const _: () = assert!(2 * ms(LIST_PAUSE) > ms(RESET_QUIET));
 // The fastest proposer's pause outlasts the slowest voter's grant.
 const _: () = assert!(ms(LIST_PAUSE) * (100 - DRIFT) > ms(LEASE) * (100 + DRIFT));

@@ -1,4 +1,4 @@
-//! Writes the treatment of each path into the specifications that mount it.
+//! Applies the decision about each mounted path (its [`Treatment`]) to the specifications that mount the path.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
@@ -13,7 +13,8 @@ use dunlin_gossip::wire::codec;
 use super::facts::normalize;
 use super::paths::Treatment;
 
-/// The services with their constraints and shipments. One whose paths are all [`Treatment::Own`] keeps its revision.
+/// Adds home constraints and shipped file contents to the services. A service keeps its revision if all its paths are
+/// [`Treatment::Own`].
 pub(super) fn apply(
     services: &BTreeMap<ServiceName, Service>,
     treatments: &BTreeMap<String, Treatment>,

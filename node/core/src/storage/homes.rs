@@ -125,7 +125,8 @@ impl VolumeHomes {
         Some(HomeUpdate { homes, purpose: Purpose::Claim { vacant } })
     }
 
-    /// Gives a volume its home back if it was forgotten while a live allocation here mounts it.
+    /// Makes this node a volume's home again, if the home was forgotten while a live allocation on this node mounts the
+    /// volume.
     pub(crate) fn plan_reclaim(cluster: Snapshot<'_>, volume: &VolumeName, wall: Wall) -> Option<HomeUpdate> {
         if cluster.view.volumes().contains_key(volume) {
             return None;
@@ -134,7 +135,7 @@ impl VolumeHomes {
         Self::plan_claim(cluster, &user.record.replica, user.spec()?, wall)
     }
 
-    /// Marks the homes on which a replica has run for the first time as having data, with a new timestamp.
+    /// Plans the write that follows a volume's first use: its home is no longer vacant, and gets a new timestamp.
     pub(crate) fn plan_first_use(&self, cluster: Snapshot<'_>, wall: Wall) -> Option<HomeUpdate> {
         if self.occupied.is_empty() {
             return None;
@@ -158,7 +159,8 @@ impl VolumeHomes {
                 all_homes(cluster, volume).into_iter().partition(|home| home.node == cluster.me);
             let next = others.iter().min();
             let is_in_force = own.iter().any(|own| next.is_none_or(|next| own < next));
-            // One write replaces all values, so it must not hide a conflict between two other nodes.
+            // A write replaces all values of the register. Release a losing home only if there is exactly one other
+            // home, or the write would hide a conflict between two other nodes.
             let has_lost = others.len() == 1 && next.is_some_and(|home| !home.vacant);
             if own.is_empty() || is_in_force || has_lost {
                 released.insert(volume.clone());
@@ -185,8 +187,8 @@ pub(crate) fn data_here(cluster: Snapshot<'_>, replica: &ReplicaKey, spec: &Serv
     placement::required_volumes(replica, spec).filter(is_here).collect()
 }
 
-/// True if a node is down and any vacant home is on a node that is down. The homes of other nodes count, because this
-/// node may have been the one to release them.
+/// True if `node` is down and some vacant home is on a down node. Homes on other down nodes count too, because `node`
+/// may have been responsible for releasing them.
 pub(crate) fn may_have_orphaned(view: &View, node: NodeId) -> bool {
     !view.is_up(node) && view.volumes().values().any(|home| home.vacant && !view.is_up(home.node))
 }

@@ -6,7 +6,7 @@ use crate::model::{CertificateInfo, NodeHeader, Platform, Resources};
 use crate::wire::Stamp;
 
 const MINUTE: Duration = Duration::from_secs(60);
-/// Longer than hours take to be published and settled, and tombstones to be dropped.
+/// Enough time for nodes to publish and settle an hour, and to drop its tombstones.
 const HOURS: Duration = Duration::from_secs(2 * 3_600 + 1_800);
 
 fn is_forgotten(event: &GossipEvent) -> bool {
@@ -86,7 +86,7 @@ fn forgotten_node_returns_empty_and_resurrects_nothing() {
     for n in 1..=4 {
         assert_eq!((world.value(n, "gone"), world.value(n, "kept")), (None, Some(b"1".to_vec())), "at {n}");
     }
-    // Node 4 is a member again, so hours settle with it.
+    // Node 4 is a member again, so its digests count when hours settle.
     world.put(4, "new", b"2");
     world.run(HOURS);
     let settled: BTreeSet<Hlc> = (1..=4).map(|n| world.gossip(n).state().settled_below()).collect();
@@ -94,7 +94,7 @@ fn forgotten_node_returns_empty_and_resurrects_nothing() {
     assert_eq!(world.run_with_restarts(4, MINUTE), 0);
 }
 
-/// The term is half an hour, and each agent restarts in the middle of it.
+/// Nodes forget a down node after half an hour, and each agent restarts halfway through that time.
 #[test]
 fn downtime_survives_restart_and_is_not_published_early() {
     let mut world = World::quick_to_forget(4, 33);
@@ -344,7 +344,7 @@ fn records_after_wipe_are_not_persisted() {
     world.run(Duration::from_secs(12));
     let newest = world.gossip(2).generation();
     let earlier = Stamp::Sequence { generation: Generation(newest.0 - 1), sequence: 0 };
-    // The proof: an earlier boot published hours that this boot's disk does not know.
+    // This record proves that the disk is stale: an earlier boot published hours that the disk does not know.
     let (roster, remembers, from, below, digests) = (7_u64, 0_u64, 0_u64, 5_u64, Vec::<(u64, u64)>::new());
     let hours = codec::encode(&(roster, remembers, from, below, digests));
     let proof = Record::write(RecordId::new(Class::OneWriter, Kind::HOURS, &node(2).0), earlier, Hlc(7), Some(&hours));

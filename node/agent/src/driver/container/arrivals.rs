@@ -1,7 +1,8 @@
 //! Tracks data that is being restored to this node, so that no replica starts on a partial restore.
 //!
 //! A volume or folder is *arriving* once a user makes this node its home, or a start finds it missing. A marker file in
-//! `DATA/arriving` keeps that state across agent restarts. The first start that finds the data at rest clears it.
+//! `DATA/arriving` keeps that state across agent restarts. The first start that finds nothing writing to the data
+//! removes the marker.
 
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
