@@ -210,6 +210,6 @@ fn registry_login_works_on_all_nodes_after_ca_rotation() {
         let shown = [events.clone(), host.log(), succeed(host, &["events"]), succeed(host, &["registry", "ls"])];
         assert!(!shown.concat().contains("s3cret"));
         let grep = host.run("sh", &["-c", "grep -rl -D skip s3cret \"$DUNLIN_DATA_DIR\"; echo status $?"]);
-        assert_eq!(grep.expect("grep").trim(), "status 1", "the disk has the password");
+        assert_eq!(grep.expect("grep").trim(), "status 1", "the data directory must not contain the password");
     }
 }

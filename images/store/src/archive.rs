@@ -1,4 +1,4 @@
-//! The archives of `docker save` and `docker load`.
+//! Reads and writes the archives of `docker save` and `docker load`.
 //!
 //! Docker up to 24 writes `ID/layer.tar`, later versions an OCI layout, and the containerd store may compress the
 //! layers. All of them end with a `manifest.json` that names the configuration. So [`read`] ignores the paths of
@@ -20,7 +20,7 @@ use crate::password::random_hex;
 use crate::{Digest, MAX_MANIFEST, Manifest, Store, StoreError};
 
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
-/// The most that all JSON files of an archive may hold together.
+/// The maximum total size of the JSON files in an archive, in bytes.
 const MAX_DOCUMENTS: u64 = 64 << 20;
 const BLOCK: u64 = 512;
 
@@ -35,7 +35,7 @@ pub struct Layer<'a> {
 }
 
 impl Layer<'_> {
-    /// The layer as gzip. The settings are fixed, so equal layers give equal blobs on every host.
+    /// Compresses the layer with gzip. The settings are fixed, so equal layers give equal blobs on every host.
     #[must_use]
     pub fn compress(&self) -> impl Read {
         compress(self.content)
@@ -129,8 +129,8 @@ fn unpack(entry: impl Read, file: &mut File) -> io::Result<(Digest, u64)> {
     file.rewind().and(copied)
 }
 
-/// Streams an image as an archive that `docker load` stores under `tag`. From an index it takes the image for one CPU
-/// architecture.
+/// Streams an image as an archive that `docker load` stores under `tag`. If `image` is an index, the archive holds the
+/// image for `architecture`.
 ///
 /// # Errors
 /// A blob is missing, or the index has no image for the architecture.

@@ -1,4 +1,4 @@
-//! Blobs on disk, each in a file that is named after its digest.
+//! Stores blobs on disk, each in a file that is named after its digest.
 //!
 //! A blob is written under `incoming`, checked, synced and then renamed. So a file under `blobs` is whole after any
 //! crash, and [`Store::open`] only has to empty `incoming`.
@@ -19,7 +19,7 @@ use crate::{Descriptor, Digest, MAX_MANIFEST, Manifest, StoreError};
 pub(crate) const BLOBS: &str = "blobs";
 pub(crate) const ALIASES: &str = "aliases";
 pub(crate) const INCOMING: &str = "incoming";
-/// The store leaves a twentieth of its file system free, but no more than this. An agent stops on a full disk.
+/// The store keeps 5% of its file system free, up to this many bytes, because an agent stops on a full disk.
 const MAX_RESERVE: u64 = 2 << 30;
 /// A writer syncs and checks the free space after this many bytes. One large sync would hold up the agent's own writes.
 const SYNC_EVERY: u64 = 32 << 20;
@@ -51,7 +51,8 @@ impl Store {
         fs::metadata(self.blob_path(digest)).ok().map(|file| file.len())
     }
 
-    /// The size of a blob that a new image is about to use. The blob counts as new again, so no sweep deletes it.
+    /// Returns the size of a blob that a new image is about to use, and resets the blob's age so that no sweep deletes
+    /// it.
     #[must_use]
     pub fn reuse(&self, digest: &Digest) -> Option<u64> {
         let (file, size) = self.open_blob(digest).ok()?;
@@ -72,7 +73,7 @@ impl Store {
         Ok((file, size))
     }
 
-    /// Reads a manifest or a configuration whole.
+    /// Reads a manifest or a configuration into memory.
     ///
     /// # Errors
     /// The blob is missing, damaged, or larger than [`MAX_MANIFEST`].
@@ -90,12 +91,12 @@ impl Store {
     /// Reads a manifest or an index.
     ///
     /// # Errors
-    /// The blob is missing, or is neither.
+    /// The blob is missing, or is not a manifest or an index.
     pub fn manifest(&self, digest: &Digest) -> Result<Manifest, StoreError> {
         Manifest::parse(&self.read_small(digest)?)
     }
 
-    /// Checks that the disk can take this many bytes more and still keep its reserve.
+    /// Checks that the disk has room for `bytes` in addition to the free space that the store reserves.
     ///
     /// # Errors
     /// [`StoreError::DiskFull`], or the directory cannot be made.
@@ -110,7 +111,7 @@ impl Store {
         if free < needed { Err(StoreError::DiskFull { path: self.root.clone(), free, needed }) } else { Ok(()) }
     }
 
-    /// Begins a blob. `expected_size` is 0 if it is unknown.
+    /// Starts writing a blob. `expected_size` is 0 if the size is unknown.
     ///
     /// # Errors
     /// The disk is nearly full, or fails.
@@ -131,16 +132,16 @@ impl Store {
         writer.commit(None)
     }
 
-    /// Remembers which blob an engine's id stands for: a layer's diff id, or an image's id.
+    /// Records which blob corresponds to an engine's id. The id is a layer's diff id or an image's id.
     ///
     /// # Errors
     /// The disk fails.
     pub fn set_alias(&self, id: &Digest, blob: &Digest) -> Result<(), StoreError> {
-        // A torn file does not parse, and only costs another upload.
+        // A partly written file does not parse, so the only cost is another upload.
         Ok(fs::write(self.root.join(ALIASES).join(id.hex()), blob.as_str())?)
     }
 
-    /// The blob that an engine's id stands for, if the store still has it. See [`Self::reuse`].
+    /// Looks up the blob for an engine's id. If the store still has the blob, resets its age as [`Self::reuse`] does.
     #[must_use]
     pub fn resolve_alias(&self, id: &Digest) -> Option<Descriptor> {
         let digest = Digest::parse(&fs::read_to_string(self.root.join(ALIASES).join(id.hex())).ok()?)?;
@@ -149,7 +150,7 @@ impl Store {
 
     pub(crate) fn is_intact(&self, digest: &Digest) -> bool {
         let read = File::open(self.blob_path(digest)).and_then(|file| Hasher::copy(file, io::sink()));
-        // A file that cannot be opened now, as for lack of descriptors, is not known to be damaged.
+        // Opening can fail for other reasons, such as a lack of file descriptors. That does not prove damage.
         read.map_or_else(|error| error.kind() != io::ErrorKind::NotFound, |(found, _)| found == *digest)
     }
 }
@@ -188,7 +189,7 @@ impl BlobWriter {
         self.size
     }
 
-    /// A second handle of the growing file, for reads at an offset. Its content is not checked yet.
+    /// Returns a second handle to the growing file, for reads at an offset. The content is not verified yet.
     ///
     /// # Errors
     /// The process has no descriptors left.

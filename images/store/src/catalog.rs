@@ -15,7 +15,7 @@ use crate::{Digest, Store, StoreError};
 
 /// How long an image stays after its last push or use.
 pub const KEEP_UNUSED_IMAGES: Duration = Duration::from_secs(7 * 24 * 3_600);
-/// How long a blob stays that belongs to no image. It may be part of a transfer that is still under way.
+/// How long a blob that belongs to no image is kept. The blob may be part of a transfer that is still under way.
 pub const KEEP_LOOSE_BLOBS: Duration = Duration::from_secs(24 * 3_600);
 const CATALOG: &str = "catalog.json";
 
@@ -37,13 +37,13 @@ pub struct Entry {
     pub used_ms: u64,
 }
 
-/// Reads the catalog. A damaged one counts as empty: peers bring back the entries, and the blobs are still there.
+/// Reads the catalog. A damaged catalog counts as empty: the blobs remain, and peers restore the entries.
 pub(crate) fn read(root: &Path) -> Vec<Entry> {
     fs::read(root.join(CATALOG)).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // The catalog is only ever replaced whole.
+    // Poisoning is harmless, because the catalog is always replaced as a whole.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -139,7 +139,7 @@ impl Store {
         Ok(all)
     }
 
-    /// Removes images after [`KEEP_UNUSED_IMAGES`] without use, and loose blobs after [`KEEP_LOOSE_BLOBS`].
+    /// Removes images after [`KEEP_UNUSED_IMAGES`] without use, and unreferenced blobs after [`KEEP_LOOSE_BLOBS`].
     ///
     /// # Errors
     /// The disk fails.
@@ -167,8 +167,8 @@ impl Store {
         Ok(())
     }
 
-    /// Reads all blobs of an image, deletes the damaged ones, and drops the images that are no longer whole.
-    /// Returns true if the image is intact.
+    /// Reads all blobs of an image, deletes the damaged ones, and removes every image that then lacks a blob. Returns
+    /// true if the image is intact.
     ///
     /// # Errors
     /// The disk fails.

@@ -1,17 +1,17 @@
-//! The ways in which the store fails.
+//! The errors of the store.
 
 use std::io;
 use std::path::PathBuf;
 
 use crate::Digest;
 
-/// Why the store did not do something.
+/// Why an operation of the store failed.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    /// The content has another digest than its sender named. Nothing was stored.
+    /// The content's digest differs from the digest that the sender declared. Nothing was stored.
     #[error("the content has the digest {found}, not {expected}")]
     WrongDigest {
-        /// The digest that the sender named.
+        /// The digest that the sender declared.
         expected: Digest,
         /// The digest of the content.
         found: Digest,

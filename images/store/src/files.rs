@@ -1,6 +1,7 @@
 //! Packs a file or folder as an image with one layer, so that nodes can transfer it like any image.
 //!
-//! The layer is a tar archive whose root is called `root`. It has no times, so equal content gives an equal digest.
+//! The layer is a tar archive whose root is called `root`. It has no timestamps, so equal content gives an equal
+//! digest.
 
 use std::fs::{self, File, Metadata};
 use std::io::{self, BufReader, BufWriter, Read, Seek as _};
@@ -15,7 +16,7 @@ use crate::digest::Hasher;
 use crate::{Descriptor, Digest, Manifest, Store, StoreError};
 
 const ROOT: &str = "root";
-/// The size of an entry besides its content: its header, and the padding on average.
+/// The bytes that an archive entry needs besides its content: the header plus the average padding.
 const ENTRY_COST: u64 = 1_024;
 
 /// A file or folder that is ready for upload.
@@ -31,11 +32,11 @@ pub struct Packed {
 }
 
 impl Packed {
-    /// Packs what is at `root` into a nameless file in `scratch`. None if it has more than `max_bytes`, or holds
-    /// anything but files, folders and links.
+    /// Packs the file or folder at `root` into an unnamed file in `scratch`. Returns `None` if the content exceeds
+    /// `max_bytes`, or includes anything but files, folders and links.
     ///
     /// # Errors
-    /// A part cannot be read, or `scratch` cannot be written.
+    /// A file or folder cannot be read, or `scratch` cannot be written.
     pub fn new(root: &Path, max_bytes: u64, scratch: &Path) -> io::Result<Option<Self>> {
         let Some(entries) = list(root, max_bytes)? else { return Ok(None) };
         let mut builder = tar::Builder::new(BufWriter::new(create_nameless(scratch)?));
@@ -61,7 +62,7 @@ impl Packed {
     }
 }
 
-/// The name in the archive, the path and the metadata of each entry. A folder comes before its entries.
+/// Lists each entry's name in the archive, path and metadata. A folder comes before its entries.
 fn list(root: &Path, max_bytes: u64) -> io::Result<Option<Vec<(PathBuf, PathBuf, Metadata)>>> {
     let (mut entries, mut bytes) = (Vec::new(), 0_u64);
     let mut open = vec![(PathBuf::from(ROOT), root.to_owned(), fs::metadata(root)?)];

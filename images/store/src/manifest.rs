@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use crate::{Digest, StoreError};
 
-/// The largest manifest or configuration that is read, as the distribution specification suggests.
+/// The maximum size of a manifest or configuration, as the OCI distribution specification suggests.
 pub const MAX_MANIFEST: u64 = 4 << 20;
 
 /// A reference to a blob.
@@ -40,7 +40,7 @@ impl Manifest {
     /// Reads a manifest or an index.
     ///
     /// # Errors
-    /// The bytes are neither.
+    /// The bytes are not a manifest or an index.
     pub fn parse(bytes: &[u8]) -> Result<Self, StoreError> {
         let invalid = |why: String| StoreError::Invalid(format!("the manifest cannot be read: {why}"));
         let manifest: Self = serde_json::from_slice(bytes).map_err(|error| invalid(error.to_string()))?;

@@ -14,10 +14,10 @@ impl Password {
     /// The only user.
     pub const USER: &str = "dunlin";
 
-    /// Draws 128 random bits.
+    /// Generates a password of 128 random bits.
     ///
     /// # Errors
-    /// The system has no random numbers.
+    /// The system's random number generator fails.
     pub fn generate() -> io::Result<Self> {
         random_hex().map(Self)
     }

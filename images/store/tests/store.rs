@@ -1,4 +1,4 @@
-//! The store on a real directory.
+//! Tests the store on a real directory.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -78,7 +78,7 @@ fn blob_larger_than_the_free_space_is_refused_before_its_first_byte() {
 }
 
 #[test]
-fn image_that_lacks_a_layer_is_not_listed() {
+fn image_with_a_missing_layer_is_not_added() {
     let (_dir, store) = open();
     let absent = dunlin_store::Descriptor { digest: Digest::of(b"absent"), size: 6 };
     let manifest = store.put(&Manifest::write(&store.put(CONFIG).unwrap(), &[absent])).unwrap();
@@ -87,7 +87,7 @@ fn image_that_lacks_a_layer_is_not_listed() {
 }
 
 #[test]
-fn removing_an_image_keeps_the_layers_that_another_has() {
+fn removing_an_image_keeps_shared_layers() {
     let (_dir, store) = open();
     add(&store, "a:1", &[b"base", b"a"]);
     add(&store, "b:1", &[b"base", b"b"]);
@@ -96,7 +96,7 @@ fn removing_an_image_keeps_the_layers_that_another_has() {
 }
 
 #[test]
-fn sweep_deletes_loose_blobs_and_unused_images_only_after_their_time() {
+fn sweep_deletes_unreferenced_blobs_and_unused_images_only_after_they_expire() {
     let (_dir, store) = open();
     let in_use = BTreeSet::from([add(&store, "used:1", &[b"used"])]);
     add(&store, "unused:1", &[b"unused"]);
@@ -113,7 +113,7 @@ fn sweep_deletes_loose_blobs_and_unused_images_only_after_their_time() {
 }
 
 #[test]
-fn verifying_drops_a_damaged_layer_and_all_images_that_have_it() {
+fn verify_deletes_a_damaged_layer_and_all_images_that_use_it() {
     let (dir, store) = open();
     let image = add(&store, "a:1", &[b"base", b"a"]);
     add(&store, "b:1", &[b"base"]);
@@ -179,11 +179,11 @@ fn packed_folder_has_the_announced_digest_and_unpacks_in_order() {
     assert_eq!(seen, [" Folder ", r#"a Link("/etc/passwd") "#, "b Folder ", "b/page File hello"]);
 
     fs::File::open(folder.path().join("b/page")).unwrap().set_modified(UNIX_EPOCH).unwrap();
-    assert_eq!(pack(1 << 20).unwrap().digest, packed.digest, "times do not count");
+    assert_eq!(pack(1 << 20).unwrap().digest, packed.digest, "the digest must not depend on modification times");
 }
 
 #[test]
-fn digest_that_could_leave_the_directory_does_not_parse() {
+fn digest_with_path_traversal_does_not_parse() {
     assert_eq!(Digest::parse(&format!("sha256:../{}", "0".repeat(61))), None);
     assert!(serde_json::from_str::<Digest>(r#""sha256:../x""#).is_err());
 }

@@ -1,6 +1,6 @@
 //! Chooses the addresses of one host's containers.
 //!
-//! Other hosts hear late that a container has ended, and its clients may keep its address for longer still. So a new
+//! Other hosts learn of a container's exit with a delay, and clients may cache its address for even longer. So a new
 //! container gets the address that has been free for longest, and never one that was freed within the last minute.
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -11,25 +11,27 @@ use ipnet::Ipv4Net;
 
 use crate::map::gateway;
 
-/// An address stays free for at least this long.
+/// The quarantine of a freed address: it is not reused for at least this long.
 pub const ADDRESS_REST: Duration = Duration::from_secs(60);
 
-/// The used and the free addresses of one host.
+/// Tracks which container addresses of one host are in use, and allocates free ones.
 #[derive(Clone, Debug, Default)]
 pub struct AddressBook {
     used: BTreeSet<Ipv4Addr>,
     freed: BTreeMap<Ipv4Addr, Instant>,
-    /// The last byte of the address that was taken last. Addresses without a history are taken in turn from there.
+    /// The last byte of the most recently allocated address. Addresses with no recorded use are allocated in order,
+    /// starting after this byte.
     cursor: u8,
 }
 
 impl AddressBook {
-    /// Continues the rotation of an earlier agent, whose history is lost: the addresses before `newest` were used last.
+    /// Continues allocating after `newest`. A restarted agent has no history, and assumes that the addresses just below
+    /// `newest` were used most recently.
     pub fn continue_after(&mut self, newest: Ipv4Addr) {
         [.., self.cursor] = newest.octets();
     }
 
-    /// States which addresses are in use. All others that were in use are free from now on.
+    /// Sets the addresses that are in use. Any other address that was in use counts as freed at `now`.
     pub fn set_used(&mut self, used: BTreeSet<Ipv4Addr>, now: Instant) {
         self.freed.extend(self.used.difference(&used).map(|address| (*address, now)));
         self.used = used;
@@ -41,7 +43,8 @@ impl AddressBook {
         self.used.range(subnet.network()..=subnet.broadcast()).next().is_some()
     }
 
-    /// Takes the address of these subnets that has been free for longest; none if all are in use or quarantined.
+    /// Allocates the address in `subnets` that has been free for longest. Returns `None` if all are in use or
+    /// quarantined.
     pub fn take(&mut self, subnets: impl IntoIterator<Item = Ipv4Net>, now: Instant) -> Option<Ipv4Addr> {
         let of_subnet = |subnet: Ipv4Net| subnet.hosts().filter(move |address| *address != gateway(subnet));
         let free = subnets.into_iter().flat_map(of_subnet).filter(|address| !self.used.contains(address));
@@ -71,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn freed_addresses_come_back_oldest_first_after_a_minute() {
+    fn freed_addresses_are_reused_oldest_first_after_a_minute() {
         let (mut book, subnet) = (AddressBook::default(), [subnet_of(address(0))]);
         let all: Vec<Ipv4Addr> = core::iter::from_fn(|| book.take(subnet, Instant::ZERO)).collect();
         assert_eq!(all, (2..=254).map(address).collect::<Vec<_>>());
@@ -86,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn book_without_history_continues_after_the_newest_address() {
+    fn allocation_without_history_continues_after_the_newest_address() {
         let (mut book, subnet) = (AddressBook::default(), [subnet_of(address(0))]);
         book.continue_after(address(253));
         assert_eq!([(); 2].map(|()| book.take(subnet, Instant::ZERO)), [Some(address(254)), Some(address(2))]);

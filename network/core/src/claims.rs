@@ -34,8 +34,8 @@ impl SubnetTable {
         !before.iter().map(subnet).eq(after.iter().map(subnet)) || owners(self) != owners_before
     }
 
-    /// The owner of a subnet. A claim whose subnet a container has used wins, then the older claim, then the lower node
-    /// id.
+    /// Returns the owner of a subnet. A claim wins if a container has had an address under it. Ties go to the older
+    /// claim, then to the lower node id.
     #[must_use]
     pub fn owner(&self, subnet: Ipv4Net) -> Option<NodeId> {
         let claimants = self.claims.get(&subnet)?.iter();
@@ -52,7 +52,7 @@ pub struct AddressTable {
 }
 
 impl AddressTable {
-    /// Sets or removes a service's claim and returns the one that it had.
+    /// Sets or removes a service's claim, and returns the previous claim.
     pub fn set(&mut self, service: &ServiceKey, claim: Option<AddressClaim>) -> Option<AddressClaim> {
         let before = self.claims.remove(service);
         if let Some(before) = before
@@ -76,7 +76,7 @@ impl AddressTable {
         &self.claims
     }
 
-    /// The service that has an address: the older claim wins, then the lower name.
+    /// Returns the service that owns an address. The older claim wins, then the lower service name.
     #[must_use]
     pub fn owner(&self, address: Ipv4Addr) -> Option<&ServiceKey> {
         self.claimants.get(&address)?.first().map(|(_, service)| service)
@@ -115,8 +115,11 @@ mod tests {
             assert!(table.replace(node(id), &[], &claims));
             assert_eq!(table.owner(subnet_of(ADDRESS)), Some(node(winner)));
         }
-        assert!(!table.replace(node(4), &claim(9, true), &claim(8, true)), "the owner stays");
-        assert!(table.replace(node(3), &claim(4, false), &claim(4, true)), "the older claim is used now");
+        assert!(!table.replace(node(4), &claim(9, true), &claim(8, true)), "the owner must not change");
+        assert!(
+            table.replace(node(3), &claim(4, false), &claim(4, true)),
+            "the older claim must win once both are used"
+        );
     }
 
     #[test]

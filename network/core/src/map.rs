@@ -21,7 +21,7 @@ pub struct Pools {
     pub services: Ipv4Net,
 }
 
-/// A host's own address in one of its subnets: the first one.
+/// Returns a host's own address in one of its subnets, which is the subnet's first usable address.
 #[must_use]
 pub fn gateway(subnet: Ipv4Net) -> Ipv4Addr {
     Ipv4Addr::from_bits(subnet.network().to_bits().saturating_add(1))
@@ -34,7 +34,7 @@ pub struct NetworkMap {
     pub pools: Pools,
     /// The members of the cluster, whether or not they take part in the network. Removed nodes are absent.
     pub hosts: BTreeMap<NodeId, Host>,
-    /// The services in force, and removed ones whose replicas still run.
+    /// The deployed services, and removed services whose replicas still run.
     pub services: BTreeMap<ServiceKey, Service>,
 }
 
@@ -49,9 +49,9 @@ pub struct Host {
     pub addresses: Vec<IpAddr>,
     /// Its tunnel; none if it takes no part in the network.
     pub tunnel: Option<TunnelInfo>,
-    /// The subnets that it has won, oldest first. No two hosts of a map share one.
+    /// The subnets whose claims this host has won, oldest first. No two hosts in a map share a subnet.
     pub subnets: Vec<Ipv4Net>,
-    /// Subnets that it has lost, and from which its containers have not moved yet.
+    /// The subnets whose claims this host has lost, but in which it still has containers.
     pub lost_subnets: Vec<Ipv4Net>,
     /// True if the node is down or has left.
     pub is_down: bool,
@@ -70,32 +70,34 @@ impl Host {
 pub struct Service {
     /// Its networks. Empty for `network_mode: none`.
     pub networks: BTreeMap<NetworkName, Membership>,
-    /// Names that only this service uses, for others of its stack.
+    /// Compose `links`: aliases for other services of the stack. Only this service can resolve them.
     pub links: BTreeMap<String, ServiceName>,
-    /// Names that only this service uses, for other names of its networks.
+    /// Compose `external_links`: aliases for other names in this service's networks. Only this service can resolve
+    /// them.
     pub external_links: BTreeMap<String, String>,
     /// The kind of address to which its name resolves.
     pub endpoint_mode: EndpointMode,
-    /// Its virtual address. Services that run on the host's network have none. No two services of a map share one.
+    /// The virtual address, which is unique in the map. Services that run on the host's network have none.
     pub virtual_address: Option<Ipv4Addr>,
-    /// Published port numbers that work at the virtual address too, for a stack that an earlier version deployed.
+    /// The published ports that also work at the virtual address. Only stacks that an earlier version of dunlin
+    /// deployed have any.
     pub port_aliases: Vec<PortAlias>,
-    /// Its allocations that have not ended, in order of slot and node. Those on hosts that are down are absent.
+    /// The allocations that have not ended, sorted by slot and node. Allocations on down hosts are omitted.
     pub replicas: Vec<Replica>,
 }
 
 /// A service's membership in one network.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Membership {
-    /// Its names there besides the service's own, in lower case.
+    /// The service's additional names in this network, in lower case.
     pub aliases: Vec<String>,
-    /// One more stable address, for the members of this network only.
+    /// A fixed address from the Compose file. Only members of this network can use it.
     pub fixed_address: Option<Ipv4Addr>,
     /// True if the network has no access to the outside.
     pub is_internal: bool,
 }
 
-/// A published port number that stands for a container's port.
+/// A published port number that is translated to a container's port.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct PortAlias {
     /// The transport protocol.
@@ -115,35 +117,36 @@ pub struct Replica {
     pub slot: Slot,
     /// Its node.
     pub node: NodeId,
-    /// Its place in the network.
+    /// How the replica is attached to the network.
     pub location: Location,
     /// Its readiness.
     pub readiness: Readiness,
-    /// True if its node is suspect. Clients are sent there only if no other replica is as ready.
+    /// True if the replica's node is suspect. The replica then gets clients only if no equally ready replica runs on a
+    /// node that is not suspect.
     pub is_suspect: bool,
 }
 
-/// The place of a replica in the network.
+/// How a replica is attached to the network.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Location {
     /// A container with this address. Containers that share a network namespace share the address.
     Container(Ipv4Addr),
     /// A process, or a container on the host's network. Its whole host is a member of the service's networks.
     Host,
-    /// A container without an address in the network. Only its published ports reach it.
+    /// A container without an address in the network. It is reachable only through its published ports.
     Outside,
 }
 
 /// The readiness of a replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Readiness {
-    /// It has its address and may send, but does not run yet or waits for a restart.
+    /// The replica has its address and may send, but has not started yet or waits for a restart.
     Starting,
-    /// It runs, and its health check has not passed or fails.
+    /// The replica runs, but its health check has not passed yet or is failing.
     Running,
-    /// It runs and serves.
+    /// The replica runs and is ready for clients.
     Ready,
-    /// It finishes its open connections and gets no new ones.
+    /// The replica finishes its open connections and gets no new ones.
     Stopping,
 }
 
@@ -157,7 +160,7 @@ impl Replica {
         }
     }
 
-    /// True if it runs and takes new connections, ready or not.
+    /// True if the replica runs and accepts new connections, whether or not it is ready.
     #[must_use]
     pub const fn is_running(&self) -> bool {
         matches!(self.readiness, Readiness::Running | Readiness::Ready)
@@ -165,7 +168,7 @@ impl Replica {
 }
 
 impl Service {
-    /// A service of this stack with the networks of its specification, and without addresses or replicas yet.
+    /// Creates a service with the networks of its specification, and without addresses or replicas.
     #[must_use]
     pub fn new(stack: &StackName, spec: &ServiceNetworks) -> Self {
         let mut networks = BTreeMap::new();
@@ -188,9 +191,10 @@ impl Service {
         }
     }
 
-    /// The replicas that get new connections: the ready ones, or those that run if none is ready.
+    /// The replicas that get new connections: the ready ones, or all running ones if none is ready.
     ///
-    /// Members of etcd, MongoDB or Galera become healthy only after they have found each other.
+    /// The fallback is for etcd, MongoDB and Galera, whose members become healthy only after they have found each
+    /// other.
     pub fn serving(&self) -> impl Iterator<Item = &Replica> {
         let rank = |replica: &Replica| (replica.readiness == Readiness::Ready, !replica.is_suspect);
         let running = || self.replicas.iter().filter(|replica| replica.is_running());
@@ -208,8 +212,9 @@ impl Service {
 impl NetworkMap {
     /// The address at which `from` reaches a replica's container.
     ///
-    /// Two hosts have the same subnet until the loser has moved its containers. Meanwhile no other host reaches the
-    /// loser's containers, and the loser does not reach the winner's, since its own bridge owns their addresses.
+    /// If two hosts have claimed the same subnet, both use it until the loser has moved its containers. Until then, no
+    /// other host reaches the loser's containers. The loser does not reach the winner's containers either, because it
+    /// routes that subnet to its own bridge.
     #[must_use]
     pub fn address_from(&self, from: NodeId, replica: &Replica) -> Option<Ipv4Addr> {
         let address = replica.address()?;

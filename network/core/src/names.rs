@@ -1,4 +1,4 @@
-//! Names inside Compose networks. The answer depends on the client, and not on which node answers.
+//! Resolves names inside Compose networks. The answer depends on the client, and not on which node answers.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -12,7 +12,7 @@ use dunlin_gossip::model::{AllocId, EndpointMode, NetworkName, ServiceKey, Slot}
 
 use crate::map::{Location, NetworkMap, Replica, Service};
 
-/// A map with the indexes that DNS needs.
+/// A [`NetworkMap`] with the indexes that DNS needs.
 #[derive(Debug)]
 pub struct NetworkNames {
     map: Arc<NetworkMap>,
@@ -20,7 +20,7 @@ pub struct NetworkNames {
     containers: BTreeMap<Ipv4Addr, Asker>,
     /// The processes and host-network containers of this host, by the name of their stack in lower case.
     on_host: BTreeMap<String, Asker>,
-    /// The services that each name stands for, in each network.
+    /// For each network, the services that each name refers to.
     names: BTreeMap<NetworkName, BTreeMap<String, Vec<ServiceKey>>>,
     /// The service of each container. A container's default host name is its allocation's id.
     allocations: BTreeMap<AllocId, ServiceKey>,
@@ -32,27 +32,27 @@ pub struct Asker {
     node: NodeId,
     /// The container's address. `None` for a process or a container on the host's network.
     address: Option<Ipv4Addr>,
-    /// Its services: more than one if they share a network namespace. All are of one stack.
+    /// The client's services, all from one stack. There are several if they share a network namespace.
     services: Vec<ServiceKey>,
 }
 
-/// The meaning of a name.
+/// The result of resolving a name.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Resolved {
-    /// Its addresses. Empty if the name exists and nothing runs.
+    /// The addresses. Empty if the name exists but no replica runs.
     pub addresses: Vec<IpAddr>,
-    /// A name relative to the cluster's zone that leads to the same replicas. It is set if clients reach the replicas
-    /// at their hosts' addresses. Its records take precedence over `addresses`, because only the zone knows on which
-    /// addresses a process listens.
+    /// An equivalent name, relative to the cluster's zone. It is set if clients reach the replicas at their hosts'
+    /// addresses. The zone's records for this name take precedence over `addresses`, because only the zone knows on
+    /// which addresses a process listens.
     pub zone_name: Option<String>,
 }
 
-/// The replicas of a service that a name asks for.
+/// Which replicas of a service a name selects.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Selection {
     /// The service as a whole.
     Service,
-    /// `tasks.<service>`: all that run.
+    /// `tasks.<service>`: all running replicas.
     Tasks,
     /// `<n>.<service>`.
     Slot(Slot),
@@ -61,7 +61,7 @@ enum Selection {
 }
 
 impl Asker {
-    /// The name of its stack, in lower case.
+    /// The name of the client's stack, in lower case.
     #[must_use]
     pub fn stack(&self) -> String {
         self.services.first().map(|key| key.stack.as_str().to_ascii_lowercase()).unwrap_or_default()
@@ -85,12 +85,12 @@ impl NetworkNames {
         let has_subnet = map.hosts.get(&me).is_some_and(|host| host.pool_address().is_some());
         for (key, service) in &map.services {
             for replica in &service.replicas {
-                let asker = |address| Asker { node: replica.node, address, services: Vec::new() };
+                let client = |address| Asker { node: replica.node, address, services: Vec::new() };
                 if let Some(address) = map.address_from(me, replica) {
-                    containers.entry(address).or_insert_with(|| asker(Some(address))).add(key);
+                    containers.entry(address).or_insert_with(|| client(Some(address))).add(key);
                     allocations.insert(replica.alloc, key.clone());
                 } else if replica.location == Location::Host && replica.node == me && has_subnet {
-                    on_host.entry(key.stack.as_str().to_ascii_lowercase()).or_insert_with(|| asker(None)).add(key);
+                    on_host.entry(key.stack.as_str().to_ascii_lowercase()).or_insert_with(|| client(None)).add(key);
                 }
             }
             let ServiceKey { stack, service: name } = key;
@@ -106,7 +106,8 @@ impl NetworkNames {
         Self { map, containers, on_host, names, allocations }
     }
 
-    /// True if the address lies in the container pool and is no host's own. Only containers have such addresses.
+    /// True if the address is in the container pool and is not a host's gateway address, so only a container can have
+    /// it.
     #[must_use]
     pub fn is_container_address(&self, address: Ipv4Addr) -> bool {
         self.map.pools.containers.contains(&address) && address.octets()[3] != 1
@@ -130,17 +131,18 @@ impl NetworkNames {
         self.on_host.get(stack)
     }
 
-    /// True if all of the asker's networks are internal. Its questions must not leave the cluster either.
+    /// True if all of the client's networks are internal. The client's DNS queries must then stay inside the cluster.
     #[must_use]
-    pub fn is_internal(&self, asker: &Asker) -> bool {
-        self.services_of(asker).all(Service::is_internal)
+    pub fn is_internal(&self, client: &Asker) -> bool {
+        self.services_of(client).all(Service::is_internal)
     }
 
-    /// The name of the container with this address, relative to the cluster's zone, if the asker may reach it.
+    /// Returns the name of the container at `address`, relative to the cluster's zone, if the client may reach the
+    /// container.
     #[must_use]
-    pub fn name_of(&self, asker: &Asker, address: Ipv4Addr) -> Option<String> {
+    pub fn name_of(&self, client: &Asker, address: Ipv4Addr) -> Option<String> {
         let key = self.container(address)?.services.first()?;
-        let service = self.map.services.get(key).filter(|service| self.shares_network(asker, service))?;
+        let service = self.map.services.get(key).filter(|service| self.shares_network(client, service))?;
         let replica = service.replicas.iter().find(|replica| replica.address() == Some(address))?;
         Some(match replica.slot {
             Slot::Number(number) => format!("{number}.{}.{}", key.service, key.stack),
@@ -148,14 +150,15 @@ impl NetworkNames {
         })
     }
 
-    /// Resolves a name in lower case, without the cluster's zone. None if no network of the asker has the name.
+    /// Resolves a name that is in lower case and has no zone suffix. Returns `None` if none of the client's networks
+    /// has the name.
     #[must_use]
-    pub fn resolve(&self, asker: &Asker, name: &str) -> Option<Resolved> {
-        let (keys, selection) = self.select(asker, name)?;
+    pub fn resolve(&self, client: &Asker, name: &str) -> Option<Resolved> {
+        let (keys, selection) = self.select(client, name)?;
         let mut resolved = Resolved::default();
         for key in keys {
             let service = self.map.services.get(key)?;
-            let found = self.resolve_service(asker, key, service, selection);
+            let found = self.resolve_service(client, key, service, selection);
             resolved.addresses.extend(found.addresses);
             resolved.zone_name = resolved.zone_name.or(found.zone_name);
         }
@@ -165,16 +168,16 @@ impl NetworkNames {
     }
 
     /// Returns the services that a name refers to, and which of their replicas it selects.
-    fn select(&self, asker: &Asker, name: &str) -> Option<(BTreeSet<&ServiceKey>, Selection)> {
-        let whole = || Some((self.find(asker, name)?, Selection::Service));
+    fn select(&self, client: &Asker, name: &str) -> Option<(BTreeSet<&ServiceKey>, Selection)> {
+        let whole = || Some((self.find(client, name)?, Selection::Service));
         let part = || {
             let (first, rest) = name.split_once('.')?;
-            let keys = self.find(asker, rest)?;
+            let keys = self.find(client, rest)?;
             Some((keys, if first == "tasks" { Selection::Tasks } else { Selection::Slot(self.parse_slot(first)?) }))
         };
         let compose_container = || {
             let (service, number) = name.rsplit_once(['-', '_'])?;
-            let mut keys = self.find(asker, service)?;
+            let mut keys = self.find(client, service)?;
             keys.retain(|key| service.len() == key.stack.as_str().len() + 1 + key.service.as_str().len());
             (!keys.is_empty()).then_some((keys, Selection::Slot(Slot::Number(number.parse().ok()?))))
         };
@@ -182,28 +185,28 @@ impl NetworkNames {
             let (first, stack) = name.split_once('.').map_or((name, None), |(first, stack)| (first, Some(stack)));
             let (alloc, key) = self.allocations.get_key_value(&AllocId::parse(first)?)?;
             let is_meant = stack.is_none_or(|stack| stack.eq_ignore_ascii_case(key.stack.as_str()));
-            let is_reached = self.shares_network(asker, self.map.services.get(key)?);
+            let is_reached = self.shares_network(client, self.map.services.get(key)?);
             (is_meant && is_reached).then(|| (BTreeSet::from([key]), Selection::Allocation(*alloc)))
         };
         whole().or_else(part).or_else(compose_container).or_else(host_name)
     }
 
-    /// A replica's number, or the node of a global service's replica.
+    /// Parses a DNS label as a replica number, or as the node name that identifies a replica of a global service.
     fn parse_slot(&self, label: &str) -> Option<Slot> {
         let node = || self.map.hosts.iter().find(|(_, host)| host.name.as_str().eq_ignore_ascii_case(label));
         label.parse().ok().map(Slot::Number).or_else(|| node().map(|(node, _)| Slot::Node(*node)))
     }
 
-    /// The services with this name in the asker's networks. A service of the asker's own stack hides services of the
-    /// same name in other stacks.
-    fn find(&self, asker: &Asker, name: &str) -> Option<BTreeSet<&ServiceKey>> {
-        let stack = &asker.services.first()?.stack;
-        let linked = self.services_of(asker).find_map(|own| match own.links.get(name) {
+    /// Finds the services with this name in the client's networks. A service of the client's own stack hides services
+    /// of the same name in other stacks.
+    fn find(&self, client: &Asker, name: &str) -> Option<BTreeSet<&ServiceKey>> {
+        let stack = &client.services.first()?.stack;
+        let linked = self.services_of(client).find_map(|own| match own.links.get(name) {
             Some(service) => Some(format!("{service}.{stack}").to_ascii_lowercase()),
             None => own.external_links.get(name).cloned(),
         });
         let name = linked.as_deref().unwrap_or(name);
-        let networks = self.services_of(asker).flat_map(|own| own.networks.keys());
+        let networks = self.services_of(client).flat_map(|own| own.networks.keys());
         let mut keys: BTreeSet<&ServiceKey> =
             networks.filter_map(|network| self.names.get(network)?.get(name)).flatten().collect();
         if keys.iter().any(|key| key.stack == *stack) {
@@ -212,19 +215,22 @@ impl NetworkNames {
         (!keys.is_empty()).then_some(keys)
     }
 
-    fn resolve_service(&self, asker: &Asker, key: &ServiceKey, service: &Service, selection: Selection) -> Resolved {
+    fn resolve_service(&self, client: &Asker, key: &ServiceKey, service: &Service, selection: Selection) -> Resolved {
         let all = service.replicas.iter();
         let selected: Vec<&Replica> = match selection {
             Selection::Service => service.serving().collect(),
-            // A container may ask for itself before its node has heard that it runs.
-            Selection::Tasks => all.filter(|r| r.is_running() || is_asker(asker, r)).collect(),
-            Selection::Slot(slot) => all.filter(|r| r.slot == slot && (r.is_running() || is_asker(asker, r))).collect(),
+            // A container may look up its own name before its node knows that the container runs.
+            Selection::Tasks => all.filter(|r| r.is_running() || is_client(client, r)).collect(),
+            Selection::Slot(slot) => {
+                all.filter(|r| r.slot == slot && (r.is_running() || is_client(client, r))).collect()
+            }
             Selection::Allocation(alloc) => all.filter(|replica| replica.alloc == alloc).collect(),
         };
         let is_outside = !selected.is_empty() && selected.iter().all(|replica| replica.address().is_none());
         if selection == Selection::Service && !is_outside {
-            // ZooKeeper and Kafka bind to the address of their own name.
-            let own = service.replicas.iter().find(|replica| is_asker(asker, replica));
+            // A service's only replica resolves the service name to its own address, because ZooKeeper and Kafka bind
+            // to that address.
+            let own = service.replicas.iter().find(|replica| is_client(client, replica));
             let own = own.filter(|own| service.replicas.iter().all(|replica| replica.slot == own.slot));
             let stable = service.virtual_address.filter(|_| service.endpoint_mode == EndpointMode::Virtual);
             let is_waiting_outside =
@@ -234,7 +240,7 @@ impl NetworkNames {
             }
         }
         let address = |replica: &&Replica| match replica.location {
-            Location::Container(_) => self.map.address_from(asker.node, replica).map(IpAddr::V4),
+            Location::Container(_) => self.map.address_from(client.node, replica).map(IpAddr::V4),
             Location::Outside if !is_outside => None,
             Location::Host | Location::Outside => self.map.hosts.get(&replica.node).map(|host| host.service_address),
         };
@@ -251,15 +257,15 @@ impl NetworkNames {
         Resolved { addresses: selected.iter().filter_map(address).collect(), zone_name }
     }
 
-    fn services_of<'a>(&'a self, asker: &'a Asker) -> impl Iterator<Item = &'a Service> {
-        asker.services.iter().filter_map(|key| self.map.services.get(key))
+    fn services_of<'a>(&'a self, client: &'a Asker) -> impl Iterator<Item = &'a Service> {
+        client.services.iter().filter_map(|key| self.map.services.get(key))
     }
 
-    fn shares_network(&self, asker: &Asker, service: &Service) -> bool {
-        self.services_of(asker).flat_map(|own| own.networks.keys()).any(|name| service.networks.contains_key(name))
+    fn shares_network(&self, client: &Asker, service: &Service) -> bool {
+        self.services_of(client).flat_map(|own| own.networks.keys()).any(|name| service.networks.contains_key(name))
     }
 }
 
-fn is_asker(asker: &Asker, replica: &Replica) -> bool {
-    asker.address.is_some() && asker.address == replica.address() && asker.node == replica.node
+fn is_client(client: &Asker, replica: &Replica) -> bool {
+    client.address.is_some() && client.address == replica.address() && client.node == replica.node
 }

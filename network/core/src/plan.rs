@@ -10,7 +10,8 @@ use ipnet::Ipv4Net;
 
 use crate::map::{Host, Location, NetworkMap, Pools, PortAlias, Service, gateway};
 
-/// The wanted state of one host's part of the network. It is complete: applying it needs no earlier plan.
+/// The desired state of one host's part of the network. A plan is complete, so it can be applied without any earlier
+/// plan.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct HostPlan {
     /// The cluster's address ranges.
@@ -21,13 +22,15 @@ pub struct HostPlan {
     pub subnets: Vec<Ipv4Net>,
     /// The other hosts with a tunnel.
     pub peers: Vec<Peer>,
-    /// The networks that have a member on this host. The sender's host decides, so it needs no others.
+    /// The networks that have a member on this host. Other networks are not needed, because the sender's host does the
+    /// filtering.
     pub networks: BTreeMap<NetworkName, Network>,
-    /// The containers of this host whose networks are all internal. They reach nothing but members of these.
+    /// This host's containers whose networks are all internal. Such a container reaches only members of its networks.
     pub internal: BTreeSet<Ipv4Addr>,
-    /// The virtual addresses of the services in those networks.
+    /// The virtual addresses of the services in `networks`.
     pub virtual_addresses: BTreeMap<Ipv4Addr, Backends>,
-    /// All containers that have not ended, on hosts that are not down. Connections to any other address are dead.
+    /// The addresses of all containers that have not ended, on hosts that are not down. Connections to any other
+    /// container address are stale.
     pub live: BTreeSet<Ipv4Addr>,
 }
 
@@ -40,7 +43,7 @@ pub struct Peer {
     pub public_key: [u8; 32],
     /// Where its tunnel listens, best first.
     pub endpoints: Vec<SocketAddr>,
-    /// The subnets that are routed to it, and from which it may send.
+    /// The subnets that are routed to the peer. The peer may send only from addresses in these subnets.
     pub subnets: Vec<Ipv4Net>,
     /// True if its node is down.
     pub is_down: bool,
@@ -52,18 +55,19 @@ pub struct Network {
     /// The members on this host: containers, and the host's addresses if a process or host-network container is a
     /// member.
     pub senders: BTreeSet<Ipv4Addr>,
-    /// The members on all hosts. A host that is a member stands here with its pool address and its service address.
+    /// The members on all hosts. A host that is a member is listed with both its pool address and its service address.
     pub members: BTreeSet<Ipv4Addr>,
-    /// Fixed addresses from Compose files. They are translated only for `senders`, as any network may use any address.
+    /// The fixed addresses from Compose files. They are translated only for `senders`, because several networks may use
+    /// the same address.
     pub fixed_addresses: BTreeMap<Ipv4Addr, Backends>,
 }
 
-/// The backends of a stable address.
+/// The backends of a virtual or fixed address.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Backends {
-    /// The containers that get new connections, sorted. Without any, connections are refused.
+    /// The containers that get new connections, sorted. If the list is empty, connections are refused.
     pub addresses: Vec<Ipv4Addr>,
-    /// Port numbers that are translated too.
+    /// The port numbers that are translated along with the address.
     pub port_aliases: Vec<PortAlias>,
 }
 
@@ -141,7 +145,8 @@ impl HostPlan {
 }
 
 impl Peer {
-    /// The peer for a host with a tunnel. `shadowed` are the subnets that our own bridges still hold.
+    /// Builds the peer for a host that has a tunnel. The subnets in `shadowed` are still on local bridges, so they are
+    /// not routed to the peer.
     fn new(node: NodeId, host: &Host, shadowed: &[Ipv4Net]) -> Option<Self> {
         let tunnel = host.tunnel?;
         Some(Self {

@@ -1,4 +1,4 @@
-//! The address ranges of a cluster: which ones may be used, and the order in which a claim searches them.
+//! Validates a cluster's address ranges, and defines the order in which claims search them for a free entry.
 
 use alloc::format;
 use alloc::string::String;
@@ -17,9 +17,10 @@ use crate::map::Pools;
 const SUBNET_PREFIX: u8 = 24;
 /// The service pool is never larger than a network with this prefix length.
 const SERVICES_PREFIX: u8 = 16;
-/// The prefix lengths of a range. The smallest range holds one subnet and 254 services.
+/// The allowed prefix lengths of a range. The smallest range holds one subnet and 254 services.
 const RANGE_PREFIXES: RangeInclusive<u8> = 8..=23;
-/// A route with a shorter prefix counts as a default route. VPNs split the default route into such routes.
+/// Routes with a prefix shorter than this count as default routes, because VPNs split the default route into a few
+/// large routes.
 const SHORTEST_ROUTE: u8 = 8;
 
 const fn net(first: u8, second: u8, prefix_len: u8) -> Ipv4Net {
@@ -28,7 +29,8 @@ const fn net(first: u8, second: u8, prefix_len: u8) -> Ipv4Net {
 
 /// The ranges that are not routed on the internet.
 const PRIVATE: [Ipv4Net; 5] = [net(10, 0, 8), net(172, 16, 12), net(192, 168, 16), net(100, 64, 10), net(198, 18, 15)];
-/// The ranges that a cluster tries by itself, in order. They avoid the defaults of Docker, Podman and Kubernetes.
+/// The default ranges, in the order in which a cluster tries them. They avoid the defaults of Docker, Podman and
+/// Kubernetes.
 const CANDIDATES: [Ipv4Net; 5] =
     [net(10, 64, 11), net(10, 160, 11), net(10, 192, 11), net(100, 96, 11), net(198, 18, 15)];
 
@@ -37,7 +39,7 @@ const CANDIDATES: [Ipv4Net; 5] =
 pub enum PoolError {
     /// The range is too large or too small.
     Size(Ipv4Net),
-    /// The address is not the first of its range.
+    /// The address has host bits set, so it is not the first address of the range.
     HostBits(Ipv4Net),
     /// The range includes public addresses.
     Public(Ipv4Net),
@@ -103,20 +105,20 @@ impl Pools {
         candidates.find(|pools| pools.overlapping_route(routes).is_none())
     }
 
-    /// The pools of a record; none if its range is not valid.
+    /// Builds the pools from a stored choice. Returns `None` if the choice's range is invalid.
     #[must_use]
     pub fn from_choice(choice: &PoolChoice) -> Option<Self> {
         Self::within(Ipv4Net::new(choice.first, choice.prefix_len).ok()?).ok()
     }
 
-    /// The record that chooses these pools.
+    /// Returns the stored form of these pools.
     #[must_use]
     pub fn to_choice(&self, since: Wall, is_requested: bool) -> PoolChoice {
         let range = self.range();
         PoolChoice { first: range.network(), prefix_len: range.prefix_len(), since, is_requested }
     }
 
-    /// The range from which both pools were cut.
+    /// The range that contains both pools.
     #[must_use]
     pub fn range(&self) -> Ipv4Net {
         self.containers.supernet().unwrap_or(self.containers)
@@ -128,7 +130,7 @@ impl Pools {
         overlapping_route(self.containers, routes).or_else(|| overlapping_route(self.services, routes))
     }
 
-    /// True if a host may have this subnet.
+    /// True if `subnet` is a valid host subnet of the container pool.
     #[must_use]
     pub fn has_subnet(&self, subnet: Ipv4Net) -> bool {
         subnet == subnet_of(subnet.addr()) && self.containers.contains(&subnet)
@@ -147,7 +149,8 @@ impl Pools {
         shuffled(self.subnet_count(), hash).map(subnet)
     }
 
-    /// All virtual addresses, in an order that depends on the hash. None ends in 0 or 255, which some programs reject.
+    /// All virtual addresses, in an order that depends on the hash. Addresses that end in 0 or 255 are skipped, because
+    /// some programs reject them.
     pub fn virtual_addresses_in_order(&self, hash: u64) -> impl Iterator<Item = Ipv4Addr> + use<> {
         let first = self.services.network().to_bits();
         let count = self.services.hostmask().to_bits().saturating_add(1);
@@ -176,8 +179,8 @@ pub fn overlapping_route(range: Ipv4Net, routes: &[Ipv4Net]) -> Option<Ipv4Net> 
     routes.iter().copied().find(|route| route.prefix_len() >= SHORTEST_ROUTE && overlaps(route))
 }
 
-/// Yields each number below `count` once, in an order that depends on the hash. `count` is a power of two, so every odd
-/// step visits all of them.
+/// Yields each number below `count` once, in an order that depends on the hash. `count` is a power of two, so any odd
+/// step size visits every number.
 fn shuffled(count: u32, hash: u64) -> impl Iterator<Item = u32> {
     let [a, b, c, d, e, f, g, h] = hash.to_le_bytes();
     let (start, step) = (u32::from_le_bytes([a, b, c, d]), u32::from_le_bytes([e, f, g, h]) | 1);
@@ -218,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn hash_order_visits_everything_once() {
+    fn hash_order_visits_every_subnet_and_address_once() {
         let pools = Pools::within(cidr("10.8.0.0/21")).expect("pools");
         for hash in [0, 1, u64::MAX, 0x1234_5678_9abc_def0] {
             let subnets: BTreeSet<Ipv4Net> = pools.subnets_in_order(hash).collect();
@@ -230,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn latest_request_wins_over_first_automatic_choice() {
+    fn latest_operator_choice_wins_or_else_earliest_automatic_choice() {
         let pools = Pools::avoiding(&[]).expect("pools");
         let [first, second] = [1, 2].map(|at| pools.to_choice(Wall(at), false));
         let [asked, asked_again] = [3, 4].map(|at| pools.to_choice(Wall(at), true));

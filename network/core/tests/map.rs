@@ -1,4 +1,4 @@
-//! Plans and names of a small cluster: two hosts, and two stacks that share one network.
+//! Tests plans and DNS names in a small cluster: two hosts, and two stacks that share one network.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -87,7 +87,7 @@ impl Cluster {
         NetworkNames::new(Arc::new(self.0.clone()), at)
     }
 
-    /// Resolves a name for a container at both nodes, and checks that they give the same answer.
+    /// Resolves a name for a container on both nodes, and checks that the nodes give the same answer.
     fn ask(&self, from: Ipv4Addr, name: &str) -> Option<Vec<IpAddr>> {
         let [one, two] = [ONE, TWO].map(|at| {
             let names = self.names(at);
@@ -112,7 +112,7 @@ fn every_name_of_a_service_resolves_to_its_virtual_address() {
 }
 
 #[test]
-fn names_of_services_in_other_networks_are_not_ours() {
+fn service_names_do_not_resolve_without_a_shared_network() {
     let cluster = Cluster::new();
     for name in
         ["db", "db.shop", "1.db", "tasks.db.shop", "shop-db-1", "web.dev", &AllocId(DB.to_bits().into()).to_string()]
@@ -149,7 +149,7 @@ fn service_without_replicas_keeps_its_name_and_refuses_connections() {
 }
 
 #[test]
-fn single_replica_gets_its_own_address_for_its_service() {
+fn sole_replica_resolves_its_service_name_to_its_own_address() {
     assert_eq!(Cluster::new().ask(DB, "db"), found([DB]));
 }
 
@@ -174,7 +174,7 @@ fn link_alias_resolves_only_for_the_service_that_has_the_link() {
 }
 
 #[test]
-fn service_outside_the_network_resolves_as_the_zone_does() {
+fn service_outside_the_network_resolves_through_the_zone() {
     let mut cluster = Cluster::new();
     cluster.service("shop/db").replicas[0].location = Location::Outside;
     let names = cluster.names(ONE);
@@ -184,7 +184,7 @@ fn service_outside_the_network_resolves_as_the_zone_does() {
 }
 
 #[test]
-fn replica_of_a_stack_from_an_earlier_version_resolves_as_the_zone_does() {
+fn replica_with_port_aliases_resolves_through_the_zone() {
     let mut cluster = Cluster::new();
     cluster.service("shop/db").port_aliases.push(PortAlias { protocol: Protocol::Tcp, published: 15432, target: 5432 });
     let names = cluster.names(ONE);
@@ -193,7 +193,7 @@ fn replica_of_a_stack_from_an_earlier_version_resolves_as_the_zone_does() {
 }
 
 #[test]
-fn process_on_a_host_without_a_subnet_is_no_member() {
+fn process_on_a_host_without_a_subnet_is_not_a_member() {
     let mut cluster = Cluster::new();
     cluster.service("edge/proxy").replicas[0].location = Location::Host;
     cluster.0.hosts.get_mut(&ONE).unwrap().subnets.clear();
@@ -201,7 +201,7 @@ fn process_on_a_host_without_a_subnet_is_no_member() {
 }
 
 #[test]
-fn reverse_name_of_a_container_resolves_to_it() {
+fn reverse_lookup_name_resolves_back_to_the_container() {
     let cluster = Cluster::new();
     let names = cluster.names(ONE);
     let name = names.name_of(names.container(DB).unwrap(), WEB_2).unwrap();
@@ -218,7 +218,7 @@ fn plan_permits_only_members_of_a_shared_network() {
 }
 
 #[test]
-fn process_admits_its_whole_host_to_its_networks() {
+fn process_makes_its_host_a_member_of_its_networks() {
     let mut cluster = Cluster::new();
     let gateway = Ipv4Addr::new(10, 176, 1, 1);
     cluster.service("edge/proxy").replicas[0].location = Location::Host;

@@ -1,4 +1,4 @@
-//! The names and numbers of one node's part of the network.
+//! The firewall's configuration: table name, device names, port and MTU.
 
 use crate::Error;
 
@@ -6,23 +6,23 @@ const MAX_TABLE_NAME: usize = 28;
 /// The kernel's limit for the name of a device.
 const MAX_DEVICE_NAME: usize = 15;
 
-/// The names and numbers of one node's part of the network. The devices need not exist yet.
+/// The table name, device names, port and MTU of one node's network. The devices need not exist yet.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Config {
-    /// The name of our nftables tables, and the comment on our iptables rules. It bears the node's id.
+    /// The name of this node's nftables tables. It is also the comment that identifies this node's iptables rules.
     pub table: String,
     /// The tunnel's device.
     pub tunnel_device: String,
-    /// The names of all bridges of this node start with it, and the name of no other device does.
+    /// The prefix of the names of this node's bridges. No other device may have a name with this prefix.
     pub bridge_prefix: String,
-    /// The tunnel's UDP port. The host relays for other hosts at the next one.
+    /// The tunnel's UDP port. The relay for other hosts listens on the next higher port.
     pub tunnel_port: u16,
     /// The tunnel's MTU.
     pub mtu: u16,
 }
 
 impl Config {
-    /// Checks that the names can stand in rules without escaping.
+    /// Checks that the names can be used in rules without escaping.
     pub(crate) fn validate(&self) -> Result<(), Error> {
         let limits = [
             (&self.table, MAX_TABLE_NAME),
@@ -42,7 +42,7 @@ impl Config {
         Ok(())
     }
 
-    /// The tunnel's port and the relay's, as a range with this separator.
+    /// Formats the tunnel's port and the relay's port as a range, with `separator` between them.
     pub(crate) fn port_range(&self, separator: char) -> String {
         match self.tunnel_port.checked_add(1) {
             Some(relay_port) => format!("{}{separator}{relay_port}", self.tunnel_port),
@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn names_that_would_change_a_rule_are_refused() {
+    fn names_that_are_unsafe_in_rules_are_refused() {
         assert!(config("dunlin-1a2b", "dlt1a2b", "dlb1a2b").validate().is_ok());
         assert!(config("a; flush ruleset", "dlt", "dlb").validate().is_err());
         assert!(config("dunlin", "dlt\"", "dlb").validate().is_err());

@@ -14,15 +14,15 @@ pub enum Error {
     /// The kernel cannot filter packets between neighbours on a bridge.
     #[error("the kernel module br_netfilter is not loaded: run `modprobe br_netfilter`")]
     NoBridgeNetfilter,
-    /// A name of the [`Config`](crate::Config) cannot stand in a rule.
+    /// A name in the [`Config`](crate::Config) is not safe to use in a rule.
     #[error("{0:?} cannot name a firewall table or a device of the network")]
     BadName(String),
-    /// A program ended with an error.
+    /// An external program failed.
     #[error("{program} failed: {message}")]
     Program {
         /// The program's name.
         program: &'static str,
-        /// The start of what it printed.
+        /// The start of the program's error output.
         message: String,
     },
     /// A system call failed.
@@ -30,7 +30,7 @@ pub enum Error {
     Io {
         /// The action that failed.
         action: &'static str,
-        /// The kernel's answer.
+        /// The kernel's error.
         source: io::Error,
     },
 }

@@ -1,4 +1,4 @@
-//! Keeps the kernel at the newest plan, whatever other programs do to the firewall.
+//! Applies the newest plan to the kernel, and repairs the rules when other programs change them.
 
 use std::fmt;
 
@@ -16,15 +16,16 @@ use crate::sysctl::{self, Sysctl};
 use crate::table::Table;
 use crate::{Config, Error, firewalld};
 
-/// The calls that skip `iptables` and `firewall-cmd` after one has failed. Running them each second keeps a core busy.
+/// After `iptables` or `firewall-cmd` fails, this many calls skip both programs. Running them every second would keep a
+/// core busy.
 const RETRY_PAUSE: u8 = 3;
 
 /// Something that another program removed, and that the firewall has restored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Repair {
-    /// Our nftables tables.
+    /// Dunlin's nftables tables.
     Table,
-    /// Our accept rules in iptables.
+    /// Dunlin's accept rules in iptables.
     AcceptRules,
     /// The tunnel's device and port in firewalld.
     FirewalldZone,
@@ -43,7 +44,7 @@ impl fmt::Display for Repair {
     }
 }
 
-/// One node's rules in the kernel. Dropping it leaves them in force.
+/// Manages one node's rules in the kernel. The rules stay in force when this value is dropped.
 #[derive(Debug)]
 pub struct Firewall {
     config: Config,
@@ -52,15 +53,17 @@ pub struct Firewall {
     numbers: NetworkNumbers,
     table: Table,
     ports: Ports,
-    /// The table that ties ports to addresses; none if the kernel lacks the `bridge` family.
+    /// The table that restricts each bridge port to its container's address. `None` if the kernel lacks the `bridge`
+    /// family.
     port_table: Option<Table>,
     sweeper: Sweeper,
     needs_sweep: bool,
-    /// The generation of nftables at which our tables were last intact.
+    /// The nftables generation at which this node's tables were last found intact.
     intact_at: Option<u32>,
-    /// The state of all firewalls in which the others were last open for us.
+    /// The nftables generation and legacy fingerprint at which iptables and firewalld were last found to accept
+    /// dunlin's traffic.
     open_at: Option<(u32, LegacyFingerprint)>,
-    /// The calls left until the other firewalls are tried again; none unless the last try failed.
+    /// The number of calls until iptables and firewalld are retried. `None` unless the last attempt failed.
     retry_in: Option<u8>,
     /// The repairs that have not been reported to the caller.
     repairs: Vec<Repair>,
@@ -93,7 +96,7 @@ impl Firewall {
         })
     }
 
-    /// Puts a plan into force in one transaction, and deletes the tracked connections that it ends.
+    /// Applies a plan in one transaction, and deletes the tracked connections that the plan makes stale.
     ///
     /// Call it before a container starts with a new address: the rules refuse senders that the plan does not know.
     ///
@@ -116,7 +119,7 @@ impl Firewall {
         result
     }
 
-    /// Puts back what other programs have removed, and sets up new bridge ports. Returns what it has put back.
+    /// Restores what other programs have removed, and sets up new bridge ports. Returns the repairs that it made.
     ///
     /// Call it once a second, and after a container has started. It runs no program unless something has changed.
     ///
@@ -144,7 +147,8 @@ impl Firewall {
         }
     }
 
-    /// Loads what is pending or damaged. Returns the generation of nftables, if no other program has changed it since.
+    /// Loads the tables that are pending or damaged. Returns the resulting nftables generation, assuming that no other
+    /// program made a change meanwhile.
     fn load_tables(&mut self) -> Result<u32, Error> {
         let mut generation = nftables::generation(&mut self.socket).map_err(Error::io("ask nftables for changes"))?;
         if self.intact_at != Some(generation) {
@@ -159,7 +163,8 @@ impl Firewall {
         self.needs_sweep |= self.table.is_pending();
         for table in std::iter::once(&mut self.table).chain(&mut self.port_table) {
             if table.load(&mut self.socket)? {
-                // Our own transaction is no reason to look at the other firewalls again.
+                // Count this transaction as already seen, so that it does not trigger a check of iptables and
+                // firewalld.
                 generation = generation.wrapping_add(1);
                 self.open_at.iter_mut().for_each(|(seen, _)| *seen = seen.wrapping_add(1));
             }
@@ -222,7 +227,7 @@ impl Firewall {
 /// Checks that this process and this kernel can run the firewall. It loads `br_netfilter`, and changes no rule.
 ///
 /// # Errors
-/// Says what is missing.
+/// A prerequisite is missing. The error names it.
 pub fn check_prerequisites() -> Result<(), Error> {
     nftables::generation(&mut open_socket()?).map_err(Error::io("reach nftables in the kernel"))?;
     let config = Config {
@@ -244,7 +249,7 @@ pub fn check_prerequisites() -> Result<(), Error> {
 pub fn remove(config: &Config) -> Result<(), Error> {
     config.validate()?;
     let mut socket = open_socket()?;
-    // The accept rules go first: without our table they would let everything from the tunnel in.
+    // Remove the accept rules first. Without the nftables table, they would accept all traffic from the tunnel.
     let results = [
         iptables::update(config, Mode::Remove).map(drop),
         firewalld::close(config, &mut socket),
@@ -264,7 +269,7 @@ fn load_bridge_netfilter() -> Result<(), Error> {
     if is_loaded { Ok(()) } else { Err(Error::NoBridgeNetfilter) }
 }
 
-/// A plan whose rules the kernel checks and never loads.
+/// Returns a minimal plan, used only to check that the kernel would accept the rules.
 fn sample_plan() -> HostPlan {
     let [containers, services] = [[192, 0, 2, 0], [198, 51, 100, 0]].map(|net| Ipv4Net::new_assert(net.into(), 24));
     HostPlan {

@@ -1,7 +1,7 @@
-//! Opens firewalld for the tunnel. The engine does that for the bridges.
+//! Makes firewalld accept the tunnel's traffic. The engine configures firewalld for the bridges.
 //!
-//! The tunnel's device joins the zone `trusted`, and its ports open in the default zone. Both changes are made at run
-//! time only, so no file of firewalld mentions us.
+//! This module adds the tunnel's device to the zone `trusted`, and opens the tunnel's ports in the default zone. Both
+//! are runtime changes, so firewalld's configuration files stay untouched.
 
 use crate::netlink::Socket;
 use crate::netlink::nftables::Family;
@@ -9,7 +9,7 @@ use crate::program::Program;
 use crate::table::Table;
 use crate::{Config, Error};
 
-/// Makes the changes that firewalld's rules lack. Returns true if there were any.
+/// Adds the tunnel's device and ports to firewalld. Returns true if either was missing.
 pub(crate) fn open(config: &Config, socket: &mut Socket) -> Result<bool, Error> {
     let Some((command, present)) = inspect(config, socket)? else { return Ok(false) };
     if !present.has_device {
@@ -21,7 +21,7 @@ pub(crate) fn open(config: &Config, socket: &mut Socket) -> Result<bool, Error> 
     Ok(!present.has_device || !present.has_port)
 }
 
-/// Takes our changes back.
+/// Removes the tunnel's device and ports from firewalld.
 pub(crate) fn close(config: &Config, socket: &mut Socket) -> Result<(), Error> {
     let Some((command, present)) = inspect(config, socket)? else { return Ok(()) };
     if present.has_device {

@@ -1,7 +1,7 @@
-//! Decides which tracked connections a plan has ended.
+//! Decides which tracked connections are stale under a plan.
 //!
-//! The rules judge only the first packet of a connection. Once its entry is deleted, the next packet counts as a first
-//! one: it goes to another backend or is refused. A TCP client then gets a reset in both cases.
+//! The rules check only the first packet of a connection. After the connection's tracking entry is deleted, the next
+//! packet counts as a first packet, and goes to another backend or is refused. A TCP client gets a reset in both cases.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -13,10 +13,10 @@ use crate::netlink::Socket;
 use crate::netlink::conntrack::{self, Flow};
 use crate::rules::{host_addresses, is_local};
 
-/// Deletes the connections that a plan has ended.
+/// Deletes the tracked connections that are stale under a plan.
 #[derive(Debug, Default)]
 pub(crate) struct Sweeper {
-    /// The containers that were live at the last sweep; none before the first one.
+    /// The containers that were live at the last sweep. `None` before the first sweep.
     live: Option<BTreeSet<Ipv4Addr>>,
 }
 
@@ -41,11 +41,11 @@ impl Judge<'_> {
     }
 
     fn has_lost_an_end(&self, flow: &Flow) -> bool {
-        // A remote client can connect before gossip tells us of it. It is gone only if we knew it.
+        // A remote client can connect before gossip announces it. So it counts as gone only if it was live earlier.
         let was_known =
             is_local(self.plan, flow.client) || self.earlier_live.is_none_or(|earlier| earlier.contains(&flow.client));
-        let is_ours = is_local(self.plan, flow.client) || is_local(self.plan, flow.server);
-        is_ours && (self.is_gone(flow.server) || was_known && self.is_gone(flow.client))
+        let has_local_end = is_local(self.plan, flow.client) || is_local(self.plan, flow.server);
+        has_local_end && (self.is_gone(flow.server) || was_known && self.is_gone(flow.client))
     }
 
     fn is_gone(&self, address: Ipv4Addr) -> bool {
@@ -53,9 +53,9 @@ impl Judge<'_> {
         is_container && !self.plan.live.contains(&address)
     }
 
-    /// True if a connection to a stable address leads elsewhere than to one of its backends.
+    /// True if a connection to a virtual or fixed address does not lead to one of that address's current backends.
     ///
-    /// A TCP connection stays with a backend that has left: that replica is finishing its requests.
+    /// A TCP connection stays with a former backend, because that replica is finishing its requests.
     fn has_lost_its_backend(&self, flow: &Flow) -> bool {
         let is_stream = matches!(flow.protocol, libc::IPPROTO_TCP | libc::IPPROTO_SCTP);
         let lacks_server = |backends: &Backends| !backends.addresses.contains(&flow.server);
@@ -74,7 +74,8 @@ impl Judge<'_> {
         joined.find_map(|network| network.fixed_addresses.get(&flow.target)).is_some_and(lacks_server)
     }
 
-    /// True if a local container could not open this connection now, for example since its peer's address was reused.
+    /// True if the plan no longer permits this connection of a local container, for example because the server's
+    /// address was reused.
     fn is_forbidden(&self, flow: &Flow) -> bool {
         let pools = self.plan.pools;
         let is_from_container = is_local(self.plan, flow.client) && !self.hosts.contains(&flow.client);

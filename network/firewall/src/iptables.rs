@@ -1,7 +1,7 @@
-//! Accept rules in the iptables chains of the engine and of ufw.
+//! Adds accept rules to the iptables chains of the engine and of ufw.
 //!
-//! A packet must pass every table, so our own table cannot accept what another one drops. These rules let our traffic
-//! through the `filter` table. They open nothing that our own table has refused.
+//! A packet must pass every table, so dunlin's nftables table cannot accept a packet that another table drops. These
+//! rules let dunlin's traffic through the `filter` table. A packet that dunlin's own table refuses stays refused.
 
 use std::fs;
 use std::os::fd::AsRawFd as _;
@@ -12,7 +12,7 @@ use crate::program::Program;
 use crate::rules::PERMITTED_MARK;
 use crate::{Config, Error};
 
-/// The engine keeps the rules of this chain, and puts it before its own.
+/// The chain for user rules. The engine preserves these rules, and evaluates them before its own.
 const DOCKER_USER: &str = "DOCKER-USER";
 
 /// One of the four rule sets that iptables programs manage. A host may use several at once.
@@ -40,7 +40,8 @@ pub(crate) const BACKENDS: [Backend; 4] = [
 ];
 
 impl Backend {
-    /// The programs that print and change its rules; none if they are missing, or if running them would create a table.
+    /// Finds this backend's save and restore programs. Returns `None` if they are missing, or if running them would
+    /// create a table.
     pub(crate) fn find_programs(self) -> Option<(Program, Program)> {
         if self.is_legacy && !self.has_legacy_table() {
             return None;
@@ -73,10 +74,11 @@ impl Backend {
         (result == 0).then_some(summary)
     }
 
-    /// The rules that we need, each with its chain. `listing` is the present `filter` table without our rules.
+    /// Returns the rules that dunlin needs, each with its chain. `listing` is the current `filter` table without
+    /// dunlin's rules.
     fn wanted_rules(self, config: &Config, listing: &[&str]) -> Vec<(&'static str, String)> {
         let has_line = |start: String| listing.iter().any(|line| line.starts_with(&start));
-        // We would not notice a new policy in a legacy table, so its chains always get our rules.
+        // A policy change in a legacy table cannot be detected, so legacy chains always get the accept rules.
         let may_drop = |chain| self.is_legacy || has_line(format!(":{chain} DROP")) || has_line(format!("-A {chain} "));
         let Config { tunnel_device: tunnel, bridge_prefix: bridges, .. } = config;
         let mut wanted = Vec::new();
@@ -102,31 +104,31 @@ impl Backend {
         wanted
     }
 
-    /// Replaces our rules in one transaction if the mode asks for it. Returns true if rules were missing.
+    /// Replaces dunlin's rules in one transaction, if `mode` requires it. Returns true if rules were missing.
     fn update(self, config: &Config, mode: Mode) -> Result<bool, Error> {
         let Some((save, restore)) = self.find_programs() else { return Ok(false) };
         let listing = match save.run(&["-t", "filter"], "") {
             Ok(listing) => listing,
-            // iptables-nft refuses a table that holds native nftables rules. Such a table is not ours to change.
+            // iptables-nft refuses a table that holds native nftables rules. Leave such a table unchanged.
             Err(_) if !self.is_legacy => return Ok(false),
             Err(error) => return Err(error),
         };
         let ending = format!(" --comment {} -j ACCEPT", config.table);
-        let is_ours = |line: &&str| line.replace('"', "").ends_with(&ending);
-        let (ours, others): (Vec<&str>, Vec<&str>) = listing.lines().partition(is_ours);
-        let ours: Vec<&str> = ours.iter().filter_map(|line| line.strip_prefix("-A ")).collect();
+        let is_own_rule = |line: &&str| line.replace('"', "").ends_with(&ending);
+        let (own_rules, others): (Vec<&str>, Vec<&str>) = listing.lines().partition(is_own_rule);
+        let own_rules: Vec<&str> = own_rules.iter().filter_map(|line| line.strip_prefix("-A ")).collect();
         let wanted = if mode == Mode::Remove { Vec::new() } else { self.wanted_rules(config, &others) };
-        // Versions of iptables print one rule in different ways, so we compare only the number of rules in each chain.
+        // iptables versions print the same rule differently, so compare only the number of rules in each chain.
         let is_complete = |chain: &str| {
-            let present = ours.iter().filter(|rule| rule.split(' ').next() == Some(chain));
+            let present = own_rules.iter().filter(|rule| rule.split(' ').next() == Some(chain));
             present.count() == wanted.iter().filter(|(other, _)| *other == chain).count()
         };
         let is_missing = wanted.iter().any(|(chain, _)| !is_complete(chain));
-        if !is_missing && ours.len() == wanted.len() && (mode == Mode::Repair || ours.is_empty()) {
+        if !is_missing && own_rules.len() == wanted.len() && (mode == Mode::Repair || own_rules.is_empty()) {
             return Ok(false);
         }
         let mut script = vec!["*filter".to_owned()];
-        script.extend(ours.iter().map(|rule| format!("-D {rule}")));
+        script.extend(own_rules.iter().map(|rule| format!("-D {rule}")));
         let insert = |(chain, matches)| format!("-I {chain} {matches} -m comment --comment {} -j ACCEPT", config.table);
         script.extend(wanted.into_iter().rev().map(insert));
         restore.run(&["--noflush", "--wait", "2"], &(script.join("\n") + "\nCOMMIT\n"))?;
@@ -134,17 +136,17 @@ impl Backend {
     }
 }
 
-/// The change that [`update`] makes to our rules.
+/// How [`update`] changes dunlin's rules.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Mode {
-    /// Rewrites them: those of an earlier run may name another port.
+    /// Always rewrites the rules, because an earlier run may have used another port.
     Replace,
-    /// Writes them only if some are missing.
+    /// Rewrites the rules only if some are missing.
     Repair,
     Remove,
 }
 
-/// Updates our rules in all backends. Returns true if rules were missing.
+/// Updates dunlin's rules in all backends. Returns true if rules were missing.
 pub(crate) fn update(config: &Config, mode: Mode) -> Result<bool, Error> {
     let results = BACKENDS.map(|backend| backend.update(config, mode));
     results.into_iter().try_fold(false, |any, result| Ok(any | result?))
@@ -153,7 +155,8 @@ pub(crate) fn update(config: &Config, mode: Mode) -> Result<bool, Error> {
 /// The bytes of `struct ipt_getinfo`.
 type Summary = [u8; 84];
 
-/// Differs after rules were added to or deleted from a legacy table. The generation of nftables does not cover these.
+/// A value that changes when rules are added to or deleted from a legacy table. The nftables generation does not cover
+/// legacy tables.
 #[derive(PartialEq, Eq, Debug)]
 pub(crate) struct LegacyFingerprint([Option<Summary>; BACKENDS.len()]);
 

@@ -1,8 +1,8 @@
-//! Makes a host's kernel do what a [`HostPlan`](dunlin_network::HostPlan) says.
+//! Enforces a [`HostPlan`](dunlin_network::HostPlan) in the host's kernel.
 //!
-//! `rules` turns the plan into an nftables table, and `table` loads it. `ports` ties each bridge port to its
-//! container's address. `flows` deletes tracked connections that the plan has ended. `iptables` and `firewalld` open
-//! the host's other firewalls for our traffic. [`Firewall`] drives them, and [`diagnose()`] reports what still blocks
+//! `rules` turns the plan into an nftables table, and `table` loads that table. `ports` restricts each bridge port to
+//! its container's address. `flows` deletes stale tracked connections. `iptables` and `firewalld` make the host's other
+//! firewalls accept dunlin's traffic. [`Firewall`] drives these modules, and [`diagnose()`] reports what still blocks
 //! traffic.
 //!
 //! All calls block, and act in the network namespace of the calling thread. The rules outlive the process.

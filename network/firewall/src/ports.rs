@@ -1,7 +1,7 @@
-//! The ports of our bridges: turns on hairpin mode, and ties each port to the address of its container.
+//! Manages the ports of this node's bridges: turns on hairpin mode, and restricts each port to its container's address.
 //!
-//! Isolation trusts the sender's address, and Docker lets a container open raw sockets. A table of the `bridge` family
-//! therefore drops frames in which a container claims another pool address than the one on its device.
+//! Isolation relies on the source address, but Docker lets a container open raw sockets. So a table of the `bridge`
+//! family drops each frame whose source is a pool address other than the container's own.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -13,7 +13,7 @@ use crate::Config;
 use crate::netlink::{Socket, route};
 use crate::table::Contents;
 
-/// Our devices, as they were last seen.
+/// This node's bridges and their ports, as of the last scan.
 #[derive(Debug)]
 pub(crate) struct Ports {
     requests: Socket,
@@ -21,7 +21,7 @@ pub(crate) struct Ports {
     needs_scan: bool,
     /// The address of the container behind each port, by the port's index.
     addresses: BTreeMap<u32, Ipv4Addr>,
-    /// The names of our bridges.
+    /// The names of this node's bridges.
     pub(crate) bridges: Vec<String>,
 }
 
@@ -31,7 +31,7 @@ impl Ports {
         Ok(Self { requests, notifications, needs_scan: true, addresses: BTreeMap::new(), bridges: Vec::new() })
     }
 
-    /// Looks at the devices again if any has changed, and turns on hairpin mode. Returns true if it has looked.
+    /// Rescans the devices if any has changed, and turns on hairpin mode for new ports. Returns true if it rescanned.
     pub(crate) fn refresh(&mut self, config: &Config) -> io::Result<bool> {
         self.needs_scan |= self.notifications.discard_notifications();
         if !self.needs_scan {
@@ -42,11 +42,11 @@ impl Ports {
         let indexes: BTreeSet<u32> = bridges().map(|bridge| bridge.index).collect();
         let mut addresses = BTreeMap::new();
         for port in links.iter().filter(|link| link.bridge.is_some_and(|bridge| indexes.contains(&bridge))) {
-            // These requests fail if the container has just ended. The kernel then notifies us again.
+            // These requests fail if the container has just exited. The kernel then sends another notification.
             if !port.has_hairpin && route::enable_hairpin(&mut self.requests, port.index).is_err() {
                 continue;
             }
-            // A port keeps its first address, even if the container has the right to change it.
+            // A port keeps its first address, even if the container has permission to change its address.
             let known = self.addresses.get(&port.index).copied();
             let address = known.or_else(|| route::peer_address(&mut self.requests, port.peer?).ok()?);
             addresses.extend(address.map(|address| (port.index, address)));
@@ -63,7 +63,7 @@ impl Ports {
         contents.add_set("ports", "type iface_index", self.addresses.keys());
         let pairs = self.addresses.iter().map(|(port, address)| format!("{port} . {address}"));
         contents.add_set("addresses", "type iface_index . ipv4_addr", pairs);
-        // A container with a second interface may answer from that one's address, which lies outside of the pool.
+        // A container with a second interface may reply from that interface's address, which is outside the pool.
         let rules = vec![
             "iif != @ports accept".to_owned(),
             "ether type != { ip, arp } drop".to_owned(),

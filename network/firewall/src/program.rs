@@ -1,4 +1,4 @@
-//! Runs `nft`, `iptables` and their like.
+//! Runs external programs such as `nft` and `iptables`.
 
 use std::io::Write as _;
 use std::path::PathBuf;
@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use crate::Error;
 
-/// Folders to search after `PATH`. Under cron and some service managers, `PATH` omits them.
+/// The folders to search after `PATH`. Cron and some service managers leave these folders out of `PATH`.
 const SYSTEM_FOLDERS: [&str; 3] = ["/usr/sbin", "/sbin", "/usr/bin"];
 
 /// A program that is installed on this host.

@@ -1,6 +1,7 @@
-//! The nftables rules for a plan. `docs/src/design/network.md` explains the way of a packet through them.
+//! Builds the nftables rules for a plan. `docs/src/design/network.md` explains how a packet passes through them.
 //!
-//! Addresses stand in sets, so a container that comes or goes changes a few elements and at most its service's chain.
+//! Addresses are kept in sets, so starting or stopping a container changes only a few elements and at most its
+//! service's chain.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -12,13 +13,14 @@ use crate::Config;
 use crate::config::is_plain;
 use crate::table::Contents;
 
-/// The bit of the packet mark that tells our iptables rule that a container may send this packet to its host.
+/// The packet mark bit for a permitted packet from a container to its host. Dunlin's iptables rule accepts packets with
+/// this bit.
 pub(crate) const PERMITTED_MARK: u32 = 0x2000;
 /// The length of the IPv4 and TCP headers.
 const HEADERS_LENGTH: u16 = 40;
 const ADDRESS_SET: &str = "type ipv4_addr";
 
-// Our chains come just before those of iptables, which have the priorities -100, 0 and 100.
+// These chains run just before the iptables chains, which have the priorities -100, 0 and 100.
 const NAT_PREROUTING: &str = "type nat hook prerouting priority -105";
 const NAT_OUTPUT: &str = "type nat hook output priority -105";
 const NAT_POSTROUTING: &str = "type nat hook postrouting priority 95";
@@ -27,7 +29,8 @@ const FILTER_INPUT: &str = "type filter hook input priority -5";
 const FILTER_OUTPUT: &str = "type filter hook output priority -5";
 const FILTER_POSTROUTING: &str = "type filter hook postrouting priority -5";
 
-/// Numbers the networks. Sets and chains bear these numbers, since a network's name is a user's text.
+/// Assigns a number to each network. Set and chain names use the number, because a network's name is arbitrary user
+/// input.
 #[derive(Debug, Default)]
 pub(crate) struct NetworkNumbers {
     numbers: BTreeMap<NetworkName, u64>,
@@ -48,7 +51,7 @@ pub(crate) fn build(config: &Config, plan: &HostPlan, numbers: &mut NetworkNumbe
     numbers.numbers.retain(|name, _| plan.networks.contains_key(name));
     let mut subnets: Vec<String> = plan.subnets.iter().map(ToString::to_string).collect();
     if subnets.is_empty() {
-        // nft has no empty list. No packet is forwarded from or to this address.
+        // nft does not allow an empty list, so use an address that no forwarded packet has.
         subnets.push("0.0.0.0/32".to_owned());
     }
     let mut builder = Builder {
@@ -90,7 +93,7 @@ macro_rules! rules {
 
 struct Builder<'a> {
     plan: &'a HostPlan,
-    /// The pattern for the names of our bridges.
+    /// The pattern that matches the names of this node's bridges.
     bridges: String,
     /// The name of the tunnel's device, in quotes.
     tunnel: String,
@@ -116,9 +119,11 @@ impl Builder<'_> {
         self.contents.add_chain("accept_dns_and_ping", dns_and_ping);
         let bridges = &self.bridges;
         let refuse = rules![
-            // A reset for a packet that is merely outside of the TCP window would end a healthy connection.
+            // Drop invalid packets. One may merely be outside the TCP window, and a reset would end a healthy
+            // connection.
             "ct state invalid drop",
-            // The kernel sends a reset straight to the bridge port, without translating it back. ICMP is translated.
+            // The kernel sends a TCP reset directly to the bridge port without reversing the NAT. It does translate an
+            // ICMP error, so use that.
             "iifname {bridges} ct status dnat reject",
             "meta l4proto tcp reject with tcp reset",
             "reject",
@@ -158,7 +163,7 @@ impl Builder<'_> {
         }
     }
 
-    /// Translates virtual addresses. One without a backend stays as it is, and the filter refuses it.
+    /// Translates virtual addresses. An address without a backend is not translated, and the filter then refuses it.
     fn add_destination_nat(&mut self) {
         let mut services = Vec::new();
         for (address, backends) in self.plan.virtual_addresses.iter().filter(|(_, b)| !b.addresses.is_empty()) {
@@ -179,15 +184,16 @@ impl Builder<'_> {
         let pool = self.plan.pools.containers;
         let mut postrouting = rules![
             "ip saddr . ip daddr @hairpin masquerade",
-            // A translation to the same address keeps later masquerade rules of other programs away.
+            // Translate the source to itself, so that later masquerade rules of other programs do not apply.
             "oifname {tunnel} ip saddr {subnets} snat ip to ip saddr",
             "oifname {bridges} ip saddr {pool} snat ip to ip saddr",
             "oifname != \"lo\" ip saddr {subnets} ip daddr != {pool} masquerade",
         ];
-        // The host chooses the source for a fixed address before the translation, and peers drop its LAN address.
+        // For a fixed address, the host picks its LAN address as the source before the translation. Peers would drop
+        // that source, so use the pool address.
         postrouting.extend(self.plan.address.map(|own| format!("oifname {tunnel} snat ip to {own}")));
         self.contents.add_base_chain("nat_postrouting", NAT_POSTROUTING, postrouting);
-        // While the tunnel's route is missing, the default route would carry its packets unencrypted.
+        // While the tunnel's route is missing, the default route would carry container traffic unencrypted.
         let leaks = rules![
             "oifname {bridges} accept",
             "oifname {{ {tunnel}, \"lo\" }} accept",
@@ -205,7 +211,7 @@ impl Builder<'_> {
             "ct state established,related accept",
             "iifname {bridges} goto from_container",
             "iifname {tunnel} goto from_tunnel",
-            // From elsewhere only published ports are open, and the engine has translated those.
+            // Other devices may reach only published ports, which the engine has already translated.
             "oifname {bridges} ct status dnat accept",
             "oifname {bridges} drop",
             "oifname {tunnel} goto refuse",
@@ -225,7 +231,7 @@ impl Builder<'_> {
             // Broadcast and multicast would reach the containers of all networks.
             "oifname {bridges} drop",
         ];
-        // The sender's host has decided. The tunnel is no way to the LAN or to a third host.
+        // The sender's host has already filtered these packets. Do not forward them to the LAN or to a third host.
         let from_tunnel = rules!["ct state invalid drop", "oifname {bridges} accept", "ct status dnat accept", "drop"];
         self.contents.add_base_chain("forward", FILTER_FORWARD, forward);
         self.contents.add_chain("from_container", from_container);
@@ -286,7 +292,7 @@ fn chain_name(prefix: &str, address: Ipv4Addr) -> String {
     format!("{prefix}_{}", address.to_string().replace('.', "_"))
 }
 
-/// The rules that send new connections to the backends in turn. There must be a backend.
+/// Builds the rules that distribute new connections round-robin over the backends. `backends` must not be empty.
 fn translate(backends: &Backends) -> Vec<String> {
     let target = match backends.addresses.as_slice() {
         [only] => only.to_string(),

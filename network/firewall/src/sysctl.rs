@@ -5,7 +5,8 @@ use std::{fmt, fs, io};
 
 use crate::Config;
 
-/// The engine's default bridge. Containers of an earlier version answer through it from their pool address.
+/// The engine's default bridge. Containers that an earlier version of dunlin started send replies through it, with
+/// their pool address as the source.
 const DEFAULT_BRIDGE: &str = "docker0";
 
 /// A kernel setting that the network needs.
@@ -15,7 +16,7 @@ pub enum Sysctl {
     Forwarding,
     /// Packets between neighbours on a bridge pass the firewall.
     BridgeNetfilter,
-    /// The reverse path filter of our devices is not strict.
+    /// The reverse path filter on this node's devices is not strict.
     LooseReversePath,
 }
 
@@ -56,7 +57,7 @@ pub(crate) fn has_bridge_netfilter() -> bool {
     read(BRIDGE_NETFILTER).is_some()
 }
 
-/// True if packets between the ports of a bridge pass our rules.
+/// True if packets between the ports of a bridge go through the firewall.
 pub(crate) fn filters_bridges() -> bool {
     read(BRIDGE_NETFILTER) == Some(1)
 }
@@ -71,10 +72,10 @@ pub(crate) fn tracked_connections() -> Option<(u32, u32)> {
     read("netfilter/nf_conntrack_count").zip(read("netfilter/nf_conntrack_max"))
 }
 
-/// The settings that are wrong on a host with these bridges of ours.
+/// Returns the kernel settings that have the wrong value, given this node's bridges.
 ///
-/// A host without a bridge needs none. This also lets the engine turn on forwarding first: only then does it set the
-/// policy that keeps the host from becoming a router.
+/// A host without a bridge needs no corrections. Waiting for a bridge also lets the engine be the one to turn on
+/// forwarding. Only then does the engine set the drop policy that keeps the host from becoming a router.
 pub(crate) fn find_corrections(config: &Config, bridges: &[String]) -> Vec<Correction> {
     let mut corrections = Vec::new();
     if bridges.is_empty() {

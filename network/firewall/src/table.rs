@@ -1,4 +1,4 @@
-//! An nftables table as data, and the transactions that bring the kernel's table to it.
+//! Represents an nftables table as data, and builds the transactions that update the kernel's table to match.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,14 +17,14 @@ pub(crate) struct Contents {
 /// A set or a map.
 #[derive(PartialEq, Eq, Debug)]
 struct Set {
-    /// The text between the braces of its declaration. It is the same in all contents that have a set of this name.
+    /// The text between the braces of the set's declaration. It never changes for a given set name.
     definition: &'static str,
     elements: BTreeSet<String>,
 }
 
 #[derive(PartialEq, Eq, Debug)]
 struct Chain {
-    /// The type, hook and priority of a base chain. It is the same in all contents that have a chain of this name.
+    /// The type, hook and priority of a base chain. They never change for a given chain name.
     hook: Option<&'static str>,
     rules: Vec<String>,
 }
@@ -55,7 +55,8 @@ impl Contents {
         self.chains.values().map(|chain| chain.rules.len()).sum()
     }
 
-    /// The commands that turn `old` into `self`. They declare before they use, and delete after the last use.
+    /// Returns the commands that turn `old` into `self`. Sets and chains are declared before their first use, and
+    /// deleted after their last.
     fn commands_from(&self, old: &Self, table: &str) -> Vec<String> {
         let mut commands = Vec::new();
         for (name, set) in missing_from(&old.sets, &self.sets) {
@@ -98,7 +99,7 @@ impl Set {
     }
 }
 
-/// The entries of `all` whose names `some` lacks.
+/// Returns the entries of `all` whose names are not in `some`.
 fn missing_from<'a, T>(
     some: &'a BTreeMap<String, T>,
     all: &'a BTreeMap<String, T>,
@@ -106,14 +107,14 @@ fn missing_from<'a, T>(
     all.iter().filter(|(name, _)| !some.contains_key(*name))
 }
 
-/// One of our tables in the kernel.
+/// One of this node's tables in the kernel.
 #[derive(Debug)]
 pub(crate) struct Table {
     family: Family,
     name: String,
-    /// The contents in the kernel, and the table's handle there; none if that is unknown.
+    /// The contents and handle of the table in the kernel. `None` if they are unknown.
     loaded: Option<(Contents, u64)>,
-    /// The contents that the kernel has yet to get.
+    /// The contents that have not been loaded into the kernel yet.
     pending: Option<Contents>,
 }
 
@@ -148,7 +149,7 @@ impl Table {
     pub(crate) fn load(&mut self, socket: &mut Socket) -> Result<bool, Error> {
         let Some(contents) = &self.pending else { return Ok(false) };
         let table = self.qualified_name();
-        // The difference fails if somebody has edited the table. The whole table is loaded then.
+        // An incremental update fails if another program has edited the table. In that case, replace the whole table.
         let updated = self.loaded.take().filter(|(old, _)| commit(&contents.commands_from(old, &table)).is_ok());
         let handle = match updated {
             Some((_, handle)) => handle,
@@ -189,7 +190,7 @@ impl Table {
     }
 }
 
-/// Runs the commands as one transaction: packets see all of them or none.
+/// Runs the commands as one atomic transaction.
 fn commit(commands: &[String]) -> Result<(), Error> {
     Program::nft()?.run(&["--file", "-"], &(commands.join("\n") + "\n")).map(drop)
 }
@@ -209,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn difference_touches_only_what_changed() {
+    fn incremental_update_touches_only_changed_chains_and_elements() {
         let old = contents(&[(1, "accept"), (2, "accept"), (3, "accept")]);
         let new = contents(&[(1, "accept"), (2, "drop"), (4, "accept")]);
         let expected = [

@@ -1,5 +1,5 @@
-//! Measures one TCP stream between two network namespaces: over bare routes, through our process, through Debian's
-//! `wireguard-go`, and through the kernel's WireGuard if there is one. It needs root.
+//! Measures one TCP stream between two network namespaces: without a tunnel, through dunlin's tunnel process, through
+//! Debian's `wireguard-go`, and through the kernel's WireGuard if available. It needs root.
 //!
 //! `cargo run --release -p dunlin-tunnel --example throughput [SECONDS]`
 
@@ -23,7 +23,7 @@ const PORT: u16 = 7401;
 /// The unit of processor time in `/proc`.
 const TICKS_PER_SECOND: f64 = 100.0;
 
-/// Host `n` is 192.168.0.`n` on the cable and 10.176.`n`.1 in the tunnel.
+/// A host in its own namespace. Host `n` is 192.168.0.`n` on the veth link and 10.176.`n`.1 in the tunnel.
 struct Host {
     number: u8,
     namespace: File,
@@ -117,7 +117,7 @@ fn stream(hosts: &[Host; 2], target: [u8; 4], time: Duration) -> Result<(f64, f6
     Ok((bytes as f64 / 1e9, start.elapsed().as_secs_f64()))
 }
 
-/// The processor seconds that these processes and this one have used.
+/// The CPU time that `processes` and the current process have used, in seconds.
 fn processor_time(processes: &[u32]) -> Result<f64> {
     let mut ticks = 0.0;
     for pid in processes.iter().chain([&std::process::id()]) {
@@ -150,7 +150,7 @@ fn main() -> Result<()> {
         let before = processor_time(processes.unwrap_or_default())?;
         let (gigabytes, seconds) = stream(&hosts, target, time)?;
         let cost = (processor_time(processes.unwrap_or_default())? - before) / gigabytes;
-        // The time of kernel threads belongs to no process.
+        // The kernel's WireGuard runs in kernel threads, whose CPU time is not charged to any process.
         let cost = if processes.is_some() { format!("{cost:.2}") } else { String::new() };
         let speed = gigabytes * 8.0 / seconds;
         println!("| {name} | {speed:.2} | {:.2} | {cost} |", speed / *bare.get_or_insert(speed));

@@ -18,7 +18,7 @@ use crate::control::{self, LOCK_FILE, LOG_FILE, Request, SOCKET_FILE, Summary};
 
 /// A process that does not answer or exit within this time counts as hung.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// The pause between two checks whether a killed process has released something.
+/// The polling interval while waiting for a killed process to release its lock, port or device.
 pub(crate) const RELEASE_POLL: Duration = Duration::from_millis(25);
 
 /// A connection to the process.
@@ -27,7 +27,7 @@ pub(crate) struct Client(BufReader<UnixStream>);
 
 impl Client {
     pub(crate) fn connect(directory: &Path) -> io::Result<Self> {
-        // A socket's path may have 107 bytes only. This one is short however deep the directory lies.
+        // A socket's path is limited to 107 bytes. A path through `/proc/self/fd` is short for any directory.
         let directory = File::open(directory)?;
         let stream = UnixStream::connect(format!("/proc/self/fd/{}/{SOCKET_FILE}", directory.as_raw_fd()))?;
         stream.set_read_timeout(Some(TIMEOUT))?;
@@ -37,7 +37,7 @@ impl Client {
         Ok(Self(reader))
     }
 
-    /// Starts a new process in place of any that runs, and connects to it.
+    /// Stops any running tunnel process, starts a new one, and connects to it.
     pub(crate) fn spawn(command: &[OsString], directory: &Path) -> Result<Self, Error> {
         stop_process(directory)?;
         let (program, arguments) = command.split_first().ok_or_else(|| Error::Process("no command".to_owned()))?;
@@ -50,7 +50,7 @@ impl Client {
             .map_err(|source| Error::Io { action: "create the tunnel's directory", source })?;
         let mut launcher = Command::new(program);
         launcher.args(arguments).arg(directory).stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
-        // The launcher exits once the control socket listens; its child stays.
+        // The launcher exits once the control socket listens. Its forked child keeps running.
         match launcher.status() {
             Ok(status) if status.success() => {
                 Self::connect(directory).map_err(|error| Error::Process(error.to_string()))
@@ -67,7 +67,7 @@ impl Client {
         };
         let reply = exchange();
         if reply.is_err() {
-            // A late reply must not be taken for that of the next request.
+            // Close the connection, so that a late reply is not mistaken for the reply to the next request.
             let _ = self.0.get_ref().shutdown(std::net::Shutdown::Both);
         }
         control::parse_reply(reply?)
@@ -78,7 +78,8 @@ impl Client {
     }
 }
 
-/// Kills the process of `directory`, if one runs, and waits until it has exited. It has nothing to save.
+/// Kills the tunnel process of `directory`, if one runs, and waits until it has exited. The process has no state to
+/// save.
 pub(crate) fn stop_process(directory: &Path) -> Result<(), Error> {
     let failed = |source| Error::Io { action: "stop the tunnel's process", source };
     let path = directory.join(LOCK_FILE);
@@ -97,7 +98,7 @@ pub(crate) fn stop_process(directory: &Path) -> Result<(), Error> {
             }
             Err(TryLockError::WouldBlock) => {}
         }
-        // The id is that of the lock's holder. The file is empty while the process is starting.
+        // The file holds the id of the process that has the lock. It is empty while that process is starting.
         let pid = fs::read_to_string(&path).ok().and_then(|text| text.trim().parse::<i32>().ok());
         if let Some(pid) = pid.filter(|pid| *pid > 1 && !is_killed) {
             is_killed = kill(Pid::from_raw(pid), Signal::SIGKILL).is_ok();

@@ -1,9 +1,9 @@
-//! The protocol on the process's control socket.
+//! The protocol on the control socket of the tunnel's process.
 //!
-//! The process outlives upgrades, so a later agent must be able to talk to it. It greets with `tunnel version=1`.
-//! A message is some lines and then an empty one. A line is a word followed by `name=value` fields. Readers skip lines
-//! and fields that they do not know, and the process answers an unknown request with the error `EOPNOTSUPP`. A later
-//! version may add to the protocol, and never changes the meaning of what exists.
+//! The process outlives upgrades, so a later agent must be able to talk to it. The process first sends
+//! `tunnel version=1`. A message is a series of lines that ends with an empty line. A line is a word followed by
+//! `name=value` fields. Readers skip unknown lines and fields, and the process answers an unknown request with the
+//! error `EOPNOTSUPP`. A later version may add to the protocol, but never changes the meaning of existing messages.
 
 use std::collections::BTreeMap;
 use std::fmt::{Display, Write as _};
@@ -16,7 +16,7 @@ use ipnet::IpNet;
 use crate::peer::{Action, PeerState, PeerUpdate};
 use crate::{PrivateKey, PublicKey};
 
-/// Files in the process's directory. The lock file holds the process's id and is locked while it lives.
+/// The files in the process's directory. The lock file holds the process's id, and is locked while the process runs.
 pub(crate) const SOCKET_FILE: &str = "control";
 pub(crate) const LOCK_FILE: &str = "lock";
 pub(crate) const LOG_FILE: &str = "log";
@@ -26,7 +26,7 @@ const MAX_MESSAGE: u64 = 16 << 20;
 const ACTIONS: [(Action, &str); 4] =
     [(Action::Configure, "configure"), (Action::Call, "call"), (Action::Reset, "reset"), (Action::Remove, "remove")];
 
-/// A request of the controlling side to the process.
+/// A request from the agent to the tunnel's process.
 #[derive(Debug)]
 pub(crate) enum Request {
     /// Asks for a [`Summary`].
@@ -54,7 +54,7 @@ pub(crate) struct Summary {
     pub(crate) device: String,
     pub(crate) key: PublicKey,
     pub(crate) port: u16,
-    /// Changes whenever a peer's counters change.
+    /// A packet count that changes whenever any peer's counters change.
     pub(crate) packets: u64,
 }
 
@@ -98,7 +98,7 @@ impl Summary {
         format!("device name={} key={} port={} packets={}\n", self.device, self.key, self.port, self.packets)
     }
 
-    /// `None` if the process serves no device.
+    /// Parses the reply to `describe`. Returns `None` if the process serves no device.
     pub(crate) fn parse(reply: &str) -> io::Result<Option<Self>> {
         let Some(line) = lines(reply, "device").next() else { return Ok(None) };
         let (device, key) = (field(line, "name")?, field(line, "key")?);
@@ -236,7 +236,7 @@ mod tests {
 
     const KEY: &str = "AQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQE=";
 
-    /// Processes of version 1 stay in service, so these texts never change.
+    /// Processes of version 1 keep running after upgrades, so these messages must never change.
     #[test]
     fn requests_of_version_1_keep_their_text() {
         for text in [

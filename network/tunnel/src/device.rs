@@ -21,7 +21,7 @@ const RELEASE_TIME: Duration = Duration::from_secs(1);
 pub enum Kind {
     /// The kernel's WireGuard.
     Kernel,
-    /// A process of ours, over a TUN device.
+    /// Dunlin's tunnel process, attached to a TUN device.
     UserSpace(UserSpaceReason),
 }
 
@@ -30,9 +30,10 @@ pub enum Kind {
 pub enum UserSpaceReason {
     /// [`Config::force_user_space`] is set.
     Forced,
-    /// The kernel has none.
+    /// The kernel has no WireGuard support.
     NoKernelSupport,
-    /// The kernel has it, but a process was serving the device already. Replacing it would drop packets.
+    /// The kernel supports WireGuard, but a process was already serving the device. Replacing the process would drop
+    /// packets.
     AlreadyRunning,
 }
 
@@ -93,7 +94,7 @@ enum Backend {
 }
 
 impl Device {
-    /// Adopts the device if it works, and creates it otherwise. A device that it created is removed again on failure.
+    /// Adopts the device if it works, and creates it otherwise. On failure, a newly created device is removed again.
     pub(crate) fn open(config: &Config, routing: &mut Routing) -> Result<Self, Error> {
         let existing = find_tunnel_link(routing, &config.device)?;
         let opened = Self::adopt_or_create(config, routing, existing.as_ref());
@@ -174,7 +175,8 @@ impl Device {
         }
     }
 
-    /// A number that changes when a peer's counters change, or `None` if a process that should run does not answer.
+    /// Returns a count that changes when any peer's counters change, or `None` if the tunnel's process should run but
+    /// does not answer.
     pub(crate) fn count_packets(&mut self, link: &Link) -> Option<u64> {
         match &mut self.backend {
             Backend::Kernel { relay, .. } => {
@@ -248,7 +250,7 @@ fn find_index(routing: &mut Routing, name: &str) -> Result<u32, Error> {
     find_tunnel_link(routing, name)?.map(|link| link.index).ok_or_else(missing)
 }
 
-/// Repeats `attempt` for a moment while it finds a port or a device busy.
+/// Retries `attempt` for up to [`RELEASE_TIME`] while it fails because a port or device is busy.
 fn retry_while_held<T>(mut attempt: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     let deadline = Instant::now() + RELEASE_TIME;
     loop {

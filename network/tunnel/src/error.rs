@@ -8,10 +8,10 @@ pub enum Error {
     /// The kernel refused for lack of `CAP_NET_ADMIN`.
     #[error("no right to configure the network: run as root or with CAP_NET_ADMIN")]
     NoRights,
-    /// Neither kind of device can be made.
+    /// The host has neither kernel WireGuard nor TUN devices.
     #[error("no WireGuard in the kernel and no usable /dev/net/tun: load the module wireguard or tun")]
     NoTun,
-    /// Another socket has the UDP port.
+    /// Another socket is bound to the UDP port.
     #[error("UDP port {0} is in use: stop what uses it, or choose another port")]
     PortTaken(u16),
     /// The kernel would refuse or alter this name.

@@ -1,4 +1,4 @@
-//! The kernel's WireGuard, through generic netlink. The numbers are those of `linux/wireguard.h`.
+//! Controls the kernel's WireGuard through generic netlink. The constants come from `linux/wireguard.h`.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -36,12 +36,13 @@ const SUBNET_FAMILY: u16 = 1;
 const SUBNET_ADDRESS: u16 = 2;
 const SUBNET_PREFIX: u16 = 3;
 
-/// These two keep the attribute that lists peers below netlink's 64 KiB.
+/// These two limits keep the attribute that lists peers below netlink's maximum of 64 KiB.
 const SUBNETS_PER_ENTRY: usize = 256;
 const BYTES_PER_MESSAGE: usize = 32 * 1024;
 
-/// A peer that holds another's subnets during a reset. Without it the kernel would answer packets to them with "host
-/// unreachable", which fails a `connect`; a packet that is merely dropped is sent again.
+/// A dummy peer that holds a peer's subnets while that peer is reset. Without the dummy, the kernel would answer
+/// packets to these subnets with "host unreachable", which fails a `connect`. With the dummy, the packets are dropped
+/// and the sender retransmits them.
 const PLACEHOLDER: PublicKey = PublicKey([0x55; 32]);
 
 /// One WireGuard device of the kernel.
@@ -63,7 +64,7 @@ impl KernelDevice {
         Ok(Self { netlink, family: u16::from_ne_bytes(id.ok_or(io::ErrorKind::InvalidData)?), index })
     }
 
-    /// Sets key and port. Sessions survive if both are as before.
+    /// Sets the private key and the port. Sessions survive if neither changes.
     pub(crate) fn set_identity(&mut self, key: &PrivateKey, port: u16) -> io::Result<()> {
         let body = self.command(SET_DEVICE).with(DEVICE_PRIVATE_KEY, key.0.as_bytes());
         self.netlink.request(self.family, 0, &body.with(DEVICE_PORT, &port.to_ne_bytes())).map(drop)
@@ -99,7 +100,7 @@ impl KernelDevice {
     }
 }
 
-/// The entries that carry out one update. The kernel applies them in order.
+/// Encodes one update as netlink peer entries. The kernel applies the entries in order.
 fn encode_update(update: &PeerUpdate) -> Vec<Body> {
     let key = update.public_key;
     let removal = |key| entry(key).with(PEER_FLAGS, &FLAG_REMOVE.to_ne_bytes());
@@ -108,8 +109,8 @@ fn encode_update(update: &PeerUpdate) -> Vec<Body> {
     let mut entries = match update.action {
         Action::Remove => return vec![removal(key)],
         Action::Configure | Action::Call => encode_settings(key, update),
-        // The kernel starts one handshake per peer in 5 s at most, and none while it has a session. Only a peer that
-        // is added anew is free of both limits.
+        // The kernel starts at most one handshake per peer every 5 s, and none while a session exists. Removing the
+        // peer and adding it again avoids both limits.
         Action::Reset => encode_settings(PLACEHOLDER, update)
             .into_iter()
             .chain([removal(key)])
@@ -148,7 +149,7 @@ fn encode_subnet(subnet: &IpNet) -> Body {
         .with(SUBNET_PREFIX, &[subnet.prefix_len()])
 }
 
-/// A `sockaddr_in` or `sockaddr_in6`.
+/// Encodes an endpoint as a `sockaddr_in` or `sockaddr_in6`.
 fn encode_endpoint(endpoint: SocketAddr) -> Vec<u8> {
     let start = [u16::from(family_of(endpoint.ip())).to_ne_bytes(), endpoint.port().to_be_bytes()];
     match endpoint {

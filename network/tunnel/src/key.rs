@@ -18,8 +18,8 @@ pub struct PublicKey(pub [u8; 32]);
 impl PublicKey {
     /// The key pair under which this host's relay accepts registrations.
     ///
-    /// Every member can compute it, so it does not authenticate the relay. The handshake with it authenticates the
-    /// member to the relay (`docs/decisions/0071-relays.md`).
+    /// Every member can compute this key, so it does not authenticate the relay. A handshake with this key only
+    /// authenticates the member to the relay (`docs/decisions/0071-relays.md`).
     pub(crate) fn derive_relay_key(&self) -> PrivateKey {
         let digest = ring::digest::digest(&ring::digest::SHA256, &[b"dunlin relay 1".as_slice(), &self.0].concat());
         let mut bytes = [0; 32];
@@ -74,7 +74,7 @@ impl PrivateKey {
         Ok(key)
     }
 
-    /// The key that peers need.
+    /// Derives the public key, which peers need.
     pub fn public_key(&self) -> PublicKey {
         PublicKey(x25519::PublicKey::from(&self.0).to_bytes())
     }

@@ -1,13 +1,14 @@
 //! WireGuard between hosts.
 //!
-//! A [`Tunnel`] controls one network device: the kernel's WireGuard where the kernel has it, and otherwise a TUN device
-//! that a process of ours serves ([`run`]). Both outlive the program that controls them. All calls block.
+//! A [`Tunnel`] controls one network device. That is a kernel WireGuard device if the kernel supports it, and otherwise
+//! a TUN device served by a separate tunnel process ([`run`]). Both kinds outlive the program that controls them. All
+//! calls block.
 //!
 //! | module | job |
 //! |---|---|
-//! | `tunnel` | the public type; keeps the device as it was asked for |
+//! | `tunnel` | the public type; keeps the device in the requested state |
 //! | `paths` | decides which endpoint or relay each peer gets; no I/O |
-//! | `device` | creates or adopts either kind of device, and gives both one interface |
+//! | `device` | creates or adopts either kind of device, behind one common API |
 //! | `kernel`, `routes`, `netlink` | talk to the kernel |
 //! | `client`, `control` | start the process and talk to it |
 //! | `process` | the process: encrypts, decrypts and relays |

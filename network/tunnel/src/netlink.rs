@@ -9,7 +9,7 @@ use nix::sys::socket::{NetlinkAddr, bind};
 use socket2::{Domain, Protocol, Socket, Type};
 
 const HEADER: usize = 16;
-/// The kernel sends no larger datagram in a dump.
+/// The maximum size of a datagram in a dump.
 const MAX_DATAGRAM: usize = 64 * 1024;
 const NESTED: u16 = 0x8000;
 const TYPE_MASK: u16 = 0x3fff;
@@ -111,7 +111,7 @@ impl Netlink {
         Ok(netlink)
     }
 
-    /// Discards the notifications that wait. True if there were any, or if some were lost.
+    /// Discards the pending notifications. Returns true if there were any, or if some were lost.
     pub(crate) fn take_notifications(&mut self) -> bool {
         let mut is_notified = false;
         loop {

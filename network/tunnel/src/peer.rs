@@ -1,4 +1,4 @@
-//! Peers as the caller names them, and as a device holds them.
+//! The types that describe peers: the caller's settings, the device's state, and updates to the device.
 
 use std::net::SocketAddr;
 use std::time::SystemTime;
@@ -7,7 +7,8 @@ use ipnet::IpNet;
 
 use crate::PublicKey;
 
-/// Seconds between keepalives that hold a NAT's mapping open. Linux forgets an unanswered one after 30 s.
+/// The interval of the keepalives that hold a NAT's mapping open, in seconds. Linux expires a mapping without replies
+/// after 30 s.
 pub(crate) const KEEPALIVE_SECONDS: u16 = 25;
 
 /// The UDP port at which a host relays, given the port of its tunnel.
@@ -20,14 +21,15 @@ pub fn relay_port(tunnel_port: u16) -> Option<u16> {
 pub struct Peer {
     /// Identifies and authenticates the peer.
     pub public_key: PublicKey,
-    /// Where its tunnel listens, best first. Without any, the peer has to call this host or use a relay.
+    /// The addresses at which the peer's tunnel listens, best first. If the list is empty, the peer must start the
+    /// handshake or use a relay.
     pub endpoints: Vec<SocketAddr>,
-    /// Packets to these subnets go to the peer, and it may send only from them. If two peers name one subnet, the
-    /// first gets it.
+    /// The subnets that are routed to the peer. The peer may send only from addresses in these subnets. If two peers
+    /// list the same subnet, the first peer gets it.
     pub subnets: Vec<IpNet>,
-    /// True if the cluster considers the peer down. Traffic still flows, but no other path to it is searched.
+    /// True if the cluster considers the peer down. Traffic still flows, but no other endpoints or relays are tried.
     pub is_down: bool,
-    /// Any number that changes when the peer's agent restarts. The peer may have lost its sessions then.
+    /// A number that changes when the peer's agent restarts. After a restart, the peer may have lost its sessions.
     pub boot: u64,
 }
 
@@ -36,13 +38,13 @@ pub struct Peer {
 pub struct PeerStatus {
     /// The peer.
     pub public_key: PublicKey,
-    /// Where packets for it are sent now.
+    /// The address to which packets for the peer are currently sent.
     pub endpoint: Option<SocketAddr>,
-    /// When the last handshake completed. An idle pair of hosts makes none.
+    /// When the last handshake completed. Idle hosts do not repeat handshakes.
     pub last_handshake: Option<SystemTime>,
-    /// Encrypted bytes, with handshakes and keepalives.
+    /// The encrypted bytes received, including handshakes and keepalives.
     pub received_bytes: u64,
-    /// Encrypted bytes, with handshakes and keepalives.
+    /// The encrypted bytes sent, including handshakes and keepalives.
     pub sent_bytes: u64,
     /// The host that relays, or `None` on a direct path.
     pub relay: Option<PublicKey>,
@@ -61,7 +63,7 @@ pub(crate) struct PeerState {
     pub(crate) sent_bytes: u64,
 }
 
-/// A change to one peer of a device. It adds the peer if the device lacks it.
+/// A change to one peer of a device. The change adds the peer if the device does not have it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PeerUpdate {
     pub(crate) public_key: PublicKey,
@@ -73,16 +75,17 @@ pub(crate) struct PeerUpdate {
     pub(crate) has_keepalive: bool,
 }
 
-/// An action of a device on a peer besides storing its settings.
+/// The action that the device takes for a peer, in addition to storing the peer's settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
     /// Sends nothing.
     Configure,
     /// Sends a keepalive, after a handshake if there is no session.
     Call,
-    /// Forgets sessions and counters, then calls. The update must name the endpoint and the subnets.
+    /// Discards the sessions and counters, then starts a handshake. The update must include the endpoint and the
+    /// subnets.
     Reset,
-    /// Forgets the peer.
+    /// Removes the peer.
     Remove,
 }
 

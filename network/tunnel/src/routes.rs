@@ -26,8 +26,8 @@ pub struct HostRoute {
     pub device: Option<String>,
 }
 
-/// Lists the routes of all tables that overlap `subnet`. It leaves out default routes, and the two halves of one (`/1`)
-/// that VPN clients install.
+/// Lists the routes in all tables that overlap `subnet`. Omits default routes, and the two `/1` routes with which VPN
+/// clients replace the default route.
 ///
 /// # Errors
 /// If the kernel does not list its routes.
@@ -38,7 +38,8 @@ pub fn find_overlapping_routes(subnet: IpNet) -> io::Result<Vec<HostRoute>> {
         links.iter().filter_map(|body| parse_link(body)).map(|link| (link.index, link.name)).collect();
     let overlaps = |other: &IpNet| other.prefix_len() > 1 && (subnet.contains(other) || other.contains(&subnet));
     let routes = routing.list_routes()?.into_iter().filter(|route| overlaps(&route.destination));
-    // The table `local` repeats each address of a device, whose subnet is listed already.
+    // Skip the table `local`. It has a route for each device address, and the subnets of those addresses are already
+    // listed.
     let found: BTreeSet<_> = routes
         .filter(|route| route.table != libc::RT_TABLE_LOCAL)
         .map(|route| (route.destination, route.link.and_then(|index| names.get(&index).cloned())))
@@ -111,18 +112,18 @@ impl Routing {
         let wanted_routes: BTreeSet<_> = subnets.iter().map(|subnet| (subnet.trunc(), source(subnet))).collect();
         let wanted_addresses: BTreeSet<IpNet> = addresses.iter().copied().map(IpNet::from).collect();
         let held_addresses = self.list_addresses(index)?;
-        let is_ours = |route: &Route| {
+        let is_managed = |route: &Route| {
             route.link == Some(index) && route.table == libc::RT_TABLE_MAIN && route.protocol == libc::RTPROT_STATIC
         };
         let held_routes: BTreeSet<_> =
-            self.list_routes()?.into_iter().filter(is_ours).map(|route| (route.destination, route.source)).collect();
+            self.list_routes()?.into_iter().filter(is_managed).map(|route| (route.destination, route.source)).collect();
         for address in wanted_addresses.difference(&held_addresses) {
             self.0.request(libc::RTM_NEWADDR, CREATE, &address_body(index, *address))?;
         }
         for (subnet, source) in held_routes.difference(&wanted_routes) {
             self.0.request(libc::RTM_DELROUTE, 0, &route_body(index, *subnet, *source))?;
         }
-        // Appending leaves alone another device's route to the same subnet.
+        // Append the route, so that another device's route to the same subnet is not replaced.
         for (subnet, source) in wanted_routes.difference(&held_routes) {
             self.0.request(libc::RTM_NEWROUTE, CREATE | APPEND, &route_body(index, *subnet, *source))?;
         }

@@ -1,4 +1,4 @@
-//! The controlling side: keeps the device, its routes and its peers as the caller asked for them.
+//! The agent's side of the tunnel: keeps the device, its routes and its peers in the requested state.
 
 use std::ffi::OsString;
 use std::fmt;
@@ -14,12 +14,14 @@ use crate::paths::Paths;
 use crate::routes::{Link, Routing};
 use crate::{Error, Kind, Peer, PeerStatus, PrivateKey, PublicKey};
 
-/// IPv6's minimum. With WireGuard's 80 bytes it still fits through PPPoE and most VPNs.
+/// The default MTU, which is IPv6's minimum. With WireGuard's 80 bytes of overhead, packets still fit through PPPoE and
+/// most VPNs.
 pub const DEFAULT_MTU: u16 = 1280;
 
 /// Peers are read at least this often, even if no packet passes: somebody may have changed them with `wg`.
 const AUDIT_PERIOD: Duration = Duration::from_secs(30);
-/// How long the packets of a relayed peer go to its direct endpoint on trial. They are lost if that does not work.
+/// How long a trial sends a relayed peer's packets to its direct endpoint. These packets are lost if the direct path
+/// does not work.
 const TRIAL_TIME: Duration = Duration::from_millis(20);
 
 /// The settings for [`Tunnel::open`].
@@ -33,11 +35,12 @@ pub struct Config {
     pub port: u16,
     /// The device's MTU.
     pub mtu: u16,
-    /// Holds the control socket, lock and log of the process. It is created if it is missing.
+    /// The directory for the control socket, lock and log of the tunnel's process. It is created if it is missing.
     pub directory: PathBuf,
-    /// A program and its arguments. It gets `directory` as one more argument and passes it to [`run`](crate::run).
+    /// The command that starts the tunnel's process. The command gets `directory` as one more argument, and passes it
+    /// to [`run`](crate::run).
     pub command: Vec<OsString>,
-    /// Uses a process even if the kernel has WireGuard.
+    /// True to use the user-space process even if the kernel has WireGuard.
     pub force_user_space: bool,
 }
 
@@ -62,22 +65,24 @@ impl fmt::Display for Repair {
     }
 }
 
-/// Controls this host's WireGuard device. Dropping it leaves the device working; [`remove`](crate::remove) ends it.
+/// Controls this host's WireGuard device. The device keeps working when this value is dropped;
+/// [`remove`](crate::remove) deletes the device.
 #[derive(Debug)]
 pub struct Tunnel {
     config: Config,
     routing: Routing,
     notifications: Netlink,
     device: Device,
-    /// `None` until the caller names them. An adopted device keeps its own until then.
+    /// The desired addresses and routes. `None` until the caller sets them; an adopted device keeps its existing ones
+    /// until then.
     routes: Option<(Vec<IpAddr>, Vec<IpNet>)>,
     are_routes_checked: bool,
     paths: Paths,
-    /// `None` until the caller names them. An adopted device keeps its own until then.
+    /// The desired peers. `None` until the caller sets them; an adopted device keeps its existing peers until then.
     peers: Option<Vec<Peer>>,
-    /// The members that the relay was told of last.
+    /// The member list that was last sent to the relay.
     relay_members: Option<Vec<PublicKey>>,
-    /// The device's packet count when its peers were read last. `None` forces the next reading.
+    /// The device's packet count when its peers were last read. `None` makes the next tick read the peers.
     packets: Option<u64>,
     next_audit: Instant,
 }
@@ -86,7 +91,7 @@ impl Tunnel {
     /// Creates the device, or adopts the existing one with its sessions, routes and peers.
     ///
     /// # Errors
-    /// If this host can have no tunnel, or not with this name or port.
+    /// The host does not support a tunnel, or the device name or port is not available.
     pub fn open(config: Config) -> Result<Self, Error> {
         let mut routing = Routing::open().map_err(Error::during("open a netlink socket"))?;
         let notifications = Netlink::subscribe().map_err(Error::during("watch the host's routes"))?;
@@ -115,8 +120,8 @@ impl Tunnel {
 
     /// Gives the device exactly these addresses, and routes exactly these subnets through it.
     ///
-    /// An address has the full prefix length, so a bridge may hold it too. The first address of each family is the
-    /// source of packets that the host itself sends.
+    /// Each address is added as a /32 or /128, so a bridge may have the same address. The first address of each family
+    /// is the source of packets that the host itself sends.
     ///
     /// # Errors
     /// If the kernel refuses. [`tick`](Self::tick) tries again.
@@ -125,7 +130,8 @@ impl Tunnel {
         self.check_routes().map(drop)
     }
 
-    /// Makes these the only peers. It changes only what differs, and keeps a working endpoint that a peer roamed to.
+    /// Replaces the set of peers. Only the differences are applied, and a peer that has roamed to a working endpoint
+    /// keeps that endpoint.
     ///
     /// # Errors
     /// If the device is gone or refuses. [`tick`](Self::tick) tries again.
@@ -167,7 +173,7 @@ impl Tunnel {
         Ok(repairs)
     }
 
-    /// The state of each peer that [`set_peers`](Self::set_peers) named, in the order of their keys.
+    /// Returns the state of each peer that was passed to [`set_peers`](Self::set_peers), sorted by key.
     ///
     /// # Errors
     /// If the device is gone.
@@ -175,7 +181,7 @@ impl Tunnel {
         Ok(self.paths.status(&self.device.read_peers()?))
     }
 
-    /// Restores the device and its process. Returns its packet count, or `None` after a repair.
+    /// Repairs the device and its process if needed. Returns the device's packet count, or `None` after a repair.
     fn check_device(&mut self, repairs: &mut Vec<Repair>) -> Result<Option<u64>, Error> {
         let link =
             self.routing.find_link(&self.config.device).map_err(Error::during("look for the tunnel's device"))?;
@@ -216,7 +222,7 @@ impl Tunnel {
         if updates.is_empty() { Ok(()) } else { self.device.update_peers(updates) }
     }
 
-    /// Sends one relayed peer's packets directly for a moment, and keeps that path if an answer comes over it.
+    /// Briefly sends one relayed peer's packets to its direct endpoint, and keeps the direct path if the peer replies.
     fn try_direct_path(&mut self) -> Result<(), Error> {
         let Some(trial) = self.paths.start_trial(Instant::now()) else { return Ok(()) };
         let key = trial.public_key;

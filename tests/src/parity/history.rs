@@ -232,7 +232,7 @@ mod tests {
             (vec![2_000, 2_100], vec![2_320], vec![140])
         );
         assert_eq!((figures.false_positives, figures.moves), (1, 1), "n1 was marked down wrongly");
-        assert_eq!((figures.start_ms, figures.ready_ms), (vec![10], vec![10]), "those after the fault");
+        assert_eq!((figures.start_ms, figures.ready_ms), (vec![10], vec![10]), "only starts after the fault count");
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::walk::{Action, Chain, Condition, Field, ForeignTable, Hook, Rule};
 use crate::iptables::BACKENDS;
 
-/// The IPv4 tables of both backends. A backend that cannot be read is left out.
+/// Reads the IPv4 tables of iptables-nft and iptables-legacy. A backend that cannot be read is skipped.
 pub(super) fn read() -> Vec<ForeignTable> {
     let mut tables = Vec::new();
     for backend in BACKENDS.into_iter().filter(|backend| !backend.is_ipv6) {

@@ -1,6 +1,7 @@
-//! Finds what is in the way of the network on this host, for `dunlin doctor`. It changes nothing.
+//! Finds what obstructs the service network on this host, for `dunlin doctor`. This module changes nothing.
 //!
-//! `iptables` and `nftables` read the rules of other programs into chains. `walk` sends imaginary packets through them.
+//! `iptables` and `nftables` parse the rules of other programs into chains. `walk` simulates packets passing through
+//! the chains.
 
 mod iptables;
 mod nftables;
@@ -24,26 +25,26 @@ use crate::{Config, Error};
 /// TCP sends its first keepalive after two hours. An idle connection must be tracked for longer than that.
 const MIN_IDLE_SECONDS: u32 = 7_500;
 
-/// Something that is in the way of the network.
+/// A problem that obstructs the service network.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Finding {
-    /// Our nftables table is not loaded.
+    /// Dunlin's nftables table is not loaded.
     TableMissing,
     /// The kernel does not filter bridge ports, so a container can forge a neighbour's address.
     PortsUnguarded,
     /// A kernel setting has the wrong value.
     WrongSysctl(Sysctl),
-    /// The kernel forgets idle TCP connections so early that keepalives do not save them.
+    /// The kernel stops tracking an idle TCP connection before the first keepalive is sent.
     ShortIdleTimeout {
         /// The value of `nf_conntrack_tcp_timeout_established`.
         seconds: u32,
     },
-    /// The table of tracked connections is at least nine tenths full. The kernel drops new connections when it is full.
+    /// The connection tracking table is at least 90% full. The kernel drops new connections when the table is full.
     TrackingNearlyFull {
         /// The value of `nf_conntrack_max`.
         limit: u32,
     },
-    /// Another program's rule drops our traffic.
+    /// Another program's rule drops traffic of the service network.
     Blocked {
         /// The traffic that is dropped.
         traffic: Traffic,
@@ -61,9 +62,9 @@ pub enum Traffic {
     DnsFromContainers,
     /// DNS queries of other hosts' containers.
     DnsFromTunnel,
-    /// Connections from other hosts' containers to this host's.
+    /// Connections from containers on other hosts to containers on this host.
     FromTunnel,
-    /// Connections from this host's containers to other hosts'.
+    /// Connections from containers on this host to containers on other hosts.
     ToTunnel,
     /// Connections between this host's containers.
     BetweenContainers,
@@ -72,7 +73,7 @@ pub enum Traffic {
 /// A rule or a policy of another program.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Culprit {
-    /// Its table, with the program that shows it: `nft inet filter`, `iptables-legacy raw`.
+    /// The rule's table, prefixed with the program that lists it: `nft inet filter`, `iptables-legacy raw`.
     pub table: String,
     /// Its chain.
     pub chain: String,
@@ -118,9 +119,9 @@ impl fmt::Display for Culprit {
     }
 }
 
-/// Finds what is in the way of this plan.
+/// Finds the problems on this host that obstruct a plan.
 ///
-/// It names a rule only if it is sure: a rule with a condition that it does not understand counts as harmless.
+/// A rule is reported only if it is certain to drop traffic. A rule with an unrecognised condition counts as harmless.
 ///
 /// # Errors
 /// If the rules or the devices cannot be read.
@@ -162,7 +163,7 @@ pub fn diagnose(config: &Config, plan: &HostPlan) -> Result<Vec<Finding>, Error>
     Ok(findings)
 }
 
-/// One encrypted packet from each peer that has an IPv4 endpoint.
+/// Builds one simulated WireGuard packet from each peer that has an IPv4 endpoint.
 fn tunnel_probes(config: &Config, plan: &HostPlan, routes: &mut Socket, links: &[Link]) -> Vec<(Traffic, Packet)> {
     let mut probe = |source| {
         let (index, destination) = route::route_to(routes, source)?;
@@ -184,11 +185,11 @@ fn tunnel_probes(config: &Config, plan: &HostPlan, routes: &mut Socket, links: &
     sources.filter_map(&mut probe).map(|packet| (Traffic::TunnelPort(config.tunnel_port), packet)).collect()
 }
 
-/// The first packets of connections from and to a container on `bridge`.
+/// Builds the simulated first packets of connections from and to a container on `bridge`.
 fn container_probes(config: &Config, plan: &HostPlan, bridge: &str) -> Vec<(Traffic, Packet)> {
     let Some(host) = plan.address else { return Vec::new() };
     let next = |address: Ipv4Addr| Ipv4Addr::from_bits(address.to_bits().saturating_add(1));
-    // Engine 28 has a rule for each container's address, so a real container is the better probe.
+    // Docker 28 has a rule for each container's address, so prefer the address of a real container.
     let local = plan.live.iter().copied().find(|address| is_local(plan, *address)).unwrap_or_else(|| next(host));
     let packet = |(input, source): (&str, Ipv4Addr), (output, destination): (&str, Ipv4Addr)| {
         let (hook, protocol, port) =

@@ -8,7 +8,7 @@ use super::walk::{Action, Chain, Condition, Field, ForeignTable, Hook, Rule};
 use crate::program::Program;
 use crate::{Config, Error};
 
-/// The tables that see IPv4 packets, without our own and without those that `iptables` has shown already.
+/// Reads the tables that see IPv4 packets. Skips dunlin's own table, and the `known` tables that `iptables` has listed.
 pub(super) fn read(config: &Config, known: &[ForeignTable]) -> Result<Vec<ForeignTable>, Error> {
     let nft = Program::nft()?;
     let mut tables = Vec::new();
@@ -18,7 +18,7 @@ pub(super) fn read(config: &Config, known: &[ForeignTable]) -> Result<Vec<Foreig
         if is_known || name == config.table || !name.chars().all(|c| crate::config::is_plain(c) || c == '.') {
             continue;
         }
-        // A table that is gone by now drops nothing.
+        // A table that was deleted in the meantime counts as empty.
         let list = |option| nft.run(&[option, "list", "table", family, name], "").unwrap_or_default();
         let document: Value = serde_json::from_str(&list("--json")).unwrap_or_default();
         let chains = parse(document["nftables"].as_array().map_or(&[], Vec::as_slice), &list("--handle"));
@@ -27,7 +27,8 @@ pub(super) fn read(config: &Config, known: &[ForeignTable]) -> Result<Vec<Foreig
     Ok(tables)
 }
 
-/// `listing` is the same table as text, with each rule's handle at the end of its line.
+/// Parses a table's JSON objects into chains. `listing` is the same table as text, with each rule's handle at the end
+/// of its line.
 fn parse(objects: &[Value], listing: &str) -> BTreeMap<String, Chain> {
     let of_kind = |kind: &'static str| objects.iter().filter_map(move |object| object.get(kind));
     let texts: BTreeMap<&str, &str> =
@@ -75,7 +76,7 @@ impl<'a> Sets<'a> {
     fn parse_match(&self, left: &Value, operator: &str, right: &'a Value) -> Vec<Condition> {
         let one_of = |field, value: &str| Condition::OneOf { field, values: vec![value.to_owned()], is_negated: false };
         let header = left["payload"]["protocol"].as_str();
-        // A field of a header also asks for that header.
+        // A match on a header field implies a match on that header's protocol.
         let mut conditions = match header {
             Some(family @ ("ip" | "ip6")) => vec![one_of(Field::Family, family)],
             Some("th" | "ether") | None => Vec::new(),
@@ -103,7 +104,8 @@ impl<'a> Sets<'a> {
         conditions
     }
 
-    /// The elements of a named set, of a set in a rule or of a list of flags. Any other value is its only element.
+    /// Returns the elements of a named set, an inline set or a list of flags. Any other value counts as a single
+    /// element.
     fn elements(&self, value: &'a Value) -> &'a [Value] {
         let list = match value.as_str().and_then(|name| self.0.get(name.strip_prefix('@')?)) {
             Some(set) => &set["elem"],
@@ -129,7 +131,7 @@ fn parse_action(statement: &Value) -> Option<Action> {
     }
 }
 
-/// A value as [`Condition::OneOf`] holds it.
+/// Formats a JSON value in the notation of [`Condition::OneOf`].
 fn plain_text(value: &Value) -> String {
     if let Some(prefix) = value.get("prefix") {
         format!("{}/{}", plain_text(&prefix["addr"]), prefix["len"])

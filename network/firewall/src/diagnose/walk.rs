@@ -1,4 +1,4 @@
-//! Sends the first packet of an imaginary connection through another program's chains.
+//! Simulates the first packet of a connection passing through another program's chains.
 //!
 //! The walk is optimistic. If a rule's match is uncertain, the walk assumes that an accepting rule matches and that a
 //! dropping rule does not.
@@ -11,7 +11,7 @@ use ipnet::Ipv4Net;
 
 use super::Culprit;
 
-/// Bounds the chains that one walk visits, since each uncertain jump doubles the ways through a table.
+/// The maximum number of chains that one walk visits. Each uncertain jump doubles the number of paths through a table.
 const MAX_VISITS: u32 = 10_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -31,10 +31,10 @@ impl Hook {
 /// The first packet of an IPv4 connection.
 #[derive(Debug)]
 pub(super) struct Packet {
-    /// The hook that it passes after prerouting.
+    /// The hook that the packet passes after prerouting.
     pub(super) hook: Hook,
     pub(super) input: String,
-    /// Empty for a packet to the host itself.
+    /// The output device. Empty for a packet to the host itself.
     pub(super) output: String,
     pub(super) source: Ipv4Addr,
     pub(super) destination: Ipv4Addr,
@@ -44,7 +44,7 @@ pub(super) struct Packet {
     pub(super) mark: u32,
 }
 
-/// A property of a packet that rules ask for.
+/// A property of a packet that rules can match on.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Field {
     Input,
@@ -110,7 +110,7 @@ enum Outcome<'a> {
 }
 
 impl ForeignTable {
-    /// The rule or policy of this table that is sure to drop the packet.
+    /// Finds the rule or policy of this table that is certain to drop the packet.
     pub(super) fn find_culprit(&self, packet: &Packet) -> Option<Culprit> {
         let visits = Cell::new(0);
         let is_passed = |chain: &Chain| chain.hook.is_some_and(|hook| [Hook::Prerouting, packet.hook].contains(&hook));
@@ -158,7 +158,7 @@ impl ForeignTable {
 }
 
 impl Condition {
-    /// True if the packet meets the condition; none if we cannot tell.
+    /// Returns whether the packet meets the condition, or `None` if that cannot be determined.
     fn holds(&self, packet: &Packet) -> Option<bool> {
         let Self::OneOf { field, values, is_negated } = self else { return None };
         let results = || values.iter().map(|value| field.has_value(packet, value));

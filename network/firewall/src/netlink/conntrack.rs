@@ -18,10 +18,10 @@ const ZONE: u16 = 18;
 // Attributes of a tuple.
 const ADDRESSES: u16 = 1;
 const TRANSPORT: u16 = 2;
-// Attributes of its addresses.
+// Attributes nested in `ADDRESSES`.
 const SOURCE: u16 = 1;
 const DESTINATION: u16 = 2;
-// Attributes of its transport.
+// Attributes nested in `TRANSPORT`.
 const PROTOCOL: u16 = 1;
 const DESTINATION_PORT: u16 = 3;
 
@@ -36,7 +36,7 @@ pub(crate) struct Flow {
     pub(crate) target: Ipv4Addr,
     /// The port that the client sends to; none for ICMP.
     pub(crate) port: Option<u16>,
-    /// The address that gets the packets. It differs from `target` if that is translated.
+    /// The address that receives the packets. It differs from `target` if destination NAT applies.
     pub(crate) server: Ipv4Addr,
 }
 
@@ -71,7 +71,7 @@ fn parse(entry: Attributes<'_>) -> Option<Flow> {
     })
 }
 
-/// The request that deletes this entry. It must have a tuple: without one the kernel deletes all entries.
+/// Builds the request that deletes this entry. The request must include a tuple, or the kernel deletes all entries.
 fn delete_request(entry: Attributes<'_>) -> Option<Vec<u8>> {
     let mut request = [HEADER.to_vec(), attribute(ORIGINAL_TUPLE | NESTED, entry.get(ORIGINAL_TUPLE)?.0)].concat();
     for kind in [ID, ZONE] {

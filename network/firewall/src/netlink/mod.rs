@@ -14,7 +14,7 @@ use nix::sys::socket::{self, AddressFamily, MsgFlags, NetlinkAddr, SockFlag, Soc
 const HEADER_LENGTH: usize = 16;
 /// The kernel puts at most 32 KiB of a dump into one datagram.
 const DATAGRAM_LENGTH: usize = 32 * 1024;
-/// The flag in the type of an attribute that holds attributes.
+/// The flag in an attribute's type that marks nested attributes.
 const NESTED: u16 = libc::NLA_F_NESTED as u16;
 
 /// A netlink socket. It stays in the network namespace in which it was opened.

@@ -1,4 +1,4 @@
-//! Asks nftables whether anything has changed. This costs microseconds, where running `nft` costs milliseconds.
+//! Queries nftables for changes over netlink. A query takes microseconds, while running `nft` takes milliseconds.
 
 use std::io;
 
@@ -30,7 +30,7 @@ impl Family {
     }
 }
 
-/// A number that grows by one with each transaction of any program, `iptables-nft` included.
+/// Returns the nftables generation, which each transaction of any program increments. That includes `iptables-nft`.
 pub(crate) fn generation(socket: &mut Socket) -> io::Result<u32> {
     let answer = socket.request(GET_GENERATION, &[0; HEADER_LENGTH])?;
     let id = Attributes::after(HEADER_LENGTH, &answer).bytes(GENERATION_ID);
@@ -48,7 +48,7 @@ pub(crate) fn table_handle(socket: &mut Socket, family: Family, table: &str) -> 
     }
 }
 
-/// The number of rules in a table; none if a transaction disturbed the count.
+/// Counts the rules in a table. Returns `None` if a concurrent transaction interrupted the dump.
 pub(crate) fn count_rules(socket: &mut Socket, family: Family, table: &str) -> io::Result<Option<usize>> {
     let mut count = 0;
     let is_consistent = socket.dump(GET_RULE, &select(family, table), |_| count += 1)?;

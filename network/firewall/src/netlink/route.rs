@@ -12,7 +12,7 @@ use super::{Attributes, NESTED, Socket, attribute, bytes_at};
 const LINK_HEADER_LENGTH: usize = 16;
 const ADDRESS_HEADER_LENGTH: usize = 8;
 const ROUTE_HEADER_LENGTH: usize = 12;
-/// `IFLA_BRPORT_MODE`: the port sends a frame back to where it came from, if its destination is there.
+/// `IFLA_BRPORT_MODE`: lets the bridge send a frame back out through the port on which it arrived.
 const HAIRPIN_MODE: u16 = 4;
 /// `IFA_TARGET_NETNSID`: the network namespace whose addresses are dumped.
 const TARGET_NAMESPACE: u16 = 10;
@@ -22,10 +22,10 @@ const TARGET_NAMESPACE: u16 = 10;
 pub(crate) struct Link {
     pub(crate) index: u32,
     pub(crate) name: String,
-    /// The index of the bridge whose port it is.
+    /// The index of the bridge to which the device is attached.
     pub(crate) bridge: Option<u32>,
     pub(crate) has_hairpin: bool,
-    /// The other end of a veth pair, if that is in another network namespace.
+    /// The other end of a veth pair, if that end is in another network namespace.
     pub(crate) peer: Option<LinkPeer>,
 }
 
@@ -47,12 +47,12 @@ pub(crate) fn open() -> io::Result<Socket> {
     Ok(socket)
 }
 
-/// Opens a socket that is notified whenever a device appears, changes or goes.
+/// Opens a socket that is notified whenever a device is added, changed or removed.
 pub(crate) fn watch_links() -> io::Result<Socket> {
     Socket::open(SockProtocol::NetlinkRoute, libc::RTMGRP_LINK as u32)
 }
 
-/// All devices; none if they changed while they were listed.
+/// Lists all devices. Returns `None` if the devices changed during the listing.
 pub(crate) fn links(socket: &mut Socket) -> io::Result<Option<Vec<Link>>> {
     let mut links = Vec::new();
     let is_consistent =
@@ -93,7 +93,7 @@ pub(crate) fn peer_address(socket: &mut Socket, peer: LinkPeer) -> io::Result<Op
     Ok(first)
 }
 
-/// The index of the device through which the host reaches `destination`, and the address that it sends from.
+/// Returns the output device's index and the source address of the host's route to `destination`.
 pub(crate) fn route_to(socket: &mut Socket, destination: Ipv4Addr) -> Option<(u32, Ipv4Addr)> {
     let mut request = vec![libc::AF_INET as u8, 32];
     request.resize(ROUTE_HEADER_LENGTH, 0);

@@ -20,13 +20,13 @@ fn healthy_host_with_an_engine_and_a_closed_input_chain_has_no_findings() {
 }
 
 #[test]
-fn iptables_rule_that_drops_is_named() {
+fn dropping_iptables_rule_is_reported() {
     for (iptables, name) in [("iptables-nft", "iptables"), ("iptables-legacy", "iptables-legacy")] {
         let mut lab = lab!();
         let (server, client) = (lab.container("10.200.1.2", &["a"]), lab.container("10.200.2.2", &["a"]));
         lab.one.add_engine_rules(iptables);
         lab.apply();
-        // Engine 28 writes the first rule for a network that lacks `nat-unprotected`.
+        // Docker 28 writes a rule like the first one for each network without the `nat-unprotected` mode.
         lab.one.net.run(&format!(
             "{iptables} -t raw -A PREROUTING -d 10.200.1.2 ! -i dlb0 -j DROP
              {iptables} -I INPUT -p udp -m multiport --dports 7000:8000,9 -m comment --comment 'no -j ACCEPT' -j DROP
@@ -49,7 +49,7 @@ fn iptables_rule_that_drops_is_named() {
 }
 
 #[test]
-fn nftables_policy_and_rule_are_named_until_they_let_the_traffic_pass() {
+fn nftables_policy_and_rule_are_reported_until_they_accept_the_traffic() {
     let mut lab = lab!();
     let container = lab.container("10.200.1.2", &["a"]);
     lab.apply();
@@ -91,7 +91,7 @@ END"#,
 }
 
 #[test]
-fn missing_table_and_wrong_kernel_settings_are_named() {
+fn missing_table_and_wrong_kernel_settings_are_reported() {
     let mut lab = lab!();
     lab.apply();
     lab.one.net.run(

@@ -78,7 +78,7 @@ fn container_cannot_send_from_the_address_of_a_neighbour() {
 }
 
 #[test]
-fn way_out_is_masqueraded_and_closed_for_internal_and_unknown_containers() {
+fn outbound_traffic_is_masqueraded_but_refused_for_internal_and_unknown_containers() {
     let mut lab = lab!();
     let (open, internal) = (lab.container("10.200.1.2", &["a"]), lab.container("10.200.1.3", &["a"]));
     let unknown = lab.container("10.200.1.4", &[]);
@@ -112,7 +112,7 @@ fn dns_and_ping_reach_every_host_from_every_pool_address() {
 }
 
 #[test]
-fn host_reaches_its_own_containers_always_and_others_as_a_member() {
+fn host_always_reaches_local_containers_but_remote_ones_only_as_a_member() {
     let mut lab = lab!();
     let (local, remote) = (lab.container("10.200.1.2", &["a"]), lab.container("10.200.2.2", &["a"]));
     lab.serve("10.201.0.1", &["10.200.1.2"]);
@@ -131,7 +131,7 @@ fn host_reaches_its_own_containers_always_and_others_as_a_member() {
 }
 
 #[test]
-fn tunnel_leads_neither_to_the_lan_nor_to_a_host_that_is_no_member() {
+fn tunnel_traffic_reaches_neither_the_lan_nor_a_non_member_host() {
     let mut lab = lab!();
     lab.one.apply();
     lab.two.net.run("ip route add 192.0.2.0/24 via 10.200.1.1 dev dlt onlink");
@@ -160,7 +160,7 @@ fn lan_cannot_reach_the_pools_by_routing_to_a_host() {
     let mac = lab.one.net.run("ip -brief link show eth0 | awk '{ print $3 }'");
     lab.lan.run(&format!("ip neighbour replace 192.0.2.1 dev eth0 lladdr {mac}"));
     lab.lan.bind_udp("10.200.2.2:0").send_to(b"x", "10.200.1.2:9000").unwrap();
-    assert!(receive(&listener, SILENCE).is_err(), "a member's address does not count if it comes from the LAN");
+    assert!(receive(&listener, SILENCE).is_err(), "a forged member address from the LAN must be dropped");
 }
 
 #[test]

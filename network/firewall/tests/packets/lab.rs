@@ -70,7 +70,7 @@ impl Host {
         self.net.enter(|| self.firewall.repair()).expect("the repair works")
     }
 
-    /// Forgets all that the firewall knows, as a restart of the agent does.
+    /// Discards the firewall's in-memory state, as a restart of the agent does.
     pub(crate) fn restart(&mut self) {
         self.firewall = self.net.enter(|| Firewall::new(self.config.clone())).expect("a firewall");
     }
@@ -79,7 +79,7 @@ impl Host {
         self.net.enter(|| dunlin_firewall::diagnose(&self.config, &self.plan)).expect("a diagnosis")
     }
 
-    /// Attaches a namespace to a bridge, as the engine does. Its default route leads to the bridge.
+    /// Attaches a namespace to a bridge as the engine does, and points the namespace's default route at the bridge.
     pub(crate) fn attach(&self, container: &Namespace, bridge: &str, address: &str) {
         let [a, b, c, d] = ip(address).octets();
         let (port, path) = (format!("{bridge}p{d}"), container.path());
@@ -94,11 +94,11 @@ impl Host {
         ));
         // The kernel reports the carrier up to a second late, and the bridge forwards nothing until then.
         let is_up = || self.net.run(&format!("bridge link show dev v{port}")).contains("state forwarding");
-        let probe = || if is_up() { Ok(()) } else { Err("it does not forward".to_owned()) };
+        let probe = || if is_up() { Ok(()) } else { Err("the bridge port is not forwarding yet".to_owned()) };
         dunlin_test_host::wait::until(&port, crate::namespace::PATIENCE, probe);
     }
 
-    /// Writes the rules of engine 20.10 for a default bridge and for ours, with the program `iptables`.
+    /// Uses the program `iptables` to write the rules of Docker 20.10 for the default bridge and for dunlin's bridge.
     pub(crate) fn add_engine_rules(&self, iptables: &str) {
         self.net.run(&format!(
             "{iptables}-restore --noflush <<END
@@ -177,7 +177,7 @@ impl Lab {
         });
     }
 
-    /// Takes a container out of both plans, as when it has ended or its host is down.
+    /// Removes a container from both plans, as if it had exited or its host were down.
     pub(crate) fn forget(&mut self, address: &str) {
         let address = ip(address);
         self.edit(|plan| {

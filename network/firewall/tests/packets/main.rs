@@ -1,6 +1,6 @@
-//! Real packets through the rules, in network namespaces that each test makes for itself.
+//! Sends real packets through the rules. Each test creates its own network namespaces.
 
-/// A new [`lab::Lab`]. Leaves the test out if this machine cannot make one.
+/// Creates a [`lab::Lab`], or skips the test if this machine cannot create one.
 macro_rules! lab {
     () => {
         match crate::lab::Lab::new() {

@@ -1,4 +1,4 @@
-//! A network namespace without a name, and sockets in it. It ends with the test, however the test ends.
+//! Unnamed network namespaces, and sockets in them. A namespace disappears with its test, even if the test fails.
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read as _, Write as _};
@@ -27,7 +27,7 @@ impl Namespace {
         Ok(namespace)
     }
 
-    /// The path by which `ip` finds it.
+    /// The path under which `ip` finds the namespace.
     pub(crate) fn path(&self) -> String {
         format!("/proc/{}/fd/{}", std::process::id(), self.0.as_raw_fd())
     }
@@ -120,7 +120,7 @@ pub(crate) fn is_reset(mut stream: &TcpStream) -> bool {
     answer.is_err_and(|error| error.kind() == ErrorKind::ConnectionReset)
 }
 
-/// The sender of the next datagram.
+/// Receives the next datagram and returns its sender.
 pub(crate) fn receive(socket: &UdpSocket, wait: Duration) -> io::Result<SocketAddr> {
     socket.set_read_timeout(Some(wait))?;
     socket.recv_from(&mut [0; 16]).map(|(_, sender)| sender)

@@ -1,4 +1,4 @@
-//! New plans, restarts, other programs that change the firewall, and removal.
+//! Tests new plans, restarts, changes by other programs, and removal of the rules.
 
 use std::net::Ipv4Addr;
 use std::time::Instant;
@@ -39,12 +39,12 @@ fn connections_and_isolation_hold_through_new_plans_and_restarts() {
         }
     });
     for connection in connections {
-        connection.exchange().expect("the connection lives");
+        connection.exchange().expect("the connection must stay open");
     }
 }
 
 #[test]
-fn rules_come_back_after_each_kind_of_flush() {
+fn rules_are_restored_after_each_kind_of_flush() {
     let mut lab = lab!();
     let (client, server) = (lab.container("10.200.1.2", &["a"]), lab.container("10.200.2.2", &["a"]));
     lab.apply();
@@ -61,11 +61,11 @@ fn rules_come_back_after_each_kind_of_flush() {
         client.open("10.201.0.1:80", &listener);
     }
     lab.one.net.run("nft add table inet other");
-    assert_eq!(lab.one.repair(), [], "a change elsewhere is no damage");
+    assert_eq!(lab.one.repair(), [], "a change to another table must not cause a repair");
 }
 
 #[test]
-fn plan_applies_although_somebody_has_edited_a_set() {
+fn plan_applies_after_another_program_edited_a_set() {
     let mut lab = lab!();
     let (client, server) = (lab.container("10.200.1.2", &["a"]), lab.container("10.200.2.2", &["a"]));
     lab.join("10.200.2.3", &["a"]);
@@ -77,7 +77,7 @@ fn plan_applies_although_somebody_has_edited_a_set() {
 }
 
 #[test]
-fn accept_rules_follow_an_engine_that_starts_and_a_reload_that_flushes_them() {
+fn accept_rules_are_restored_after_engine_start_and_after_iptables_flush() {
     for iptables in IPTABLES {
         let mut lab = lab!();
         let (server, client) = (lab.container("10.200.1.2", &["a"]), lab.container("10.200.2.2", &["a"]));
@@ -133,7 +133,7 @@ fn restart_with_another_port_replaces_the_accept_rules() {
 }
 
 #[test]
-fn kernel_settings_come_back() {
+fn changed_kernel_settings_are_restored() {
     let mut lab = lab!();
     let (stranger, server) = (lab.container("10.200.1.2", &["a"]), lab.container("10.200.1.3", &["b"]));
     lab.apply();
@@ -145,12 +145,12 @@ fn kernel_settings_come_back() {
 }
 
 #[test]
-fn removal_leaves_only_the_rules_of_others() {
+fn removal_leaves_only_the_rules_of_other_programs() {
     let mut lab = lab!();
     let _container = lab.container("10.200.1.2", &["a"]);
     for iptables in IPTABLES {
         lab.one.add_engine_rules(iptables);
-        // An operator's rule may name a device that is called like our table.
+        // An operator's rule may refer to a device that has the same name as dunlin's table.
         lab.one.net.run(&format!("{iptables} -A INPUT -i dunlin-1a2b -j ACCEPT"));
     }
     let list = "nft --stateless list ruleset; iptables-legacy -S";
@@ -179,9 +179,10 @@ fn host_without_a_subnet_gets_its_rules_when_it_wins_one() {
     client.open("10.200.2.2:80", &server.listen(80));
 }
 
-/// 50 networks with 200 containers each, four of them local, in services of ten. Prints the times with `--nocapture`.
+/// The plan has 50 networks. Each has 200 containers, four of them local, in services of ten replicas. Run with
+/// `--nocapture` to see the timings.
 #[test]
-fn large_plan_changes_by_differences() {
+fn large_plan_is_updated_incrementally() {
     let mut lab = lab!();
     let (client, server) = (lab.container("10.200.1.2", &["stack0"]), lab.container("10.200.2.2", &["stack0"]));
     let plan = &mut lab.one.plan;

@@ -1,4 +1,4 @@
-//! Virtual and fixed addresses, and the connections through them when replicas come and go.
+//! Tests virtual and fixed addresses, and what happens to their connections when replicas start and stop.
 
 use dunlin_gossip::model::{NetworkName, Protocol};
 use dunlin_network::PortAlias;
@@ -29,7 +29,7 @@ fn virtual_address_leads_to_each_backend_in_turn_and_keeps_the_client_address() 
 }
 
 #[test]
-fn virtual_address_without_backend_and_unknown_one_refuse_at_once() {
+fn unknown_or_backendless_virtual_address_refuses_connections_at_once() {
     let mut lab = lab!();
     let client = lab.container("10.200.1.2", &["a"]);
     lab.join("10.200.1.1", &["a"]);
@@ -63,7 +63,7 @@ fn replica_reaches_itself_through_its_virtual_address() {
     lab.join("10.200.1.2", &["a"]);
     lab.apply();
     let replica = lab.container("10.200.1.2", &["a"]);
-    assert_eq!(lab.one.repair(), [], "a new port is no repair");
+    assert_eq!(lab.one.repair(), [], "setting up a new bridge port must not count as a repair");
     assert_eq!(replica.open("10.201.0.1:80", &replica.listen(80)).seen_as, ip("10.200.1.1"));
 }
 
@@ -88,7 +88,7 @@ fn published_port_numbers_work_at_the_virtual_address() {
 }
 
 #[test]
-fn same_fixed_address_leads_to_each_networks_own_service() {
+fn same_fixed_address_reaches_a_different_service_in_each_network() {
     let mut lab = lab!();
     let (client_a, client_b) = (lab.container("10.200.1.2", &["a"]), lab.container("10.200.1.3", &["b"]));
     let (server_a, server_b) = (lab.container("10.200.2.2", &["a"]), lab.container("10.200.1.4", &["b"]));
@@ -131,14 +131,14 @@ fn udp_flow_moves_when_its_backend_leaves_and_tcp_stays() {
 }
 
 #[test]
-fn udp_flow_that_began_before_its_address_had_a_backend_reaches_the_first_one() {
+fn udp_flow_started_without_a_backend_reaches_the_first_backend() {
     let mut lab = lab!();
     let (client, server) = (lab.container("10.200.1.2", &["a"]), lab.container("10.200.2.2", &["a"]));
     lab.serve(SERVICE, &[]);
     lab.apply();
     let sockets = ["10.201.0.1:8125", "172.28.0.5:8125"].map(|target| client.connect_udp(target));
     assert!(is_unreachable(&sockets[0]));
-    sockets[1].send(b"x").expect("it leaves for the LAN");
+    sockets[1].send(b"x").expect("the untranslated datagram is sent to the LAN");
     lab.serve(SERVICE, &["10.200.2.2"]);
     fix(&mut lab, "a", "172.28.0.5", &["10.200.2.2"]);
     lab.apply();
@@ -178,7 +178,7 @@ fn flow_does_not_reach_a_container_of_another_network_that_reuses_the_address() 
     lab.apply();
     let socket = client.connect_udp("10.200.2.2:8125");
     exchange_udp(&socket, &first.bind_udp("0.0.0.0:8125"));
-    // No plan in between lacks the address, as when the agent was stopped meanwhile.
+    // No intermediate plan shows the address as free. That happens if the agent was stopped during the change.
     lab.forget("10.200.2.2");
     let second = lab.container("10.200.2.2", &["b"]);
     lab.one.restart();
@@ -199,7 +199,7 @@ fn client_that_gossip_has_not_announced_keeps_its_connection() {
     lab.serve(SERVICE, &["10.200.1.2"]);
     lab.one.apply();
     let reversed = crate::namespace::Connection { client: connection.server, server: connection.client, ..connection };
-    reversed.exchange().expect("the server may speak first");
+    reversed.exchange().expect("the connection must work when the server sends first");
 }
 
 #[test]

@@ -1,4 +1,5 @@
-//! The tunnel's process as a program of its own, for the tests of this package. Agents start it through `dunlin`.
+//! The tunnel's process as a standalone program, for the tests of this package. Agents start the process through
+//! `dunlin`.
 
 fn main() -> std::io::Result<()> {
     let directory =

@@ -1,7 +1,8 @@
-//! Decides which peers the device holds, and at which endpoints. It does no I/O and reads no clock.
+//! Decides which peers to configure on the device, and at which endpoints. This module does no I/O and reads no clock.
 //!
-//! A peer is *remote* if a router lies between it and this host, so that a NAT may too. While any peer is remote, this
-//! host offers a relay, registers at a few others, and sends keepalives. A cluster on one subnet does none of that.
+//! A peer is *remote* if a router, and so possibly a NAT, lies between it and this host. While any peer is remote, this
+//! host offers a relay, registers at a few other relays, and sends keepalives. A cluster on one subnet does none of
+//! that. To *call* a peer is to send it a keepalive, which starts a handshake if there is no session.
 
 mod path;
 #[cfg(test)]
@@ -17,16 +18,17 @@ use self::path::{Path, Role};
 use crate::peer::{Action, PeerState, PeerUpdate, to_canonical};
 use crate::{Peer, PeerStatus, PublicKey, relay_port};
 
-/// Handshakes with new peers that one round starts.
+/// The maximum number of handshakes with new peers that one round starts.
 const MAX_CALLS: usize = 256;
-/// Resets in one round. Each takes the kernel some milliseconds.
+/// The maximum number of peer resets in one round. Each reset takes the kernel a few milliseconds.
 const MAX_RETRIES: usize = 8;
-/// Remote peers that get keepalives, so that they can reach this host through its NAT without a relay.
+/// The maximum number of remote peers that get keepalives. Keepalives let a peer reach this host through a NAT without
+/// a relay.
 const MAX_KEEPALIVES: usize = 32;
-/// Relays at which this host registers, besides those that are in use.
+/// The maximum number of relays at which this host registers, in addition to relays that already carry traffic.
 const MAX_RELAYS: usize = 3;
 
-/// How likely other hosts can reach a peer, best first.
+/// How likely it is that other hosts can reach a peer, most likely first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Reach {
     Public,
@@ -41,7 +43,8 @@ pub(crate) struct Paths {
     members: BTreeMap<PublicKey, Path>,
     /// Registrations at relays, by the relay's own key.
     registrations: BTreeMap<PublicKey, Path>,
-    /// All members, best relay first. Hosts agree on the order of public ones. Empty if no peer is remote.
+    /// All members, sorted with the best relay first. All hosts sort the members with public addresses in the same
+    /// order. Empty if no peer is remote.
     ranking: Vec<PublicKey>,
     is_reranked: bool,
 }
@@ -98,7 +101,7 @@ impl Paths {
         self.is_reranked || paths.any(|path| path.wants_call() || is_due(path.deadline) || is_due(path.next_trial))
     }
 
-    /// Compares what the device holds with what it should hold, and returns the changes.
+    /// Compares the device's current peers with the desired peers, and returns the updates to apply.
     pub(crate) fn reconcile(
         &mut self,
         now: Instant,
@@ -125,7 +128,7 @@ impl Paths {
             updates.extend(update);
         }
         updates.extend(self.retry_overdue(now));
-        // Removals come last, so that a subnet which passes to another peer always has one.
+        // Removals come last, so that a subnet that moves to another peer is never without a peer.
         let unwanted =
             held.keys().filter(|key| !self.members.contains_key(key) && !self.registrations.contains_key(key));
         updates.extend(unwanted.map(|key| PeerUpdate {
@@ -138,12 +141,13 @@ impl Paths {
         updates
     }
 
-    /// Points one relayed peer whose time has come at a direct endpoint.
+    /// Switches one relayed peer to a direct endpoint, if a trial of its direct path is due.
     pub(crate) fn start_trial(&mut self, now: Instant) -> Option<PeerUpdate> {
         self.members.values_mut().find(|path| path.next_trial.is_some_and(|time| time <= now))?.start_trial()
     }
 
-    /// Points the peer back at its relay, unless it was heard meanwhile: the device then follows that packet's path.
+    /// Switches the peer back to its relay, unless a packet arrived from the peer during the trial. In that case the
+    /// device already uses the packet's source as the endpoint.
     pub(crate) fn finish_trial(&self, key: PublicKey, is_heard: bool) -> Option<PeerUpdate> {
         let path = self.members.get(&key).filter(|_| !is_heard)?;
         Some(path.update(Action::Configure, path.endpoint()))
@@ -185,7 +189,8 @@ impl Paths {
         self.is_reranked = true;
     }
 
-    /// Registers at the best members that answer at an endpoint which they name, and at relays that are in use.
+    /// Registers at the relays of the best-ranked members that answer at an advertised endpoint, and at relays that
+    /// already carry traffic.
     fn choose_relays(&mut self, now: Instant) {
         let relay_at = |to: &SocketAddr| {
             let mut relay = *to;

@@ -1,6 +1,6 @@
-//! The path to one peer: whether it answers, and which endpoint to try next.
+//! Tracks the path to one peer: whether the peer answers, and which endpoint to try next.
 //!
-//! The kernel tells only byte counts and the time of the last handshake, so everything is judged from these.
+//! The kernel reports only byte counts and the time of the last handshake, so all decisions are based on those values.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant, SystemTime};
@@ -8,22 +8,23 @@ use std::time::{Duration, Instant, SystemTime};
 use crate::peer::{Action, PeerState, PeerUpdate};
 use crate::{Peer, PeerStatus, PublicKey};
 
-/// WireGuard uses no session that is older.
+/// The age at which a WireGuard session expires.
 const SESSION_LIFETIME: Duration = Duration::from_secs(180);
-/// The wait for a handshake: a little less than the period of ticks. It doubles after three rounds over all endpoints.
+/// The initial handshake timeout, a little less than the tick interval. It starts doubling after three rounds over all
+/// endpoints.
 const FIRST_WAIT: Duration = Duration::from_millis(900);
 const LONGEST_WAIT: Duration = Duration::from_secs(10);
-/// The wait for an answer within a session. A peer with nothing to say sends a keepalive after 10 s.
+/// The timeout for a reply within a session. A peer with no data to send replies with a keepalive after 10 s.
 const SESSION_WAIT: Duration = Duration::from_secs(13);
-/// The wait for a sign of life from a peer that may have lost its sessions, and for a relay's echo.
+/// The timeout for any packet from a peer that may have lost its sessions, and for a relay's reply to a keepalive.
 const SHORT_WAIT: Duration = Duration::from_millis(1_900);
-/// Two keepalives. Peers do not answer these.
+/// The size of two keepalives. Peers do not answer keepalives, so sending this much does not start a timeout.
 const KEEPALIVE_BYTES: u64 = 64;
-/// The pause before a relayed peer's direct endpoint is tried. It doubles with each trial.
+/// The delay before a relayed peer's direct endpoint is first tried. The delay doubles with each trial.
 const FIRST_TRIAL: Duration = Duration::from_secs(5);
 const LONGEST_TRIAL: Duration = Duration::from_secs(300);
 
-/// The role of a peer of the device.
+/// The role of a WireGuard peer on the device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
     /// Another host.
@@ -39,21 +40,21 @@ pub(super) struct Path {
     pub(super) has_keepalive: bool,
     /// The peer as the device reported it last, without subnets. `None` before the first report.
     seen: Option<PeerState>,
-    /// Bytes received and sent before the device's counters started again.
+    /// The bytes received and sent before the device last reset its counters.
     earlier_bytes: (u64, u64),
     last_handshake: Option<SystemTime>,
     session_end: Option<Instant>,
     /// The endpoint over which the peer answered last.
     pub(super) last_working: Option<SocketAddr>,
-    /// Set while an answer is due.
+    /// When the wait for a reply times out. `None` if no reply is expected.
     pub(super) deadline: Option<Instant>,
-    /// Waits in a row that ended without an answer.
+    /// The number of consecutive timeouts.
     failures: u32,
     next_candidate: usize,
     needs_call: bool,
-    /// An endpoint that replaces one which the peer no longer names.
+    /// The endpoint to switch to, because the peer no longer advertises the current one.
     moved_to: Option<SocketAddr>,
-    /// Set while the peer is relayed.
+    /// When to try the direct path next. `None` unless the peer is relayed.
     pub(super) next_trial: Option<Instant>,
     trials: u32,
 }
@@ -83,7 +84,7 @@ impl Path {
         self.seen.as_ref()?.endpoint
     }
 
-    /// True if the peer has answered, and has not failed to since.
+    /// True if the peer has answered, and no timeout has occurred since.
     pub(super) fn is_working(&self) -> bool {
         self.last_working.is_some() && self.failures == 0
     }
@@ -92,7 +93,7 @@ impl Path {
         self.needs_call && !self.peer.is_down
     }
 
-    /// Takes the caller's new description of the peer.
+    /// Updates the peer's settings, and schedules a retry if the peer is back up or has restarted.
     pub(super) fn set_peer(&mut self, now: Instant, peer: Peer, is_remote: bool) {
         let is_withdrawn = |endpoint| self.peer.endpoints.contains(&endpoint) && !peer.endpoints.contains(&endpoint);
         if self.endpoint().is_some_and(is_withdrawn) {
@@ -104,13 +105,14 @@ impl Path {
         if self.failures > 0 && (is_back || has_restarted || self.peer.endpoints != peer.endpoints) {
             (self.failures, self.next_candidate, self.deadline) = (1, 0, Some(now));
         } else if is_back || (has_restarted && is_remote) {
-            // A peer that lost its sessions calls this host, but a NAT or a clock that went back may defeat that.
+            // A peer that lost its sessions starts a new handshake, but a NAT or a clock that went back can make that
+            // fail.
             self.deadline = Some(now + SHORT_WAIT);
         }
         self.peer = peer;
     }
 
-    /// Compares the device's report with the previous one.
+    /// Updates the path's state from the changes since the device's previous report.
     pub(super) fn observe(&mut self, now: Instant, wall: SystemTime, state: Option<&PeerState>) {
         let Some(state) = state else {
             self.forget_session();
@@ -120,13 +122,13 @@ impl Path {
         let before = self.seen.replace(PeerState { subnets: Vec::new(), ..*state });
         let handshake = state.last_handshake.filter(|time| Some(*time) != self.last_handshake);
         if let Some(time) = handshake {
-            // Only an adopted session is dated by the wall clock, which may jump.
+            // The wall clock may jump, so use it only for the age of a session that existed before the first report.
             let age = if before.is_some() { Duration::ZERO } else { wall.duration_since(time).unwrap_or_default() };
             self.session_end = Some(now + SESSION_LIFETIME.saturating_sub(age));
             self.last_handshake = handshake;
         }
         let before = before.as_ref().unwrap_or(state);
-        // Without a session, received bytes may be a handshake that crossed ours and failed.
+        // Without a session, received bytes prove nothing: both sides may have started a handshake at once, and failed.
         if handshake.is_some() || (state.received_bytes > before.received_bytes && self.has_session(now)) {
             (self.deadline, self.failures, self.next_candidate, self.needs_call) = (None, 0, 0, false);
             self.last_working = state.endpoint;
@@ -142,13 +144,14 @@ impl Path {
         }
     }
 
-    /// The update that brings the device's settings in line, if they differ. It calls a new peer if `may_call`.
+    /// Returns the update that corrects the device's settings for this peer, if any is needed. If `may_call` is true,
+    /// the update also starts a handshake with a new peer.
     pub(super) fn configure(&mut self, now: Instant, state: Option<&PeerState>, may_call: bool) -> Option<PeerUpdate> {
         let held = state.and_then(|state| state.endpoint);
         let first = self.peer.endpoints.first().copied();
         let endpoint = match self.role {
             Role::Member => self.moved_to.take().or_else(|| self.last_working.or(first).filter(|_| held.is_none())),
-            // Any member can pose as a relay, so a registration never roams.
+            // Any member can impersonate a relay, so a registration always stays at its configured endpoint.
             Role::Registration(_) => first.filter(|_| held != first),
         };
         let subnets = state.is_none_or(|state| state.subnets != self.peer.subnets).then(|| self.peer.subnets.clone());
@@ -230,7 +233,7 @@ impl Path {
         self.session_end.is_some_and(|end| now < end)
     }
 
-    /// Notes that the device starts this peer afresh.
+    /// Records that the device has lost this peer's session and counters.
     fn forget_session(&mut self) {
         let seen = self.seen.replace(PeerState::default()).unwrap_or_default();
         self.earlier_bytes.0 = self.earlier_bytes.0.saturating_add(seen.received_bytes);

@@ -2,7 +2,7 @@ use std::time::Duration;
 
 use super::*;
 
-/// The planner with a device whose peers answer only when the test says so.
+/// A [`Paths`] with a fake device whose peers answer only when the test makes them.
 struct Bench {
     paths: Paths,
     held: BTreeMap<PublicKey, PeerState>,
@@ -27,7 +27,7 @@ fn at(address: &str) -> SocketAddr {
 }
 
 impl Bench {
-    /// The host's own subnet is 192.168.0.0/24.
+    /// Creates a bench whose local subnet is 192.168.0.0/24.
     fn new(peers: &[Peer]) -> Self {
         let mut bench = Self {
             paths: Paths::new(key(0)),
@@ -53,7 +53,7 @@ impl Bench {
         self.paths.set_peers(self.now, peers);
     }
 
-    /// Lets a second pass and applies the planner's updates.
+    /// Advances the time by one second, and applies the resulting updates to the fake device.
     fn tick(&mut self) -> Vec<PeerUpdate> {
         self.now += Duration::from_secs(1);
         self.wall += Duration::from_secs(1);
@@ -81,7 +81,7 @@ impl Bench {
         self.state(key).received_bytes += 92;
     }
 
-    /// The seconds, counted from now, at which the peer is reset, each with the endpoint that it gets.
+    /// Runs for `seconds`, and returns the second and the new endpoint of each reset of the peer.
     fn resets(&mut self, key: PublicKey, seconds: u64) -> Vec<(u64, SocketAddr)> {
         let is_reset = |update: &PeerUpdate| update.public_key == key && update.action == Action::Reset;
         (1..=seconds).filter_map(|second| Some((second, self.tick().into_iter().find(is_reset)?.endpoint?))).collect()
@@ -89,7 +89,7 @@ impl Bench {
 }
 
 #[test]
-fn new_peer_is_called_at_once_and_then_left_alone() {
+fn new_peer_gets_a_handshake_at_once_and_no_further_updates() {
     let mut bench = Bench::new(&[peer(1, &["192.168.0.1"])]);
     assert_eq!(bench.tick()[0].action, Action::Call);
     bench.answer(key(1));
@@ -122,7 +122,7 @@ fn endpoints_are_tried_in_turn() {
 }
 
 #[test]
-fn down_peer_keeps_its_settings_and_is_not_called() {
+fn down_peer_is_configured_but_gets_no_handshake() {
     let mut bench = Bench::new(&[Peer { is_down: true, ..peer(1, &["192.168.0.1"]) }]);
     assert_eq!(bench.tick()[0].action, Action::Configure);
     bench.state(key(1)).sent_bytes += 148;
@@ -151,7 +151,7 @@ fn unanswered_traffic_is_reset_at_the_roamed_endpoint_first() {
 }
 
 #[test]
-fn restart_of_a_busy_or_local_peers_agent_resets_nothing() {
+fn agent_restart_does_not_reset_a_busy_or_local_peer() {
     for (address, is_busy) in [("192.168.0.1", false), ("172.16.0.1", true)] {
         let mut bench = Bench::connected(&peer(1, &[address]));
         bench.set_peers(&[Peer { boot: 2, ..peer(1, &[address]) }]);
@@ -168,14 +168,14 @@ fn peer_that_moves_gets_its_new_endpoint() {
 }
 
 #[test]
-fn peer_whose_session_the_device_dropped_is_called_again() {
+fn peer_lost_by_the_device_gets_a_new_handshake() {
     let mut bench = Bench::connected(&peer(1, &["192.168.0.1"]));
     bench.held.clear();
     assert_eq!(bench.tick()[0].action, Action::Call);
 }
 
 #[test]
-fn subnet_that_two_peers_name_goes_to_the_first() {
+fn subnet_listed_by_two_peers_goes_to_the_first() {
     let first = peer(2, &["192.168.0.2"]);
     let mut bench = Bench::new(&[first.clone(), Peer { subnets: first.subnets.clone(), ..peer(1, &["192.168.0.1"]) }]);
     bench.tick();

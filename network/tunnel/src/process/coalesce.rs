@@ -1,6 +1,7 @@
 //! Joins consecutive segments of a TCP stream, so that the kernel handles them as one packet.
 //!
-//! It does not verify TCP checksums. Nor does the kernel's WireGuard: the packet was authenticated on its way.
+//! This module does not verify TCP checksums, because WireGuard has already authenticated each packet. The kernel's
+//! WireGuard skips them too.
 
 use super::packet::{
     ACK, IPV4_HEADER, IPV6_HEADER, PSH, TCP, TCP_CHECKSUM, TCP_FLAGS, TCP_SEQUENCE, find_payload, is_ipv4, read_u16,
@@ -8,7 +9,7 @@ use super::packet::{
 };
 use super::tun::{Offload, SEGMENT_TCP_V4, SEGMENT_TCP_V6};
 
-/// IPv4's length field allows no more.
+/// The maximum size of a joined packet, limited by IPv4's length field.
 const MAX_JOINED: usize = 65_535;
 
 /// Where the TCP header and the payload of a segment start.
@@ -20,7 +21,7 @@ struct Layout {
 
 #[derive(Debug, Default)]
 pub(super) struct Coalescer {
-    /// The first segment, followed by the payloads of the others. Empty if nothing waits.
+    /// The first segment, followed by the payloads of the later segments. Empty if no segment is buffered.
     joined: Vec<u8>,
     layout: Layout,
     /// The first segment's payload size. Only the last segment may have less.
@@ -28,7 +29,7 @@ pub(super) struct Coalescer {
 }
 
 impl Coalescer {
-    /// Takes a packet. Packets reach `write` in order, at the latest on [`flush`](Self::flush).
+    /// Adds a packet. Packets are passed to `write` in order, at the latest on [`flush`](Self::flush).
     pub(super) fn push(&mut self, packet: &[u8], write: &mut impl FnMut(Offload, &[u8])) {
         let Some(layout) = find_joinable_layout(packet) else {
             self.flush(write);
@@ -74,12 +75,12 @@ impl Coalescer {
             return false;
         }
         let is_same = |from: usize, to: usize| packet[from..to] == self.joined[from..to];
-        // All of the IP header but length, identification and checksum.
+        // Compare the IP headers, except for length, identification and checksum.
         let is_same_ip = match is_ipv4(packet) {
             true => is_same(0, 2) && is_same(6, 10) && is_same(12, tcp),
             false => is_same(0, 4) && is_same(6, tcp),
         };
-        // Ports; acknowledgement and header length; window; options.
+        // Compare the TCP ports, acknowledgement number, header length, window and options.
         let is_same_tcp = is_same(tcp, tcp + 4)
             && is_same(tcp + 8, tcp + 13)
             && is_same(tcp + 14, tcp + 16)
@@ -154,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn segments_around_a_gap_or_of_another_stream_stay_apart() {
+    fn segments_with_a_gap_or_from_different_streams_are_not_joined() {
         let segments = split_all(large_packet(IPV4_HEADER, 3_000));
         assert_eq!(join_all(&[segments[0].clone(), segments[2].clone()]).len(), 2);
         for address_or_port in [12, 16, 20, 22] {

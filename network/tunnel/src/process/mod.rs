@@ -1,6 +1,6 @@
-//! The tunnel's process. One thread moves all packets; others only read and write the control socket.
+//! The tunnel's process. One thread moves all packets, and the other threads only serve the control socket.
 //!
-//! It decides nothing: the controlling side tells it the device, the peers and their endpoints.
+//! The process makes no decisions. The agent sends it the device, the peers and their endpoints.
 
 mod coalesce;
 mod packet;
@@ -33,9 +33,9 @@ use crate::control::{self, GREETING, LOCK_FILE, Request, SOCKET_FILE, Summary};
 const TIMER_PERIOD: Duration = Duration::from_millis(500);
 /// The largest IP packet or UDP datagram, with room for the headers that the device and WireGuard add.
 const MAX_PACKET: usize = 65_536 + 128;
-/// Bytes that are read from the device before the other direction gets its turn.
+/// The maximum number of bytes to read from the device before the process handles incoming datagrams again.
 const BYTES_PER_TURN: usize = 256 * 1024;
-/// Reads from the device before the other direction gets its turn.
+/// The maximum number of reads from the device before the process handles incoming datagrams again.
 const READS_PER_TURN: usize = 64;
 
 /// A request and the channel for its reply.
@@ -43,8 +43,8 @@ type Job = (Request, Sender<io::Result<String>>);
 
 /// Starts the tunnel's process in the background and returns once its control socket listens.
 ///
-/// The process has a session of its own. It ends when it is killed, or when its device or `directory` is deleted.
-/// Call this before the program starts any thread.
+/// The process runs in its own Unix session. It exits when it is killed, or when its device or `directory` is deleted.
+/// Call this function before the program starts any thread.
 ///
 /// # Errors
 /// If another process serves `directory`, or the directory cannot be used.
@@ -107,7 +107,7 @@ struct Process {
     relay: Option<Relay>,
     inbox: Inbox,
     queue: Receiver<Job>,
-    /// Gets one byte for each job in `queue`.
+    /// A pipe that receives one byte for each job in `queue`, to wake the packet thread.
     wakeups: PipeReader,
 }
 
@@ -155,7 +155,7 @@ impl Process {
         if let Some(relay) = &mut self.relay {
             relay.run_timers(now);
         }
-        // Without its socket nobody could control or stop this process.
+        // Exit if the control socket is gone, because nobody could control or stop this process any more.
         match fs::exists(SOCKET_FILE) {
             Ok(false) => Err(io::Error::other("its directory was deleted")),
             _ => Ok(()),

@@ -30,7 +30,8 @@ pub(super) fn write_u16(packet: &mut [u8], at: usize, value: u16) {
     packet[at..at + 2].copy_from_slice(&value.to_be_bytes());
 }
 
-/// Where the payload starts, if a whole TCP header lies at `tcp` behind a whole IP header.
+/// Returns the offset of the TCP payload. Returns `None` unless a complete IP header precedes offset `tcp`, and a
+/// complete TCP header starts there.
 pub(super) fn find_payload(packet: &[u8], tcp: usize) -> Option<usize> {
     let payload = tcp + usize::from(packet.get(tcp + 12)? >> 4) * 4;
     let ip_header = if is_ipv4(packet) { IPV4_HEADER } else { IPV6_HEADER };
@@ -39,7 +40,7 @@ pub(super) fn find_payload(packet: &[u8], tcp: usize) -> Option<usize> {
 
 /// The one's complement sum of `bytes` and `initial` (RFC 1071).
 pub(super) fn sum(bytes: &[u8], initial: u64) -> u16 {
-    // The sum does not depend on the byte order, so words are added as they lie, which the compiler vectorises.
+    // The sum does not depend on the byte order, so add the words in native order, which the compiler can vectorise.
     let (words, rest) = bytes.as_chunks::<4>();
     let mut last = [0; 4];
     last[..rest.len()].copy_from_slice(rest);
@@ -70,10 +71,11 @@ pub(super) fn set_length(packet: &mut [u8], tcp: usize) {
     write_u16(packet, tcp + TCP_CHECKSUM, sum(&packet[addresses], u64::from(TCP) + (length - tcp) as u64));
 }
 
-/// Finishes the checksum at `field`, which holds the sum of the pseudo header and covers everything from `start`.
+/// Completes the checksum at offset `field`. The field must hold the sum of the pseudo header. The checksum covers all
+/// bytes from `start`.
 pub(super) fn finish_checksum(packet: &mut [u8], start: usize, field: usize) {
     let checksum = !sum(&packet[start..], 0);
-    // To UDP, zero means that there is no checksum.
+    // In UDP, a zero means "no checksum", so write the equivalent 0xffff.
     write_u16(packet, field, if checksum == 0 { 0xffff } else { checksum });
 }
 

@@ -20,18 +20,18 @@ use crate::{PrivateKey, PublicKey};
 
 /// Beyond this many handshake messages a second, senders must first prove their address with a cookie.
 const HANDSHAKES_PER_SECOND: u64 = 1_000;
-/// Data that gets no reply within this time is answered with a keepalive.
+/// If this host sends nothing for this long after receiving data, it sends a keepalive.
 const PASSIVE_KEEPALIVE: Duration = Duration::from_secs(10);
 /// boringtun numbers a peer's sessions in the low byte of their index. The rest of the index is the peer's id.
 const SESSION_BITS: u32 = 8;
 
-/// The meaning of a received datagram.
+/// The result of handling a received datagram.
 pub(super) enum Received<'a> {
     /// An IP packet from a source address that its peer may use.
     Packet(&'a [u8]),
-    /// A keepalive of this peer.
+    /// A keepalive from this peer.
     Keepalive(PublicKey),
-    /// A step of a handshake, or something to drop.
+    /// A handshake message, or a datagram that was dropped.
     Nothing,
 }
 
@@ -39,7 +39,7 @@ pub(super) enum Received<'a> {
 struct Identity {
     key: PrivateKey,
     public_key: x25519::PublicKey,
-    /// A limiter that passes every message, because `Peers::limiter` has already counted it.
+    /// A rate limiter without a limit, for each peer's sessions. `Peers::limiter` has already counted their messages.
     unlimited: Arc<RateLimiter>,
 }
 
@@ -123,7 +123,7 @@ impl Peers {
         self.by_id.get_mut(self.ids.get(key)?)
     }
 
-    /// Handles one datagram from anybody. `buffer` must be at least as large as any datagram.
+    /// Handles one datagram from any sender. `buffer` must be at least as large as any datagram.
     pub(super) fn receive<'a>(
         &mut self,
         now: Instant,
@@ -202,10 +202,10 @@ pub(super) struct Peer {
     id: u32,
     public_key: PublicKey,
     identity: Arc<Identity>,
-    /// boringtun's state for this peer. It is created on first use, because that costs two curve multiplications. It
-    /// outlives its sessions, because it detects replayed handshakes.
+    /// boringtun's state for this peer. The state is created on first use, because creating it costs two curve
+    /// multiplications. It is kept after the sessions expire, so that replayed handshakes are still detected.
     sessions: Option<Box<Tunn>>,
-    /// False while no session and no handshake needs timers.
+    /// True while a session or a handshake needs timers.
     is_active: bool,
     /// True if the peer has initiated a session and not used it yet.
     is_unconfirmed: bool,
@@ -247,7 +247,7 @@ impl Peer {
         self.transmit(now, outbox, |sessions, space| sessions.encapsulate(packet, space));
     }
 
-    /// Sends the datagram that `write` makes, if any. True if it made one.
+    /// Sends the datagram that `write` produces, if any. Returns true if `write` produced one.
     fn transmit(
         &mut self,
         now: Instant,
@@ -280,15 +280,16 @@ impl Peer {
             Box::new(Tunn::new(key.0.clone(), self.public_key.0.into(), None, None, self.id, Some(unlimited.clone())))
         });
         if !self.is_active {
-            // boringtun stamps events with the time of its last timer run, so run the timers first. For an inactive
-            // peer, that produces no datagram.
+            // boringtun stamps events with the time of its last timer run, so run the timers first. The timers of an
+            // inactive peer produce no datagram.
             let _ = sessions.update_timers(&mut [0; 256]);
             self.is_active = true;
         }
         sessions
     }
 
-    /// Notes a handshake that an authentic message completes, and sends the packets that waited for it.
+    /// If an authenticated message completes a handshake, records the time and sends the packets that were queued for
+    /// the session.
     fn track_handshake(&mut self, now: Instant, message: &Packet<'_>, outbox: &mut Outbox) {
         let is_complete = match message {
             Packet::HandshakeInit(_) => {
@@ -314,7 +315,7 @@ impl Peer {
     }
 
     fn reset(&mut self, now: Instant, outbox: &mut Outbox) {
-        // A peer that never had a session keeps the packets that wait for one.
+        // Keep the state of a peer that never had a session, because that state holds the queued packets.
         if self.last_handshake.take().is_some() {
             (self.sessions, self.data_index, self.is_unconfirmed) = (None, None, false);
         }
@@ -335,7 +336,7 @@ impl Peer {
     }
 }
 
-/// Finds the peer of an address by the longest prefix.
+/// Maps an address to its peer by longest prefix match.
 #[derive(Default)]
 struct SubnetTable {
     owners: BTreeMap<IpNet, u32>,
@@ -349,8 +350,8 @@ impl SubnetTable {
         self.prefixes.iter().rev().find_map(owner)
     }
 
-    /// Removes the subnets in `old` that this peer still owns. Assigns it the subnets in `new`, even if another peer
-    /// owns them.
+    /// Removes the subnets in `old` that peer `id` still owns. Assigns the subnets in `new` to that peer, even if
+    /// another peer owns them.
     fn replace(&mut self, id: u32, old: &[IpNet], new: &[IpNet]) {
         for subnet in old {
             if self.owners.get(subnet) == Some(&id) {

@@ -1,8 +1,8 @@
 //! Forwards encrypted datagrams between members that cannot reach each other.
 //!
-//! A member registers with a WireGuard handshake and keepalives, which prove its key and show its address behind the
-//! NAT. The relay needs no header of its own: a handshake's first MAC names the receiver's key, and every later
-//! datagram names a session that the handshake has announced.
+//! A member registers with a WireGuard handshake and keepalives. These prove the member's key and reveal its address
+//! outside the NAT. The relay needs no header of its own: a handshake's first MAC identifies the receiver's key, and
+//! every later datagram carries a session index that the handshake announced.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -20,13 +20,13 @@ use crate::PublicKey;
 use crate::netlink::array;
 use crate::peer::{Action, PeerUpdate};
 
-/// A registration ends after three missed keepalives.
+/// A registration expires after three missed keepalives.
 const REGISTRATION_LIFETIME: Duration = Duration::from_secs(90);
-/// A little more than WireGuard uses a session.
+/// How long the relay remembers a session: a little longer than WireGuard uses one.
 const SESSION_LIFETIME: Duration = Duration::from_secs(200);
-/// Sessions that the relay knows at a time.
+/// The maximum number of sessions that the relay tracks.
 const MAX_SESSIONS: usize = 65_536;
-/// Handshakes that it forwards for one member in each timer period.
+/// The maximum number of handshakes that the relay forwards for one member in each timer period.
 const MAX_HANDSHAKES: u32 = 64;
 
 struct Registration {
@@ -41,11 +41,12 @@ pub(super) struct Relay {
     host: PublicKey,
     port: u16,
     outbox: Outbox,
-    /// The members as peers of the relay's own key.
+    /// The members, as WireGuard peers of the relay's own key pair.
     peers: Peers,
     registrations: BTreeMap<PublicKey, Registration>,
     senders: BTreeMap<SocketAddr, PublicKey>,
-    /// For a sender and the session index in its datagrams: the receiver, and when it announced that index.
+    /// Maps a sender and the session index in its datagrams to the receiver, and to the time when the receiver
+    /// announced that index.
     sessions: BTreeMap<(PublicKey, u32), (PublicKey, Instant)>,
     buffer: Vec<u8>,
 }
@@ -99,13 +100,13 @@ impl Relay {
         let verifier = RateLimiter::new(&member.0.into(), u64::MAX);
         self.registrations.insert(member, Registration { endpoint, renewed: now, verifier, handshakes: 0 });
         self.senders.insert(endpoint.remote, member);
-        // The echo tells the member that its registration stands.
+        // Reply with a keepalive, which confirms the registration to the member.
         if let Some(peer) = self.peers.find(&member) {
             peer.send(now, &[], &mut self.outbox);
         }
     }
 
-    /// Where a datagram has to go, if it is one from a registered member to another.
+    /// Returns the receiver's endpoint, if the datagram goes from one registered member to another.
     fn find_receiver(&mut self, now: Instant, from: SocketAddr, datagram: &[u8]) -> Option<Endpoint> {
         let sender = *self.senders.get(&from)?;
         let registration = self.registrations.get_mut(&sender)?;
@@ -128,7 +129,7 @@ impl Relay {
             Packet::PacketData(data) => by_index(data.receiver_idx),
         }?;
         if is_handshake {
-            // Both messages of a handshake carry the sender's index behind their type.
+            // Both handshake messages carry the sender's session index after the message type.
             self.sessions.insert((receiver, u32::from_le_bytes(array(datagram, 4)?)), (sender, now));
         }
         Some(self.registrations.get(&receiver)?.endpoint)

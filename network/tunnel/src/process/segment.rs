@@ -6,10 +6,10 @@ use super::packet::{
 };
 use super::tun::{Offload, SEGMENT_NONE, SEGMENT_TCP_V4, SEGMENT_TCP_V6};
 
-/// The longest IP and TCP headers that a packet to be split may have.
+/// The maximum combined length of the IP and TCP headers of a packet that is split.
 const MAX_HEADERS: usize = 256;
 
-/// Passes each finished packet to `emit`, and none if `packet` is malformed. It overwrites `packet`.
+/// Splits `packet` in place, and passes each finished segment to `emit`. Emits nothing if `packet` is malformed.
 pub(super) fn split(offload: Offload, packet: &mut [u8], mut emit: impl FnMut(&[u8])) {
     let start = usize::from(offload.checksum_start);
     let field = start + usize::from(offload.checksum_offset);

@@ -12,20 +12,20 @@ use crate::peer::to_canonical;
 
 /// The largest UDP payload, which also bounds a batch.
 const MAX_BATCH: usize = 65_507;
-/// Batches that one system call receives.
+/// The maximum number of batches that one system call receives.
 const INBOX_SLOTS: usize = 8;
-/// The socket's buffer in each direction: some milliseconds at several Gbit/s.
+/// The size of the socket's send and receive buffers. It holds a few milliseconds of traffic at several Gbit/s.
 const BUFFER_BYTES: libc::c_int = 4 << 20;
 
-/// Both ends of a datagram's way.
+/// The remote and local addresses of a datagram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Endpoint {
     pub(super) remote: SocketAddr,
-    /// The address of this host that the peer sent to. Replies from another one would not pass its NAT.
+    /// The local address to which the peer sent. Replies from another address would not pass the peer's NAT.
     pub(super) local: Option<IpAddr>,
 }
 
-/// The socket with the batch of datagrams that waits to be sent.
+/// The UDP socket, and the batch of datagrams that waits to be sent.
 #[derive(Debug)]
 pub(super) struct Outbox {
     socket: Socket,
@@ -51,12 +51,13 @@ impl Outbox {
         socket.bind(&SocketAddr::new(any, port).into())?;
         let state = UdpSocketState::new((&socket).into())?;
         for (level, name, value) in [
-            // In a user namespace only the first two are allowed, up to the host's limit.
+            // A user namespace allows only the first two options, and caps their values at the host's limit.
             (libc::SOL_SOCKET, libc::SO_RCVBUF, BUFFER_BYTES),
             (libc::SOL_SOCKET, libc::SO_SNDBUF, BUFFER_BYTES),
             (libc::SOL_SOCKET, libc::SO_RCVBUFFORCE, BUFFER_BYTES),
             (libc::SOL_SOCKET, libc::SO_SNDBUFFORCE, BUFFER_BYTES),
-            // quinn-udp forbids fragments. The kernel's WireGuard allows them, and so survives a path with a small MTU.
+            // quinn-udp disables fragmentation. Enable it as the kernel's WireGuard does, so that paths with a small
+            // MTU work.
             (libc::IPPROTO_IP, libc::IP_MTU_DISCOVER, libc::IP_PMTUDISC_DONT),
             (libc::IPPROTO_IPV6, libc::IPV6_MTU_DISCOVER, libc::IPV6_PMTUDISC_WANT),
             (libc::IPPROTO_IPV6, libc::IPV6_DONTFRAG, 0),
@@ -80,7 +81,8 @@ impl Outbox {
         })
     }
 
-    /// Room for the next datagram, however large. [`commit`](Self::commit) adds what was written there to the batch.
+    /// Returns buffer space for the next datagram, of any size. [`commit`](Self::commit) adds the written bytes to the
+    /// batch.
     pub(super) fn space(&mut self) -> &mut [u8] {
         &mut self.buffer[self.length..]
     }
@@ -118,7 +120,8 @@ impl Outbox {
         let batch = &self.buffer[..self.length];
         let sent = self.send(batch, (self.count > 1).then_some(self.segment_size), to);
         if sent.is_err_and(|error| error.kind() != io::ErrorKind::WouldBlock) {
-            // The route may have no offload or too small an MTU for it, or the local address may be gone.
+            // Retry one datagram at a time. The route may not support offload, its MTU may be too small for offload, or
+            // the local address may be gone.
             let _ = batch.chunks(self.segment_size).try_for_each(|datagram| {
                 self.send(datagram, None, to).or_else(|_| self.send(datagram, None, Endpoint { local: None, ..to }))
             });

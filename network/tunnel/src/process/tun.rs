@@ -14,7 +14,7 @@ pub(super) const SEGMENT_NONE: u8 = 0;
 pub(super) const SEGMENT_TCP_V4: u8 = 1;
 pub(super) const SEGMENT_TCP_V6: u8 = 4;
 
-/// The work on a packet that its sender left undone.
+/// The checksum and segmentation work that a packet's sender left to the device.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Offload {
     /// True if the checksum field holds only the sum of the pseudo header.
@@ -34,7 +34,7 @@ pub(super) struct Offload {
 pub(crate) struct Tun(File);
 
 impl Tun {
-    /// Creates the device if it is missing. It stays when no process is attached.
+    /// Creates the device if it is missing. The device persists when no process is attached.
     pub(crate) fn create(name: &str) -> io::Result<()> {
         let tun = Self::attach(name)?;
         // SAFETY: this request takes a number and no pointer.
@@ -58,7 +58,7 @@ impl Tun {
         Ok(Self(file))
     }
 
-    /// Reads one packet, or `None` if none waits. Fails if the device was deleted.
+    /// Reads one packet, or returns `None` if no packet is waiting. Fails if the device was deleted.
     pub(super) fn read<'a>(&self, buffer: &'a mut [u8]) -> io::Result<Option<(Offload, &'a mut [u8])>> {
         let length = match (&self.0).read(buffer) {
             Ok(length) => length.min(buffer.len()),
@@ -80,7 +80,7 @@ impl Tun {
         Ok(Some((offload, packet)))
     }
 
-    /// Hands a packet to the kernel. One that the kernel refuses is lost, as on any network.
+    /// Passes a packet to the kernel. If the kernel refuses the packet, it is lost, as on any network.
     pub(super) fn write(&self, offload: Offload, packet: &[u8]) {
         let header = [
             [if offload.needs_checksum { NEEDS_CHECKSUM } else { 0 }, offload.segmentation],

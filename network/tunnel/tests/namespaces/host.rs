@@ -1,4 +1,4 @@
-//! Hosts in network namespaces. A namespace has no name and ends with the test.
+//! Test hosts in network namespaces. The namespaces are unnamed, so they disappear with the test.
 
 use std::fs::{self, File};
 use std::io::{Read as _, Write as _};
@@ -18,7 +18,7 @@ use tempfile::TempDir;
 
 pub(crate) const PORT: u16 = 7401;
 pub(crate) const DEVICE: &str = "dunlin-test";
-/// Generous, for an emulated machine.
+/// The timeout for every wait. It is long enough for an emulated machine.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(90);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,7 +59,7 @@ impl Host {
             key: PrivateKey::load_or_create(&directory.path().join("key")).unwrap(),
             port: PORT,
             mtu: DEFAULT_MTU,
-            // Longer than the path of a socket may be.
+            // Make the path longer than the limit for Unix socket paths.
             directory: directory.path().join("t".repeat(120)),
             command: vec![env!("CARGO_BIN_EXE_tunnel-process").into()],
             force_user_space: device == Device::UserSpace,
@@ -87,7 +87,7 @@ impl Host {
         self.try_run(script).unwrap_or_else(|error| panic!("{script}: {error}"))
     }
 
-    /// Connects two hosts by a cable whose ends have these addresses.
+    /// Connects two hosts by a veth pair whose ends have these addresses.
     pub(crate) fn plug(&self, address: &str, other: &Self, other_address: &str) {
         let (here, there) = (format!("to{}", other.number), format!("to{}", self.number));
         let namespace = format!("/proc/{}/fd/{}", std::process::id(), other.namespace.as_raw_fd());
@@ -106,7 +106,7 @@ impl Host {
         IpAddr::from([0xfd76, u16::from(self.number), 0, 0, 0, 0, 0, 1])
     }
 
-    /// How others describe this host.
+    /// Returns this host as a [`Peer`] with endpoints at `addresses`.
     pub(crate) fn at(&self, addresses: &[&str]) -> Peer {
         let subnets = [format!("10.176.{}.0/24", self.number), format!("fd76:{:x}::/64", self.number)];
         Peer {
@@ -118,7 +118,7 @@ impl Host {
         }
     }
 
-    /// Does what an agent does when it starts.
+    /// Opens the tunnel and sets its routes and peers, as a starting agent does.
     pub(crate) fn start(&self, peers: &[Peer]) {
         let mut tunnel = self.enter(|| Tunnel::open(self.config.clone()).unwrap());
         assert_eq!(tunnel.kind() == Kind::Kernel, self.device == Device::Kernel, "{}", tunnel.kind());
@@ -145,7 +145,8 @@ impl Host {
         all.into_iter().find(|peer| peer.public_key == other.config.key.public_key()).unwrap()
     }
 
-    /// Checks that the device still counts the megabyte of [`assert_carries_data`]. It forgets counters with sessions.
+    /// Checks that the device's counter still includes the megabyte from [`assert_carries_data`]. A session reset would
+    /// have cleared the counter.
     pub(crate) fn assert_never_reset(&self, other: &Self) {
         let status = self.status_of(other);
         assert!(status.sent_bytes > 1_000_000, "{status:?}");
@@ -186,7 +187,7 @@ pub(crate) fn wait_for_exit(pid: Pid) {
     // A zombie has no descriptors. Whether init reaps it is not the test's concern.
     let descriptors = || fs::read_dir(format!("/proc/{pid}/fd")).map_or(0, Iterator::count);
     wait::until("the process exits", PATIENCE, || {
-        (descriptors() == 0).then_some(()).ok_or_else(|| "it runs".to_owned())
+        (descriptors() == 0).then_some(()).ok_or_else(|| "the process is still running".to_owned())
     });
 }
 
@@ -219,18 +220,18 @@ pub(crate) fn assert_carries_data((client, server): &(TcpStream, TcpStream)) {
             scope.spawn(|| from.write_all(&data).unwrap());
             to.read_exact(&mut received).unwrap();
         });
-        assert!(received == data, "the data arrived changed");
+        assert!(received == data, "the received data differs from the sent data");
     }
 }
 
-/// Two hosts on one cable, at 192.168.0.1 and 192.168.0.2, without tunnels.
+/// Creates two hosts on one veth link, at 192.168.0.1 and 192.168.0.2, without tunnels.
 pub(crate) fn plugged_pair(first: Device, second: Device) -> (Host, Host) {
     let (a, b) = (Host::new(1, first), Host::new(2, second));
     a.plug("192.168.0.1/24", &b, "192.168.0.2/24");
     (a, b)
 }
 
-/// Two hosts on one cable with a working tunnel. The second is in user space.
+/// Creates two hosts on one veth link with a working tunnel. The second host uses a user-space device.
 pub(crate) fn connected_pair(device: Device) -> (Host, Host) {
     let (a, b) = plugged_pair(device, Device::UserSpace);
     a.start(&[b.at(&["192.168.0.2"])]);

@@ -1,4 +1,4 @@
-//! Opening, adopting, repairing and removing.
+//! Tests opening, adopting, repairing and removing the device.
 
 use std::fs;
 
@@ -71,7 +71,7 @@ fn deleted_device_route_or_address_is_restored() {
 }
 
 #[test]
-fn routes_follow_the_address_that_a_bridge_holds_too() {
+fn routes_survive_deletion_of_a_bridge_with_the_same_address() {
     for device in devices() {
         let host = Host::new(1, device);
         host.run("ip link add br0 type bridge; ip address add 10.176.5.1/24 dev br0; ip link set br0 up");

@@ -5,7 +5,7 @@ use dunlin_tunnel::{Peer, Repair};
 
 use crate::host::{Device, Host, assert_carries_data, devices, tick_until, wait_until_connected};
 
-/// Hosts `a` and `b`, each behind a router that translates addresses and draws its ports, and a public host.
+/// A public host, and hosts `a` and `b`, each behind a NAT router that assigns random ports.
 struct Sites {
     a: Host,
     b: Host,
@@ -81,7 +81,7 @@ fn relay_forwards_for_members_only() {
         wait_until_connected(&sites.hosts());
         public.set_peers(&sites.peers()[1..]);
         let (sender, receiver) = (a.udp(a.address()), b.udp(b.address()));
-        tick_until("the removed host gives up", &sites.hosts(), || {
+        tick_until("the removed host reports its peer as not answering", &sites.hosts(), || {
             let _ = sender.send_to(&[1; 100], receiver.local_addr().unwrap());
             !a.status_of(b).is_answering
         });
@@ -96,7 +96,7 @@ fn relayed_hosts_recover_when_the_relay_restarts() {
         wait_until_connected(&sites.hosts());
         sites.public.kill_process();
         assert_eq!(sites.public.tick(), [Repair::Process]);
-        // News of a restart spares the test the 25 s until the next keepalive goes unanswered.
+        // Announce the restart, so that the test does not wait 25 s for the next keepalive to go unanswered.
         let peers = sites.peers().map(|peer| Peer { boot: 2, ..peer });
         sites.hosts().iter().for_each(|host| host.set_peers(&peers));
         wait_until_connected(&sites.hosts());

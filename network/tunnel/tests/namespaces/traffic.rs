@@ -42,7 +42,7 @@ fn endpoints_may_be_ipv6() {
 }
 
 #[test]
-fn large_packets_pass_a_cable_with_too_small_an_mtu() {
+fn large_packets_pass_a_link_with_a_smaller_mtu() {
     for device in devices() {
         let (a, b) = connected_pair(device);
         a.run("ip link set to2 mtu 1200");
@@ -111,7 +111,7 @@ fn second_endpoint_is_used_when_the_first_is_dead() {
         b.start(&[a.at(&["192.168.0.78"])]);
         wait_until_connected(&[&a, &b]);
         assert_eq!(a.status_of(&b).endpoint, Some("192.168.0.2:7401".parse().unwrap()));
-        // The other host learnt the working endpoint from the call, and keeps it over a change of the peer.
+        // Host `b` learnt the working endpoint from the handshake, and keeps it when the peer's settings change.
         b.set_peers(&[Peer { boot: 2, ..a.at(&["192.168.0.78"]) }]);
         assert_eq!(b.status_of(&a).endpoint, Some("192.168.0.1:7401".parse().unwrap()));
     }
@@ -166,7 +166,7 @@ fn user_space_device_works_with_wireguard_go() {
     if b.try_run("command -v wireguard-go; command -v wg").is_err() {
         return skip_test("user_space_device_works_with_wireguard_go", "wireguard-go or wg is not installed");
     }
-    // Its control socket lies outside the namespace, so the name must be unique on the machine.
+    // wireguard-go's control socket is outside the namespace, so the device name must be unique on the machine.
     let name = format!("go{}", std::process::id());
     let mut command = Command::new("wireguard-go");
     command.args(["--foreground", &name]).stdout(Stdio::null()).stderr(Stdio::null());
@@ -179,7 +179,7 @@ fn user_space_device_works_with_wireguard_go() {
     a.start(&[b.at(&["192.168.0.2"])]);
     wait_until_connected(&[&a, &b]);
     assert_carries_data(&a.connect(&b, b.address()));
-    // Its kernel checks the checksums that our side computed.
+    // Host `b`'s kernel verifies the checksums that dunlin's tunnel process computed. Its error counter must be zero.
     assert_eq!(b.run("awk '/^Tcp: [0-9]/ { print $NF }' /proc/thread-self/net/snmp"), "0\n");
     b.run(&format!("ip link delete {name}"));
     other.0.wait().unwrap();

@@ -1,9 +1,10 @@
 //! Keeps the replicas of a host reachable while only its agent is down.
 //!
-//! Gossip marks a node as down a second after its agent stops, and the core's map then lacks its replicas. But they
-//! still run and have open connections. A probe tells the two cases apart: a host without an agent refuses a connection
-//! to the DNS port of its pool address, and a dead host is silent. Without an agent, no address is reassigned on that
-//! host, so its last known replicas stay valid. They count as suspect, so other ready replicas are preferred.
+//! Gossip marks a node as down a second after its agent stops, and the core's map then omits the node's replicas. But
+//! the replicas still run and have open connections. A probe tells a stopped agent from a dead host: a host without an
+//! agent refuses a connection to the DNS port of its pool address, while a dead host does not reply. A host without an
+//! agent reassigns no addresses, so its last known replicas stay valid. These replicas count as suspect, so other ready
+//! replicas are preferred.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
@@ -19,14 +20,16 @@ use tokio::time::timeout;
 
 use crate::dns::resolvers;
 
-/// How often a host in doubt is probed.
+/// How often a suspect or down host is probed.
 const PROBE_PERIOD: Duration = Duration::from_millis(500);
-/// How long the first answer may take. The wait usually ends before gossip turns a suspect into a down node.
+/// How long to wait for a host's first reply to a probe. The wait usually ends before gossip declares a suspect node
+/// down.
 const FIRST_ANSWER: Duration = Duration::from_secs(1);
-/// How long a refusal counts. It covers lost probes, and the time in which a returned agent is still believed down.
+/// How long a refused probe keeps a host's replicas in the map. This covers lost probes, and the time until gossip
+/// notices that the agent is back.
 const REFUSAL_LASTS: Duration = Duration::from_secs(3);
 
-/// A host that is suspect, or down with its replicas kept.
+/// The probe state of a host that is suspect, or that is down and still has its replicas in the map.
 #[derive(Clone, Copy, Debug)]
 struct Doubt {
     pool_address: Ipv4Addr,
@@ -44,7 +47,7 @@ pub(super) struct AbsentAgents {
 }
 
 impl AbsentAgents {
-    /// Returns the core's map with the replicas of those down hosts that may lack only their agent.
+    /// Adds to the core's map the replicas of down hosts on which only the agent may have stopped.
     pub(super) fn complete(&mut self, mut map: Arc<NetworkMap>, now: Instant) -> Arc<NetworkMap> {
         let replicas = map.services.values().flat_map(|service| &service.replicas);
         let suspects: BTreeSet<NodeId> = replicas.filter(|r| r.is_suspect).map(|r| r.node).collect();
@@ -71,7 +74,7 @@ impl AbsentAgents {
         map
     }
 
-    /// When [`Self::take_probes`] has the next ones; none while no host is in doubt.
+    /// When the next probes are due. `None` while no host needs probing.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         (!self.doubts.is_empty()).then(|| self.last_probes.map_or(Instant::ZERO, |last| last + PROBE_PERIOD))
     }
@@ -85,7 +88,7 @@ impl AbsentAgents {
         self.doubts.iter().map(|(node, doubt)| (*node, doubt.pool_address)).collect()
     }
 
-    /// True if the last map has replicas that the next one must not have.
+    /// True if a down host has stopped replying to probes, so the next map must omit its replicas.
     pub(super) fn has_expired(&self, now: Instant) -> bool {
         self.doubts.values().any(|doubt| doubt.has_expired(now))
     }
@@ -149,25 +152,29 @@ mod tests {
     }
 
     #[test]
-    fn replicas_stay_as_suspects_until_their_host_stops_refusing() {
+    fn replicas_of_a_down_host_stay_as_suspect_while_it_refuses_probes() {
         let (mut agents, start) = (AbsentAgents::default(), Instant::ZERO);
         assert_eq!(agents.complete(map(State::Alive), start), map(State::Alive));
         assert_eq!(agents.complete(map(State::Down), start), map(State::Suspect));
         agents.note_refusal(NODE, start);
         assert_eq!(agents.complete(map(State::Down), start + FIRST_ANSWER), map(State::Suspect));
         assert_eq!(agents.complete(map(State::Down), start + REFUSAL_LASTS), map(State::Down));
-        assert_eq!(agents.complete(map(State::Down), start + REFUSAL_LASTS), map(State::Down), "it stays down");
+        assert_eq!(
+            agents.complete(map(State::Down), start + REFUSAL_LASTS),
+            map(State::Down),
+            "the replicas must not return"
+        );
     }
 
     #[test]
-    fn host_that_was_silent_as_a_suspect_is_down_at_once() {
+    fn suspect_host_that_ignores_probes_loses_its_replicas_as_soon_as_it_is_down() {
         let (mut agents, start) = (AbsentAgents::default(), Instant::ZERO);
         agents.complete(map(State::Suspect), start);
         assert_eq!(agents.complete(map(State::Down), start + FIRST_ANSWER), map(State::Down));
     }
 
     #[test]
-    fn returned_host_is_probed_no_more() {
+    fn host_that_is_alive_again_is_no_longer_probed() {
         let (mut agents, start) = (AbsentAgents::default(), Instant::ZERO);
         for state in [State::Alive, State::Down, State::Alive] {
             agents.complete(map(state), start);

@@ -1,4 +1,5 @@
-//! Gathers what `dunlin doctor` judges: other firewalls' rules, the host's routes, and the path to each peer.
+//! Collects the facts that `dunlin doctor` checks: other firewalls' rules, the host's routes, and the path to each
+//! peer.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -18,7 +19,7 @@ const MAX_PINGED: usize = 32;
 /// The size of a packet that fits every path.
 const SMALL_PACKET: u16 = 64;
 
-/// The loop's facts about the network. [`Self::observe`] finds out the rest, off the loop.
+/// A snapshot of the main loop's network state. [`Self::observe`] collects the remaining facts outside the loop.
 #[derive(Debug)]
 pub(crate) struct Checkup {
     me: NodeId,
@@ -52,28 +53,32 @@ pub(crate) enum PathState {
     Works,
     /// Small packets come back, and packets of the tunnel's MTU do not.
     LosesLargePackets,
-    /// The tunnel has heard from the peer, and pings get no answer. A port that is closed in one direction does this.
+    /// The tunnel has a session with the peer, but pings get no reply. A port that is closed in one direction causes
+    /// this.
     NoEcho,
     /// The peer's tunnel does not answer.
     NoHandshake,
 }
 
 impl Network {
-    /// The start of a checkup; none if the node takes no part, or has applied no map yet.
+    /// Takes the snapshot for a checkup. Returns `None` if the node is not in the service network, or has not applied a
+    /// map yet.
     pub(crate) fn checkup(&self, me: NodeId) -> Option<Checkup> {
         let active = self.active.as_ref().ok()?;
         let map = self.applied.borrow().clone()?;
         Some(Checkup { me, footprint: active.footprint, map, peers: active.status.borrow().peers.clone() })
     }
 
-    /// True if the node takes no part, although neither its options nor its address ask for that.
+    /// True if the node is outside the service network because of a problem, and not because of its options or a
+    /// loopback address.
     pub(crate) const fn is_prevented(&self) -> bool {
         !matches!(self.active, Ok(_) | Err(Obstacle::TurnedOff | Obstacle::Loopback | Obstacle::NoDns))
     }
 }
 
 impl Checkup {
-    /// Runs programs and waits for pings, for up to three seconds. It changes nothing.
+    /// Collects the observations without changing anything. It runs external programs, and waits up to three seconds
+    /// for pings.
     pub(crate) fn observe(&self) -> Observations {
         let plan = HostPlan::new(&self.map, self.me);
         Observations {

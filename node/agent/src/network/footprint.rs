@@ -1,7 +1,8 @@
 //! The names of everything that the service network puts on a host, and its files in the data directory.
 //!
-//! The names carry a tag derived from the data directory's path, not from the node's id. So a host that is wiped and
-//! joins again replaces its own leftovers, and a removal needs no file to find them.
+//! The names include a tag that is derived from the data directory's path, not from the node's id. So a host that is
+//! wiped and joins again replaces the devices and rules of its previous node, and a removal can find them without any
+//! file.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -14,7 +15,7 @@ use super::MTU;
 /// The beginning of the names of the tunnel device, the nftables table and the Docker networks.
 const PREFIX: &str = "dunlin-";
 
-/// The names and the port under which one data directory's agents set up the host.
+/// The name tag and tunnel port that identify one data directory's devices, rules and Docker networks on the host.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Footprint {
     tag: u16,
@@ -23,15 +24,15 @@ pub(crate) struct Footprint {
 }
 
 impl Footprint {
-    /// The footprint of a data directory that has none saved.
+    /// Derives the footprint from a data directory's path. This is used if no footprint is saved.
     pub(super) fn derive(data: &Path, port: u16) -> Self {
         let path = std::path::absolute(data).unwrap_or_else(|_| data.to_owned());
         let bytes = path.components().flat_map(|part| part.as_os_str().as_encoded_bytes());
-        // The result is in names that outlive the program, so it must not depend on a library's hasher.
+        // The tag appears in names that outlive the program, so it must not depend on a library's hash function.
         Self { tag: bytes.fold(0, |tag: u16, byte| tag.wrapping_mul(251).wrapping_add(u16::from(*byte))), port }
     }
 
-    /// The saved footprint; none if the node does not have the network.
+    /// Loads the saved footprint. Returns `None` if the service network is not set up for this node.
     pub(super) fn load(data: &Path) -> Option<Self> {
         serde_json::from_slice(&fs::read(file(data)).ok()?).ok()
     }
@@ -41,7 +42,8 @@ impl Footprint {
         Self { port, ..self }
     }
 
-    /// Records that the node has the network. The names then survive a move of the data directory.
+    /// Saves the footprint, which marks the service network as set up. The names then survive a move of the data
+    /// directory.
     pub(super) fn save(self, data: &Path) -> io::Result<()> {
         let partial = file(data).with_extension("partial");
         fs::create_dir_all(folder(data))?;
@@ -49,12 +51,12 @@ impl Footprint {
         fs::rename(partial, file(data))
     }
 
-    /// Records that the node does not have the network.
+    /// Deletes the saved footprint, which marks the service network as removed.
     pub(super) fn forget(data: &Path) -> io::Result<()> {
         remove_if_present(&file(data))
     }
 
-    /// The name of the tunnel device. The nftables table and the label of the Docker networks have it too.
+    /// The name of the tunnel device. It is also the name of the nftables table and the label of the Docker networks.
     pub(crate) fn device(self) -> String {
         format!("{PREFIX}{:04x}", self.tag)
     }
@@ -63,26 +65,26 @@ impl Footprint {
         format!("dl{:04x}-", self.tag)
     }
 
-    /// The name of a subnet's bridge. It has the 15 bytes that Linux allows.
+    /// The name of a subnet's bridge. It is 15 bytes long, the maximum that Linux allows.
     pub(crate) fn bridge(self, subnet: Ipv4Net) -> String {
         format!("{}{:08x}", self.bridge_prefix(), subnet.network().to_bits())
     }
 
     /// The name of a subnet's Docker network.
     ///
-    /// It sorts after `bridge`. The engine takes a container's default route and published ports from its first network,
-    /// so both stay where they are when a running container is connected to this one.
+    /// The name sorts after `bridge`. The engine takes a container's default route and published ports from its first
+    /// network by name, so connecting a running container to this network changes neither.
     pub(crate) fn docker_network(self, subnet: Ipv4Net) -> String {
         format!("{}-{}", self.device(), subnet.network())
     }
 
-    /// True if some agent would give this name to the Docker network of this subnet.
+    /// True if `name` is this subnet's Docker network name under any data directory's tag.
     pub(crate) fn is_docker_network(name: &str, subnet: Ipv4Net) -> bool {
         name.split_at_checked(PREFIX.len() + 4)
             .is_some_and(|(device, rest)| Self::is_tunnel(device) && rest == format!("-{}", subnet.network()))
     }
 
-    /// True if some agent would give this name to its tunnel device.
+    /// True if `interface` is the tunnel device name under any data directory's tag.
     pub(super) fn is_tunnel(interface: &str) -> bool {
         interface.strip_prefix(PREFIX).is_some_and(|tag| tag.len() == 4 && tag.bytes().all(|b| b.is_ascii_hexdigit()))
     }
@@ -117,12 +119,13 @@ pub(super) fn tunnel_folder(data: &Path) -> PathBuf {
     folder(data).join("tunnel")
 }
 
-/// The tunnel's private key. It lies beside the node's other keys, so that a backup of those has it.
+/// The file of the tunnel's private key. It is in the folder of the node's other keys, so a backup of that folder
+/// includes it.
 pub(super) fn key_file(data: &Path) -> PathBuf {
     data.join("keys").join("tunnel")
 }
 
-/// Deletes the tunnel's key, when the identity that it belongs to ends.
+/// Deletes the tunnel's key. Call this when the node's identity is discarded.
 pub(crate) fn forget_key(data: &Path) -> io::Result<()> {
     remove_if_present(&key_file(data))
 }
@@ -140,13 +143,13 @@ mod tests {
     }
 
     #[test]
-    fn names_depend_on_the_directory_and_not_on_its_spelling() {
+    fn equivalent_paths_give_the_same_names_and_different_paths_do_not() {
         assert_eq!(footprint("/var/lib/dunlin"), footprint("/var//lib/./dunlin/"));
         assert_ne!(footprint("/srv/n1"), footprint("/srv/n2"));
     }
 
     #[test]
-    fn own_names_are_recognised_and_fit_an_interface() {
+    fn own_names_are_recognised_and_fit_the_interface_name_limit() {
         let (own, subnet) = (footprint("/srv/n1"), "10.200.255.0/24".parse().unwrap());
         assert_eq!(own.bridge(subnet).len(), 15);
         assert!(own.owns(&own.bridge(subnet)) && own.owns(&own.device()));

@@ -1,9 +1,9 @@
 //! This host's part of the service network: applies the core's map to a WireGuard device and to firewall rules.
 //!
-//! The loop hands each new map to a worker, which applies it off the loop and repairs what other programs undo. The DNS
-//! server and the container driver get a map after the worker, so that no name and no container is ahead of the rules.
-//! A stopping agent leaves the device and the rules in place. The next agent changes nothing until its node knows the
-//! whole cluster.
+//! The main loop passes each new map to a worker, which applies the map outside the loop and repairs what other
+//! programs undo. The DNS server and the container driver get a map only after the worker has applied it, so the
+//! firewall rules exist before any name resolves or any container starts. A stopping agent leaves the device and the
+//! rules in place. The next agent changes nothing until its node knows the whole cluster.
 
 mod absent_agents;
 mod checkup;
@@ -44,9 +44,10 @@ use crate::host::clock;
 
 /// The MTU of the tunnel and of the containers' interfaces. It fits every path, and a Docker network cannot change it.
 pub(crate) const MTU: u16 = dunlin_tunnel::DEFAULT_MTU;
-/// After building a map the loop pauses this many times as long, so that maps take at most a tenth of its time.
+/// After building a map, the loop waits this many times the build time before it builds the next. So building maps
+/// takes at most 10% of the loop's time.
 const PAUSE: u32 = 9;
-/// The upper limit of that pause. A map may have taken long only because the host was suspended.
+/// The longest wait between two maps. A build may have seemed slow only because the host was suspended.
 const LONGEST_PAUSE: Duration = Duration::from_millis(250);
 /// How often the loop checks whether a peer's agent has restarted.
 const CHECK_BOOTS: Duration = Duration::from_secs(1);
@@ -56,14 +57,14 @@ const LAST_STEP: Duration = Duration::from_secs(5);
 /// The newest map that the host's rules enforce; none before the first.
 pub(crate) type AppliedMap = watch::Receiver<Option<Arc<NetworkMap>>>;
 
-/// The service network as the agent's loop holds it.
+/// The main loop's handle to the service network.
 pub(crate) struct Network {
-    /// The running network, or the reason why this node takes no part.
+    /// The running network, or the reason why this node is not in the service network.
     active: Result<Active, Obstacle>,
     applied: AppliedMap,
 }
 
-/// The loop's end of a running worker.
+/// The main loop's state and channels for a running worker.
 struct Active {
     header: NodeNetwork,
     footprint: Footprint,
@@ -81,7 +82,7 @@ struct Active {
 }
 
 impl Network {
-    /// This node's entry for its header; none if it takes no part.
+    /// The network entry for this node's header. `None` if the node is not in the service network.
     pub(crate) fn header(&self) -> Option<NodeNetwork> {
         self.active.as_ref().ok().map(|active| active.header.clone())
     }
@@ -100,11 +101,12 @@ impl Network {
         due.min().filter(|_| node.has_come_up())
     }
 
-    /// Hands the core's map to the worker at the end of a turn, if it has changed and the pause is over.
-    /// Returns this agent's first map. The previous agent's rules stay in effect until the worker has applied it.
+    /// Passes the core's map to the worker at the end of a loop iteration, if the map has changed and the pause is
+    /// over. Returns the map only if it is this agent's first. The previous agent's rules stay in effect until the
+    /// worker has applied that map.
     pub(crate) fn publish(&mut self, node: &Node) -> Option<Arc<NetworkMap>> {
         let active = self.active.as_mut().ok()?;
-        // An earlier map may lack replicas whose connections the existing rules still carry.
+        // Until the node has come up, its map may lack replicas whose connections the existing rules still carry.
         if !node.has_come_up() {
             return None;
         }
@@ -133,14 +135,14 @@ impl Network {
         }
     }
 
-    /// Notes that a host is up while its agent is away.
+    /// Records that a host is up but its agent is not running.
     pub(crate) fn note_absent_agent(&mut self, node: NodeId) {
         if let Ok(active) = &mut self.active {
             active.absent_agents.note_refusal(node, clock::now());
         }
     }
 
-    /// Ends the worker. Device and rules stay.
+    /// Stops the worker. The device and the rules stay in place.
     pub(crate) async fn stop(self) {
         if let Ok(Active { wanted, worker, .. }) = self.active {
             drop(wanted);
@@ -150,7 +152,7 @@ impl Network {
 }
 
 impl Active {
-    /// Probes the hosts that are in doubt, and asks for a new map if one of them has stopped answering.
+    /// Probes the suspect and down hosts that are due. Marks the map as stale if a down host has stopped replying.
     fn probe_hosts(&mut self, now: Instant) {
         self.is_stale |= self.absent_agents.has_expired(now);
         for (node, address) in self.absent_agents.take_probes(now) {

@@ -9,18 +9,19 @@ use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
 
 use crate::host::clock;
 
-/// A ping that gets no answer is sent this many times, and each time waits for `WAIT`.
+/// How often an unanswered ping is sent. Each attempt waits for `WAIT`.
 const ATTEMPTS: usize = 3;
 const WAIT: Duration = Duration::from_secs(1);
 const IP_HEADER_LENGTH: usize = 20;
-/// An echo request whose body is zeros, of any length: type, code, checksum, identifier, sequence number.
+/// The header of an ICMP echo request: type, code, checksum, identifier, sequence number. The checksum is valid for an
+/// all-zero body of any length.
 const REQUEST: [u8; 8] = [8, 0, 0x93, 0x93, b'd', b'l', 0, 0];
 /// The answer to [`REQUEST`].
 const REPLY: [u8; 8] = [0, 0, 0x9b, 0x93, b'd', b'l', 0, 0];
 
-/// Sends each ping, given as an address and the size of its IP packet. Returns those that were answered.
+/// Sends each ping, given as an address and the size of its IP packet. Returns the pings that were answered.
 pub(super) fn send_all(pings: &BTreeSet<(Ipv4Addr, u16)>) -> io::Result<BTreeSet<(Ipv4Addr, u16)>> {
-    // A raw socket sends and receives datagrams as a UDP socket does. What it receives starts with the IP header.
+    // A raw socket has the same send and receive calls as a UDP socket. Received packets start with the IP header.
     let socket =
         UdpSocket::from(socket(AddressFamily::Inet, SockType::Raw, SockFlag::SOCK_CLOEXEC, SockProtocol::Icmp)?);
     let mut answered = BTreeSet::new();

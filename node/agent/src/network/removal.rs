@@ -1,4 +1,4 @@
-//! Takes the service network off a host: Docker networks, rules, device and process.
+//! Removes the service network from a host: the Docker networks, firewall rules, device and tunnel process.
 
 use std::io;
 use std::path::Path;
@@ -11,22 +11,22 @@ use crate::identity::lock::{DataLock, LockError};
 /// Why a part of the service network is still on the host.
 #[derive(Debug, thiserror::Error)]
 pub enum RemovalError {
-    /// The agent would set it up again.
+    /// An agent is running, and would set up the network again.
     #[error("the agent is running (process {0}); stop it first, or restart it with --network off")]
     AgentRuns(String),
     /// The data directory cannot be locked.
     #[error(transparent)]
     Lock(LockError),
-    /// The container engine keeps a network.
+    /// A Docker network could not be removed.
     #[error("cannot remove the Docker networks: {0}")]
     Engine(String),
-    /// The rules stay.
+    /// The firewall rules could not be removed.
     #[error("cannot remove the firewall rules: {0}")]
     Firewall(#[from] dunlin_firewall::Error),
-    /// The device or its process stays.
+    /// The device or the tunnel's process could not be removed.
     #[error("cannot remove the tunnel: {0}")]
     Tunnel(#[from] dunlin_tunnel::Error),
-    /// The system refused.
+    /// A system call failed.
     #[error("cannot remove the service network: {0}")]
     System(#[from] io::Error),
 }
@@ -60,7 +60,8 @@ pub(crate) async fn remove_for_good(data: &Path) {
 }
 
 pub(super) async fn remove(footprint: Footprint, data: &Path) -> Result<(), RemovalError> {
-    // The rules go last of the three, so that no container is ever on a bridge without isolation.
+    // Remove the firewall rules after the networks and the tunnel, so that no container is ever on a bridge without
+    // isolation.
     let networks = driver::remove_docker_networks(footprint).await.map_err(RemovalError::Engine);
     let data = data.to_owned();
     let removal = tokio::task::spawn_blocking(move || {

@@ -15,14 +15,15 @@ pub const TUNNEL_PORT: u16 = 7401;
 /// Whether a node takes part in the service network: `--network`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum NetworkMode {
-    /// It takes part if its host can. Once it has taken part, the agent refuses to start without the network.
+    /// The node takes part if its host supports the network. Once it has taken part, the agent refuses to start without
+    /// the network.
     #[default]
     Auto,
-    /// It takes part, or the agent does not start.
+    /// The node must take part, or the agent does not start.
     On,
-    /// Like `On`, but never with the kernel's WireGuard.
+    /// Like `On`, but always with the user-space tunnel instead of the kernel's WireGuard.
     UserSpace,
-    /// It takes no part, and removes what an earlier agent has set up.
+    /// The node does not take part, and removes what an earlier agent has set up.
     Off,
 }
 
@@ -52,7 +53,7 @@ pub struct NetworkSettings {
 /// Reads the argument of `--network-pool`.
 ///
 /// # Errors
-/// Why the text is no usable range.
+/// The text is not a usable range. The error says why.
 pub fn parse_pool(text: &str) -> Result<Ipv4Net, String> {
     let range: Ipv4Net = text.parse().map_err(|_| "expected a range of IPv4 addresses, as 10.200.0.0/16")?;
     Pools::within(range).map_err(|error| error.to_string())?;

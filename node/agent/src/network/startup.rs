@@ -23,34 +23,34 @@ use crate::driver::{Drivers, EngineObstacle, NetworkLink};
 use crate::host::clock;
 use crate::settings::Settings;
 
-/// Reports of the worker that wait for the loop.
+/// The capacity of the queue of reports from the worker to the main loop.
 const REPORT_QUEUE: usize = 64;
 
-/// Why a node takes no part in the service network.
+/// Why a node is not in the service network.
 #[derive(Debug, thiserror::Error)]
 pub enum Obstacle {
     /// The operator turned it off.
     #[error("the agent runs with --network off")]
     TurnedOff,
-    /// Nodes on loopback addresses share a machine, whose network they leave alone.
+    /// The node has a loopback address. Such nodes share a machine, and do not change its network.
     #[error("the node's address is a loopback address")]
     Loopback,
-    /// Containers would not find each other's names.
+    /// Workload DNS is off, so containers could not resolve each other's names.
     #[error("the agent runs with --workload-dns off")]
     NoDns,
     /// The container engine cannot create dunlin's networks.
     #[error(transparent)]
     Engine(#[from] EngineObstacle),
-    /// A host has one route to a pool, so it has one agent in the network.
+    /// Another agent on this host is in the network. Only one can be, because a host has only one route to each pool.
     #[error("another agent on this host has the service network")]
     OtherAgent,
-    /// An agent with another data directory has left its device.
+    /// The host still has the tunnel device of an agent with another data directory.
     #[error("device {0} is another agent's; run `dunlin node remove-network` with that agent's --data-dir")]
     OtherDevice(String),
-    /// Rights, `nft` or a kernel module are missing.
+    /// Permissions, `nft` or a kernel module are missing.
     #[error(transparent)]
     Firewall(#[from] dunlin_firewall::Error),
-    /// There is no device or no port for the tunnel.
+    /// The tunnel's device cannot be created, or its port is not available.
     #[error(transparent)]
     Tunnel(#[from] dunlin_tunnel::Error),
     /// A file or a socket cannot be opened.
@@ -63,18 +63,19 @@ pub enum Obstacle {
     },
 }
 
-/// Why an agent does not start without the service network.
+/// Why an agent refuses to start when the service network is not available.
 #[derive(Debug, thiserror::Error)]
 pub enum NetworkError {
     /// The operator required the network.
     #[error("cannot start the service network: {0}")]
     Required(Obstacle),
-    /// The node had the network. Without it, its replicas would count as healthy but be unreachable.
+    /// The node was in the network before. Without the network, its replicas would count as healthy but be unreachable.
     #[error("this node had the service network and cannot start it: {0}; to go on without it, give --network off")]
     Lost(Obstacle),
 }
 
-/// Held by the one agent of a network namespace that has the service network. The kernel frees it with the process.
+/// A lock that lets only one agent per network namespace run the service network. The kernel releases the lock when the
+/// process exits.
 pub(super) struct HostLock {
     _socket: UnixDatagram,
 }
@@ -98,8 +99,8 @@ struct Opened {
 }
 
 impl Network {
-    /// Starts the network of the node at address `own`, or finds out why it has none. Also returns the worker's reports.
-    /// If the node takes part, the first of them is there already and has the host's routes.
+    /// Starts the network of the node at address `own`, or records why that is not possible. Also returns the queue of
+    /// the worker's reports. If the node takes part, the queue already holds a report of the host's routes.
     pub(crate) async fn start(
         settings: &Settings,
         me: NodeId,
@@ -117,7 +118,8 @@ impl Network {
                 match (mode, saved) {
                     (NetworkMode::On | NetworkMode::UserSpace, _) => return Err(NetworkError::Required(obstacle)),
                     (NetworkMode::Auto, Some(_)) => return Err(NetworkError::Lost(obstacle)),
-                    // Moving containers takes seconds, and a node that is silent so long counts as dead.
+                    // Remove the network in the background. Moving containers takes seconds, and peers would declare a
+                    // silent node down.
                     (NetworkMode::Off, Some(saved)) => drop(tokio::spawn(turn_off(saved, data.clone(), reports))),
                     (NetworkMode::Auto | NetworkMode::Off, None) => {}
                 }
@@ -170,7 +172,7 @@ async fn open(
         _ if settings.workload_dns == WorkloadDns::Off => return Err(Obstacle::NoDns),
         _ => {}
     }
-    // A restart has no time for the engine's slow answer. The driver checks again whenever it creates a network.
+    // Skip the slow engine check on a restart. The driver checks again whenever it creates a network.
     if saved.is_none() {
         drivers.check_engine_for_network().await?;
     }
@@ -179,12 +181,13 @@ async fn open(
     opening.await.map_err(|error| Obstacle::System { action: "open the tunnel", source: io::Error::other(error) })?
 }
 
-/// Fails if another program holds port 53 on all addresses. It would answer the containers of other hosts in our place.
+/// Fails if another program holds port 53 on all addresses. That program would receive the DNS queries of other hosts'
+/// containers.
 fn check_dns_port(settings: &Settings) -> Result<(), Obstacle> {
-    let is_ours = settings.dns.iter().any(|at| at.ip().is_unspecified() && at.port() == resolvers::PORT);
-    // No program binds this address by itself.
+    let is_own_listener = settings.dns.iter().any(|at| at.ip().is_unspecified() && at.port() == resolvers::PORT);
+    // No program binds this specific address, so a conflict means that one has bound the wildcard address.
     match std::net::UdpSocket::bind(("127.0.255.254", resolvers::PORT)) {
-        Err(source) if source.kind() == io::ErrorKind::AddrInUse && !is_ours => {
+        Err(source) if source.kind() == io::ErrorKind::AddrInUse && !is_own_listener => {
             Err(Obstacle::System { action: "listen on port 53, which another program holds on all addresses", source })
         }
         Ok(_) | Err(_) => Ok(()),
@@ -193,7 +196,8 @@ fn check_dns_port(settings: &Settings) -> Result<(), Obstacle> {
 
 fn open_devices(settings: &Settings, footprint: Footprint, is_new: bool) -> Result<Opened, Obstacle> {
     let data = &settings.data_dir;
-    // The check runs `nft`, and peers wait only a second for a restart. With the device there, it has passed before.
+    // The check runs `nft`, which is slow, and peers wait only a second for a restart. If the device exists, the check
+    // has passed before, so skip it.
     if is_new || nix::net::if_::if_nametoindex(footprint.device().as_str()).is_err() {
         dunlin_firewall::check_prerequisites()?;
     }

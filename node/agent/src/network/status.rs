@@ -10,13 +10,13 @@ use serde::Serialize;
 use super::Network;
 use super::worker::Part;
 
-/// This node's part in the service network.
+/// The state of the service network on this node.
 #[derive(Default, Serialize, JsonSchema)]
 #[schemars(rename = "ServiceNetworkSight")]
 pub(crate) struct ServiceNetworkStatus {
     /// The kind of its WireGuard device: `kernel`, `user-space`, or `off` if the node takes no part.
     pub(crate) kind: &'static str,
-    /// Why it is of this kind.
+    /// Why the device is of this kind, or why the network is off.
     pub(crate) reason: String,
     /// The device's name; null without one.
     pub(crate) device: Option<String>,
@@ -24,7 +24,7 @@ pub(crate) struct ServiceNetworkStatus {
     pub(crate) address: Option<String>,
     /// Why the rules or the tunnel are out of date; null if both are in force.
     pub(crate) failure: Option<String>,
-    /// Repairs since the agent's start, by part.
+    /// The number of repairs since the agent started, for the firewall and for the tunnel.
     #[serde(skip)]
     pub(crate) repairs: Vec<(&'static str, u64)>,
     #[serde(skip)]

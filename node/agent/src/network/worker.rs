@@ -16,16 +16,16 @@ use tokio::time::MissedTickBehavior;
 
 use super::footprint::Footprint;
 
-/// How often the worker looks for damage.
+/// How often the worker checks whether the tunnel or the firewall needs a repair.
 const TICK: Duration = Duration::from_secs(1);
 /// The worker reads the host's routes and the tunnel's counters once in this many ticks.
 const TICKS_PER_SURVEY: u32 = 5;
 
-/// The state that the loop wants.
+/// The desired state, which the main loop sends to the worker.
 #[derive(Clone)]
 pub(super) struct Wanted {
     pub(super) map: Arc<NetworkMap>,
-    /// The generation of each host's agent. The tunnel calls a peer as soon as that changes.
+    /// The generation of each host's agent. When a generation changes, the tunnel checks the path to that peer again.
     pub(super) boots: BTreeMap<NodeId, u64>,
 }
 
@@ -50,11 +50,11 @@ impl Part {
 /// A message from the network to the loop.
 #[derive(Debug)]
 pub(crate) enum Report {
-    /// The host's routes, at first and at each change.
+    /// The host's routes. They are reported at startup and after each change.
     Routes(RouteReport),
     /// The worker has applied a map, or has failed to load its rules.
     Applied { map: Arc<NetworkMap>, has_rules: bool },
-    /// A probe has found a host up and its agent away.
+    /// A probe has found that a host is up but its agent is not running.
     AgentAbsent(NodeId),
     /// An event for the operator.
     Event(NodeEvent),
@@ -73,7 +73,7 @@ pub(super) struct WorkerStatus {
     pub(super) peers: Vec<PeerStatus>,
 }
 
-/// A map with this host's plan, and the parts that do not have it yet.
+/// A map, this host's plan for it, and the parts to which the plan has not been applied yet.
 struct Pending {
     wanted: Wanted,
     plan: HostPlan,
@@ -87,7 +87,7 @@ pub(super) struct Worker {
     firewall: Firewall,
     wished_pool: Option<Ipv4Net>,
     pending: Option<Pending>,
-    /// The routes that the loop has last heard of.
+    /// The routes that were last reported to the main loop.
     routes: Option<Vec<Ipv4Net>>,
     ticks: u32,
     status: watch::Sender<WorkerStatus>,
@@ -95,7 +95,7 @@ pub(super) struct Worker {
 }
 
 impl Worker {
-    /// A worker that has reported the host's routes and has changed nothing yet.
+    /// Creates a worker and reports the host's routes. This changes nothing on the host.
     pub(super) fn new(
         me: NodeId,
         footprint: Footprint,
@@ -122,7 +122,7 @@ impl Worker {
         self.status.subscribe()
     }
 
-    /// Works until the sender of `maps` is dropped. Maps that come during a step replace each other.
+    /// Runs until the sender of `maps` is dropped. If several maps arrive during a step, only the newest is applied.
     pub(super) async fn run(mut self, mut maps: watch::Receiver<Option<Wanted>>) {
         let reports = self.reports.clone();
         let mut ticks = tokio::time::interval(TICK);
@@ -163,7 +163,8 @@ impl Worker {
             };
             !self.record_outcome(*part, outcome)
         });
-        // Containers of one host reach each other without the tunnel, so only missing rules hold their starts up.
+        // Containers on one host reach each other without the tunnel, so only missing firewall rules delay container
+        // starts.
         let has_rules = !parts.contains(&Part::Firewall);
         if has_rules {
             self.status.send_modify(|status| status.address = plan.address);
@@ -174,7 +175,7 @@ impl Worker {
 
     fn configure_tunnel(&mut self, plan: &HostPlan, boots: &BTreeMap<NodeId, u64>) -> Result<(), dunlin_tunnel::Error> {
         let addresses: Vec<IpAddr> = plan.address.into_iter().map(IpAddr::from).collect();
-        // A host without a subnet may have none because its own routes overlap the pools.
+        // Route the pools only if the host has a subnet. It may lack one because its own routes overlap the pools.
         let pools = [plan.pools.containers, plan.pools.services].map(IpNet::from);
         let routes = if addresses.is_empty() { &[][..] } else { &pools };
         let peer = |peer: &dunlin_network::Peer| dunlin_tunnel::Peer {
@@ -197,7 +198,7 @@ impl Worker {
         self.ticks = self.ticks.wrapping_add(1);
         if self.ticks.is_multiple_of(TICKS_PER_SURVEY) {
             self.report_routes();
-            // The next tick reports a tunnel that does not answer.
+            // Ignore an error here. If the tunnel does not answer, the next tick reports that.
             let (kind, peers) = (self.tunnel.kind(), self.tunnel.status().unwrap_or_default());
             self.status.send_modify(|status| (status.kind, status.peers) = (kind, peers));
         }
@@ -208,7 +209,8 @@ impl Worker {
             self.status.send_modify(|status| *status.repairs.entry(part).or_default() += 1);
             self.report_event(NodeEvent::NetworkRepaired { repair: repair.to_string() });
         }
-        // For a part that still lacks the map, the outcome of applying the map takes precedence.
+        // If the map has not been applied to this part yet, report the result of applying it, not the result of the
+        // repair.
         if !self.pending.as_ref().is_some_and(|pending| pending.parts.contains(&part)) {
             self.record_outcome(part, outcome.map(drop).map_err(|error| error.to_string()));
         }

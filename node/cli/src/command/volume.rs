@@ -136,7 +136,7 @@ mod tests {
             tried.borrow_mut().push(volume.to_owned());
             Err(Failure::failed(volume.to_string()))
         });
-        assert_eq!(ended.expect_err("all stay").message(), "a");
+        assert_eq!(ended.expect_err("every removal fails").message(), "a");
         assert_eq!(tried.into_inner(), volumes.map(|(volume, _)| volume));
     }
 }

@@ -153,7 +153,7 @@ fn app_protocol_is_default_port_name() {
     assert_eq!(names("{target: 8443, app_protocol: https}"), named(&["https"], 0));
     assert_eq!(names("{target: 80, app_protocol: h2c}"), named(&["h2c"], 0), "not http");
     let two = "{target: 81, app_protocol: http}, {target: 82, app_protocol: http}, {target: 443, app_protocol: https}";
-    assert_eq!(names(two), named(&["http", "82", "https"], 0), "the first has the name");
+    assert_eq!(names(two), named(&["http", "82", "https"], 0), "only the first http port is named http");
     assert_eq!(names("{target: 80, name: http, app_protocol: http}"), named(&["http"], 0));
     assert_eq!(names("{target: 80, name: api, app_protocol: h2c}"), named(&["api"], 1), "the explicit name wins");
 }
@@ -171,7 +171,7 @@ fn https_port_with_other_name_gets_dns_https_label() {
     );
     let three =
         "{target: 1, app_protocol: https}, {target: 2, app_protocol: https}, {target: 3, name: b, app_protocol: https}";
-    assert_eq!(label(&format!("ports: [{three}]")).as_deref(), Some("2,b"), "the first has the name");
+    assert_eq!(label(&format!("ports: [{three}]")).as_deref(), Some("2,b"), "port 1 is named https and needs no label");
     assert_eq!(label("ports: [{target: 443, app_protocol: https}]"), None);
 }
 

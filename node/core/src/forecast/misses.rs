@@ -17,7 +17,8 @@ use crate::view::View;
 #[derive(Debug)]
 pub(crate) struct Tally<'a> {
     spec: &'a ServiceSpec,
-    /// By reason and custom text: the number of nodes, and the most free resources on any of them.
+    /// For each reason and custom text: the number of nodes, and the largest free amount of each resource on those
+    /// nodes.
     counts: BTreeMap<(Misfit, String), (usize, Room)>,
 }
 
@@ -39,7 +40,8 @@ impl<'a> Tally<'a> {
         self.counts.keys().any(|(misfit, _)| misfit.is_permanent())
     }
 
-    /// One line per reason, with its number of nodes. Temporary reasons come first, then those with the fewest nodes.
+    /// Returns one line per reason, with the number of nodes. Temporary reasons come first, and then the order is by
+    /// ascending number of nodes.
     pub(crate) fn lines(self) -> Vec<String> {
         let mut counts: Vec<_> =
             self.counts.into_iter().map(|((misfit, words), (n, most))| (n, misfit, words, most)).collect();
@@ -53,7 +55,7 @@ impl<'a> Tally<'a> {
     }
 }
 
-/// Describes a reason, with the requested amount and the most that is free.
+/// Describes a reason. For a lack of resources, the text has the requested amount and the largest free amount.
 pub(crate) fn describe_misfit(misfit: &Misfit, spec: &ServiceSpec, most: &Room) -> String {
     let need = Room::needed(spec);
     let amounts = match misfit {
@@ -68,7 +70,7 @@ pub(crate) fn describe_misfit(misfit: &Misfit, spec: &ServiceSpec, most: &Room) 
         _ => return misfit.to_string(),
     };
     let lacking: Vec<String> = amounts.into_iter().flatten().collect();
-    // Different nodes may lack different resources.
+    // The list is empty if each resource is available on some node, but no node has all of them.
     if lacking.is_empty() { misfit.to_string() } else { format!("not enough {}", lacking.join(", ")) }
 }
 
@@ -76,14 +78,15 @@ fn shortage(what: &str, text: fn(u64) -> String, need: u64, most: u64) -> Option
     (need > most).then(|| format!("{what}: asks {}, {} left", text(need), text(most)))
 }
 
-/// The name of a volume's home. For a removed node, the name that the home record has.
+/// Returns the name of a volume's home node. For a removed node, the name comes from the home record.
 pub(crate) fn home_name(view: &View, node: NodeId) -> String {
     let is_known = published_name(view, node).is_some();
     let mut homes = view.volumes().values().filter(|home| home.node == node && !is_known);
     homes.find_map(|home| home.name.as_ref()).map_or_else(|| node_name(view, node), ToString::to_string)
 }
 
-/// Describes the node whose data keeps a replica off other nodes, and its state.
+/// Describes where a replica's data is, and the state of that node, if the data is why other nodes cannot take the
+/// replica.
 pub(crate) fn describe_data_home(view: &View, misfit: &Misfit) -> Option<String> {
     let Misfit::DataElsewhere(volume, home) = misfit else { return None };
     let name = home_name(view, *home);

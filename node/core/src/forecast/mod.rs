@@ -1,7 +1,7 @@
 //! Predicts placement: where a deploy's replicas would go, and what would move if nodes changed.
 //!
-//! A forecast runs the nodes' own placement functions on a copy of the view, so equal views give equal answers on every
-//! node. Deploy warnings and `query` both use it.
+//! A forecast runs the real placement functions on a copy of the view, so nodes with equal views give equal answers.
+//! Deploy warnings and `query` both use forecasts.
 
 pub(crate) mod misses;
 mod plan;
@@ -51,7 +51,7 @@ pub struct Move {
 }
 
 impl Move {
-    /// True if no node could take it.
+    /// True if no node can take the replica.
     fn lacks_place(&self) -> bool {
         matches!(self.action, "wait" | "stay")
     }
@@ -89,7 +89,8 @@ pub(crate) fn untaken(view: &View) -> BTreeMap<ReplicaKey, InForce> {
     open
 }
 
-/// Gives lost replicas their previous revision if their turn in the rollout has not come, as a takeover does.
+/// Sets each lost replica to its previous revision if the rollout has not reached its slot yet. A real takeover does
+/// the same.
 pub(crate) fn keep_old_revisions(
     view: &View,
     open: &mut BTreeMap<ReplicaKey, InForce>,
@@ -123,8 +124,8 @@ fn has_majority(view: &View, voters: &[NodeId]) -> bool {
     voters.is_empty() || left >= VoterList::majority(voters.len())
 }
 
-/// Without a majority of voters, removes the replicas that need a lease from `open`, so that others can use the room.
-/// Returns a `wait` for each that was not already waiting.
+/// If no majority of voters is up, removes the replicas that need a lease from `open`, so that other replicas can use
+/// their room. Returns a `wait` move for each removed replica that was not already waiting.
 fn take_leaseless(
     view: &View,
     voters: &[NodeId],
@@ -135,16 +136,16 @@ fn take_leaseless(
     if has_majority(view, voters) {
         return Vec::new();
     }
-    let lone = open.extract_if(.., |_, force| force.service.spec.prefer == Prefer::Majority);
-    let news = lone.map(|(replica, _)| replica).filter(|replica| !has_waited(replica));
-    let told = news.map(|replica| Move {
+    let leased = open.extract_if(.., |_, force| force.service.spec.prefer == Prefer::Majority);
+    let newly_waiting = leased.map(|(replica, _)| replica).filter(|replica| !has_waited(replica));
+    let waits = newly_waiting.map(|replica| Move {
         replica: replica_text(view, &replica),
         action: "wait",
         from: from(&replica).map(|node| node_name(view, node)).unwrap_or_default(),
         to: String::new(),
         why: Vec::from(["no majority of the voters is left to grant its lease".to_string()]),
     });
-    told.collect()
+    waits.collect()
 }
 
 /// A replica that needs a node.
@@ -153,11 +154,11 @@ struct QueuedReplica<'a> {
     waiting: WaitingReplica<'a>,
     /// Its current or last node.
     from: Option<NodeId>,
-    /// True if it was already waiting, so a `wait` is not reported.
+    /// True if the replica was already waiting, so no `wait` is reported for it.
     has_waited: bool,
     /// The replica that preempted it.
-    ended_by: Option<&'a ReplicaKey>,
-    /// True if it keeps running until its successor is ready. The successor cannot preempt.
+    preempted_by: Option<&'a ReplicaKey>,
+    /// True if the old allocation keeps running until its successor is ready. The successor cannot preempt.
     is_kept: bool,
     /// The number of rounds in which other replicas of its service go first.
     round: usize,
@@ -166,27 +167,27 @@ struct QueuedReplica<'a> {
 impl<'a> QueuedReplica<'a> {
     /// A replica without an owner.
     const fn open(waiting: WaitingReplica<'a>, from: Option<NodeId>) -> Self {
-        Self { waiting, from, has_waited: false, ended_by: None, is_kept: false, round: 0 }
+        Self { waiting, from, has_waited: false, preempted_by: None, is_kept: false, round: 0 }
     }
 }
 
 /// The sort key of the queue: priority, then round, then the order in which nodes place replicas.
-fn turn(seeking: &QueuedReplica<'_>) -> impl Ord + use<> {
-    (Reverse(seeking.waiting.spec.priority), seeking.round, order_key(&seeking.waiting))
+fn turn(queued: &QueuedReplica<'_>) -> impl Ord + use<> {
+    (Reverse(queued.waiting.spec.priority), queued.round, order_key(&queued.waiting))
 }
 
-/// Caches results for replicas that fit nowhere. Forecasts run in the agent's only loop, so thousands of replicas must
-/// not take much longer than dozens.
+/// Caches results for replicas that fit nowhere. Forecasts block the agent's main loop, so thousands of such replicas
+/// must not take much longer than dozens.
 #[derive(Default)]
 struct UnplacedCache<'a> {
     /// For each priority, whether any replica has a lower priority.
-    lesser: BTreeMap<i32, bool>,
+    has_lower_priority: BTreeMap<i32, bool>,
     /// Limits the searches for replicas to preempt, as on a real node.
     search: SearchBudget<'a>,
     /// The last computed reasons of each service.
     why: BTreeMap<&'a ServiceKey, Vec<String>>,
     /// The number of replicas whose reasons were computed.
-    told: usize,
+    computed: usize,
 }
 
 impl<'a> UnplacedCache<'a> {
@@ -194,52 +195,54 @@ impl<'a> UnplacedCache<'a> {
     fn may_preempt(&mut self, view: &View, waiting: &WaitingReplica<'a>) -> bool {
         let priority = waiting.spec.priority;
         !self.search.is_hopeless(waiting)
-            && *self.lesser.entry(priority).or_insert_with(|| view.has_preemptible(priority))
+            && *self.has_lower_priority.entry(priority).or_insert_with(|| view.has_preemptible(priority))
     }
 
-    /// The [`reasons`] of a replica. After `MAX_AT_ONCE` computations, it reuses those of the same service.
+    /// Returns the [`reasons`] why a replica fits nowhere. After `MAX_AT_ONCE` computations, it reuses the cached
+    /// reasons of the replica's service.
     fn reasons(
         &mut self,
-        (ground, view, nodes): (&mut PlanLedger<'a>, &View, &[Candidate<'_>]),
+        (ledger, view, nodes): (&mut PlanLedger<'a>, &View, &[Candidate<'_>]),
         waiting: &WaitingReplica<'a>,
     ) -> Option<Vec<String>> {
         let service = &waiting.replica.service;
-        if self.told >= MAX_AT_ONCE
+        if self.computed >= MAX_AT_ONCE
             && let Some(why) = self.why.get(service)
         {
             return Some(why.clone());
         }
-        let why = reasons((ground, view, nodes), waiting)?;
-        // Each slot of a global service has its own reasons, which are cheap to compute.
+        let why = reasons((ledger, view, nodes), waiting)?;
+        // Do not cache the reasons for a global service. They differ for each slot, and are cheap to compute.
         if !matches!(waiting.replica.slot, Slot::Node(_)) {
-            self.told += 1;
+            self.computed += 1;
             self.why.insert(service, why.clone());
         }
         Some(why)
     }
 }
 
-/// Places the `seeking` replicas in queue order, and returns the final move of each.
+/// Places the queued replicas in order, and returns the final move of each.
 ///
-/// A preempted replica joins the queue behind all higher priorities, so it can only preempt lower ones. The replicas in
-/// `rolling` stop in their turn. `moves` has earlier decisions, which preemption may overwrite.
+/// A preempted replica is queued again behind all replicas of higher priority, so it can only preempt replicas of lower
+/// priority. The replicas in `rolling` stop when their turn in the rollout comes. `moves` holds earlier decisions,
+/// which preemption may overwrite.
 fn place_all<'a, F: Fn(NodeId) -> Vec<Tenant<'a>>>(
-    ground: &mut PlanLedger<'a>,
+    ledger: &mut PlanLedger<'a>,
     preemption: &mut Preemption<'a, F>,
     view: &'a View,
     nodes: &[Candidate<'_>],
-    mut seeking: Vec<QueuedReplica<'a>>,
+    mut queued: Vec<QueuedReplica<'a>>,
     mut rolling: StopFirstQueue<'a>,
     mut moves: BTreeMap<&'a ReplicaKey, Move>,
 ) -> BTreeMap<&'a ReplicaKey, Move> {
     for service in rolling.services() {
-        seeking.extend(rolling.stop_next(service, (ground, view, nodes), preemption, &mut moves));
+        queued.extend(rolling.stop_next(service, (ledger, view, nodes), preemption, &mut moves));
     }
-    let (mut nowhere, mut ended) = (UnplacedCache::default(), BTreeSet::<&ReplicaKey>::new());
+    let (mut unplaced, mut ended) = (UnplacedCache::default(), BTreeSet::<&ReplicaKey>::new());
     let (mut open, mut count) = (BTreeMap::new(), 0_usize);
     loop {
-        for seeking in seeking.drain(..) {
-            open.insert((turn(&seeking), count), seeking);
+        for queued in queued.drain(..) {
+            open.insert((turn(&queued), count), queued);
             count += 1;
         }
         let Some((_, next)) = open.pop_first() else { break };
@@ -249,15 +252,15 @@ fn place_all<'a, F: Fn(NodeId) -> Vec<Tenant<'a>>>(
         if is_kept && ended.contains(waiting.replica) {
             continue;
         }
-        let (mut end, victims) = place_one((ground, view, nodes), preemption, &mut nowhere, &next);
-        // Both its old and its new revision may be preempted, but it needs only one node.
-        seeking.extend(victims.into_iter().filter(|victim| ended.insert(victim.waiting.replica)));
+        let (mut end, victims) = place_one((ledger, view, nodes), preemption, &mut unplaced, &next);
+        // A replica's old and new revisions may both be preempted, but the replica is queued only once.
+        queued.extend(victims.into_iter().filter(|victim| ended.insert(victim.waiting.replica)));
         if matches!(end, Some((None, _))) && from.is_some() {
-            end = place_despite_refusals((ground, view, nodes), preemption, &waiting).or(end);
+            end = place_despite_refusals((ledger, view, nodes), preemption, &waiting).or(end);
         }
-        // A global service has no replica on a node that it does not suit.
+        // There is no move if a global service excludes the slot's node, or if the replica keeps waiting.
         let Some((head, mut why)) = end else { continue };
-        why.splice(0..0, next.ended_by.map(|by| alloc::format!("pre-empted by {by}")));
+        why.splice(0..0, next.preempted_by.map(|by| alloc::format!("pre-empted by {by}")));
         let head = head.and_then(|head| nodes.get(head)).map(|candidate| candidate.node);
         let (action, to) = match (from, head) {
             (Some(_), None) if is_kept => ("stay", from),
@@ -269,14 +272,14 @@ fn place_all<'a, F: Fn(NodeId) -> Vec<Tenant<'a>>>(
         // Once the successor is ready, the old allocation stops and frees its room.
         let left = from.filter(|_| is_kept && head.is_some()).and_then(|node| index_of(nodes, node));
         if let Some(left) = left {
-            preemption.evict(left, |tenant| tenant.id.is_some() && tenant.replica == waiting.replica, ground);
+            preemption.evict(left, |tenant| tenant.id.is_some() && tenant.replica == waiting.replica, ledger);
         }
         let text = |node: Option<NodeId>| node.map(|node| node_name(view, node)).unwrap_or_default();
         let replica = replica_text(view, waiting.replica);
         moves.insert(waiting.replica, Move { replica, action, from: text(from), to: text(to), why });
         if head.is_some() {
-            let more = rolling.follow(waiting.replica, (ground, view, nodes), preemption, &mut moves);
-            seeking.extend(more.into_iter().map(|next| QueuedReplica { round: round + 1, ..next }));
+            let more = rolling.follow(waiting.replica, (ledger, view, nodes), preemption, &mut moves);
+            queued.extend(more.into_iter().map(|next| QueuedReplica { round: round + 1, ..next }));
         }
     }
     rolling.stay(view, &mut moves);
@@ -289,54 +292,54 @@ type Outcome = Option<(Option<usize>, Vec<String>)>;
 
 /// Places one replica. Also returns the replicas that it preempts, which then need a node themselves.
 fn place_one<'a, F: Fn(NodeId) -> Vec<Tenant<'a>>>(
-    (ground, view, nodes): (&mut PlanLedger<'a>, &'a View, &[Candidate<'_>]),
+    (ledger, view, nodes): (&mut PlanLedger<'a>, &'a View, &[Candidate<'_>]),
     preemption: &mut Preemption<'a, F>,
-    nowhere: &mut UnplacedCache<'a>,
-    seeking: &QueuedReplica<'a>,
+    unplaced: &mut UnplacedCache<'a>,
+    queued: &QueuedReplica<'a>,
 ) -> (Outcome, Vec<QueuedReplica<'a>>) {
-    let waiting = &seeking.waiting;
-    let asking = ground.prepare(waiting);
-    if let Some(head) = ground.best_node_for(&asking) {
-        preemption.assign(head, &asking, ground);
+    let waiting = &queued.waiting;
+    let request = ledger.prepare(waiting);
+    if let Some(head) = ledger.best_node_for(&request) {
+        preemption.assign(head, &request, ledger);
         return (Some((Some(head), Vec::new())), Vec::new());
     }
-    if !ground.slot_suits(&asking) {
+    if !ledger.slot_suits(&request) {
         return (None, Vec::new());
     }
-    let may_end = !seeking.is_kept && nowhere.may_preempt(view, waiting);
-    let has_turn = may_end && nowhere.search.try_spend(waiting);
-    let ladder = if has_turn { preemption.ladder(waiting, ground) } else { None };
+    let may_preempt = !queued.is_kept && unplaced.may_preempt(view, waiting);
+    let has_turn = may_preempt && unplaced.search.try_spend(waiting);
+    let ladder = if has_turn { preemption.ladder(waiting, ledger) } else { None };
     if ladder.as_ref().is_some_and(Vec::is_empty) {
-        nowhere.search.record_failure(waiting);
+        unplaced.search.record_failure(waiting);
     }
     let Some((head, price)) = ladder.unwrap_or_default().into_iter().next() else {
-        let mut why = if seeking.has_waited { None } else { nowhere.reasons((ground, view, nodes), waiting) };
-        if may_end && !has_turn {
+        let mut why = if queued.has_waited { None } else { unplaced.reasons((ledger, view, nodes), waiting) };
+        if may_preempt && !has_turn {
             let later = "it may preempt others later: preemption is checked for";
             why.iter_mut().for_each(|why| why.insert(0, alloc::format!("{later} {MAX_AT_ONCE} replicas at a time")));
         }
         return (why.map(|why| (None, why)), Vec::new());
     };
     let node = nodes.get(head).map(|candidate| candidate.node);
-    let ended = preemption.preempt(head, &price, waiting, ground).into_iter();
+    let ended = preemption.preempt(head, &price, waiting, ledger).into_iter();
     let ended =
-        ended.map(|ended| QueuedReplica { ended_by: Some(waiting.replica), ..QueuedReplica::open(ended, node) });
+        ended.map(|ended| QueuedReplica { preempted_by: Some(waiting.replica), ..QueuedReplica::open(ended, node) });
     (Some((Some(head), Vec::new())), ended.collect())
 }
 
-/// Places a replica again without its refusals, because those nodes eventually retry. This is not done for replicas
-/// that already wait, since they are waiting for that retry.
+/// Places a replica again and ignores the nodes' refusals, because nodes retry a refused replica eventually. The caller
+/// skips replicas that already wait, because those replicas are waiting for that retry.
 fn place_despite_refusals<'a, F: Fn(NodeId) -> Vec<Tenant<'a>>>(
-    (ground, view, nodes): (&mut PlanLedger<'a>, &'a View, &[Candidate<'_>]),
+    (ledger, view, nodes): (&mut PlanLedger<'a>, &'a View, &[Candidate<'_>]),
     preemption: &mut Preemption<'a, F>,
     waiting: &WaitingReplica<'a>,
 ) -> Outcome {
     if waiting.refused_by.is_empty() {
         return None;
     }
-    let asking = ground.prepare(&WaitingReplica { refused_by: &[], ..*waiting });
-    let head = ground.best_node_for(&asking)?;
-    preemption.assign(head, &asking, ground);
+    let request = ledger.prepare(&WaitingReplica { refused_by: &[], ..*waiting });
+    let head = ledger.best_node_for(&request)?;
+    preemption.assign(head, &request, ledger);
     let words = nodes.get(head).and_then(|candidate| refusals_of(view, waiting.replica).remove(&candidate.node));
     Some((Some(head), words.map(|words| refusal_text(&words)).into_iter().collect()))
 }
@@ -344,7 +347,7 @@ fn place_despite_refusals<'a, F: Fn(NodeId) -> Vec<Tenant<'a>>>(
 /// Why a replica fits nowhere, with the number of nodes per reason. `None` for a slot of a global service that excludes
 /// the slot's node.
 fn reasons<'a>(
-    (ground, view, nodes): (&mut PlanLedger<'a>, &View, &[Candidate<'_>]),
+    (ledger, view, nodes): (&mut PlanLedger<'a>, &View, &[Candidate<'_>]),
     waiting: &WaitingReplica<'a>,
 ) -> Option<Vec<String>> {
     let mut tally = Tally::new(waiting.spec);
@@ -353,11 +356,11 @@ fn reasons<'a>(
         Slot::Node(node) => index_of(nodes, node).map_or(0..0, |index| index..index + 1),
         Slot::Number(_) | Slot::Run(..) => 0..nodes.len(),
     };
-    for (index, misfit) in meant.clone().zip(ground.misfits_of(meant, waiting)) {
+    for (index, misfit) in meant.clone().zip(ledger.misfits_of(meant, waiting)) {
         let Some((misfit, candidate)) = misfit.zip(nodes.get(index)) else { continue };
         let refused = || refusals.get(&candidate.node).filter(|_| misfit == Misfit::Refused).cloned();
         let words = describe_data_home(view, &misfit).or_else(refused);
-        tally.add(misfit, words, ground.left(index).map(|(room, _)| room).unwrap_or_default());
+        tally.add(misfit, words, ledger.left(index).map(|(room, _)| room).unwrap_or_default());
     }
     if matches!(waiting.replica.slot, Slot::Node(_)) && tally.has_lasting() {
         return None;
@@ -366,10 +369,10 @@ fn reasons<'a>(
 }
 
 /// The resources that are free after a plan.
-fn headroom(nodes: &[Candidate<'_>], ground: &PlanLedger<'_>) -> Headroom {
+fn headroom(nodes: &[Candidate<'_>], ledger: &PlanLedger<'_>) -> Headroom {
     let mut sum = Headroom { nodes: nodes.len(), ..Headroom::default() };
     for index in 0..nodes.len() {
-        let Some((room, units)) = ground.left(index) else { continue };
+        let Some((room, units)) = ledger.left(index) else { continue };
         sum.cpu_milli = sum.cpu_milli.saturating_add(room.base.cpu_milli);
         sum.memory_bytes = sum.memory_bytes.saturating_add(room.base.memory_bytes);
         sum.device_milli += units.iter().copied().map(u64::from).sum::<u64>();
@@ -377,7 +380,7 @@ fn headroom(nodes: &[Candidate<'_>], ground: &PlanLedger<'_>) -> Headroom {
     sum
 }
 
-/// The nodes that recently refused a replica's revision in force, with their reasons.
+/// Returns the nodes that recently refused a replica's current revision, with their reasons.
 fn refusals_of(view: &View, replica: &ReplicaKey) -> BTreeMap<NodeId, String> {
     view.wanted(replica).map(|force| view.recent_refusals(replica, force.revision)).unwrap_or_default()
 }
@@ -398,7 +401,7 @@ pub(crate) fn refusals<'a>(view: &View, open: &'a BTreeMap<ReplicaKey, InForce>)
     open.iter().map(by).collect()
 }
 
-/// Converts unowned replicas to the input of placement.
+/// Converts replicas without an owner into the input for placement.
 pub(crate) fn waiting<'a>(
     open: &'a BTreeMap<ReplicaKey, InForce>,
     refused: &'a [Arc<[NodeId]>],
@@ -413,6 +416,6 @@ pub(crate) fn index_of(nodes: &[Candidate<'_>], node: NodeId) -> Option<usize> {
 }
 
 /// An empty placement ledger for these candidates.
-pub(crate) fn scene<'a>(nodes: &'a [Candidate<'a>], mix: &'a crate::placement::WorkloadMix) -> PlanLedger<'a> {
+pub(crate) fn empty_ledger<'a>(nodes: &'a [Candidate<'a>], mix: &'a crate::placement::WorkloadMix) -> PlanLedger<'a> {
     PlanLedger::new(PlanInput { nodes, mix })
 }

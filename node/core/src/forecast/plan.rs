@@ -17,7 +17,7 @@ use serde::Serialize;
 
 use super::turns::{StopFirstQueue, queue_kept, replace_in_place};
 use super::{
-    Headroom, Move, QueuedReplica, headroom, place_all, ports, refusals, scene, take_leaseless, untaken, waiting,
+    Headroom, Move, QueuedReplica, empty_ledger, headroom, place_all, ports, refusals, take_leaseless, untaken, waiting,
 };
 use crate::contract::Problem;
 use crate::network;
@@ -36,18 +36,19 @@ pub struct Planned {
     pub keep: usize,
     /// The changes to all other replicas, including those of other stacks that would start or be preempted.
     pub changes: Vec<Move>,
-    /// How many of these would wait, or stay as they are, because no node can run them.
+    /// The number of `changes` that are `wait` or `stay`, because no node can run the replica.
     pub waiting: usize,
     /// The resources that would be free.
     pub headroom: Headroom,
-    /// What `dunlin deploy` would warn about.
+    /// The warnings that `dunlin deploy` would print.
     pub warnings: Vec<String>,
 }
 
 /// Predicts the effect of a deploy.
 ///
-/// A new revision replaces the old one on its node if it fits there, slot by slot as in a rollout. With `start-first`
-/// it needs room beside the old one. Waiting replicas of other stacks compete for room by priority.
+/// A new revision replaces the old one on the same node if it fits there, slot by slot as in a rollout. With
+/// `start-first`, the new revision needs room while the old one still runs. Waiting replicas of other stacks compete
+/// for room by priority.
 ///
 /// # Errors
 /// The deploy would be refused. The problem lists every fault, one per line.
@@ -87,20 +88,21 @@ pub fn plan(
     }
     let [refused, refused_beside, refused_old] = [&open, &beside, &old].map(|open| refusals(&after, open));
     let (candidates, mix) = (after.candidates(), after.mix());
-    let (mut ground, mut preemption) = (scene(&candidates, &mix), Preemption::new(|node| after.tenants(node)));
+    let (mut ledger, mut preemption) = (empty_ledger(&candidates, &mix), Preemption::new(|node| after.tenants(node)));
     let together = |key: &ServiceKey| max_parallel_moves(&update(key));
-    let mut seeking = queue_kept(&waiting(&beside, &refused_beside), together, from);
+    let mut queued = queue_kept(&waiting(&beside, &refused_beside), together, from);
     let rolling = StopFirstQueue::new(&waiting(&old, &refused_old), &open, together, from);
     let mut moves = BTreeMap::new();
     for entry in waiting(&open, &refused) {
         let place = from(entry.replica);
-        match replace_in_place((&mut ground, &after, &candidates), &mut preemption, &entry, place) {
+        match replace_in_place((&mut ledger, &after, &candidates), &mut preemption, &entry, place) {
             Some(replaced) => drop(moves.insert(entry.replica, replaced)),
-            None => seeking
-                .push(QueuedReplica { has_waited: is_others(entry.replica), ..QueuedReplica::open(entry, place) }),
+            None => {
+                queued.push(QueuedReplica { has_waited: is_others(entry.replica), ..QueuedReplica::open(entry, place) })
+            }
         }
     }
-    let moves = place_all(&mut ground, &mut preemption, &after, &candidates, seeking, rolling, moves);
+    let moves = place_all(&mut ledger, &mut preemption, &after, &candidates, queued, rolling, moves);
     let keep = keep.iter().filter(|replica| !moves.contains_key(*replica)).count();
     changes.extend(moves.into_values());
     changes.sort();
@@ -110,7 +112,7 @@ pub fn plan(
     warnings.extend(ports::closed_warning(view, stack, services, &changes));
     let keys = services.keys().map(|name| ServiceKey { stack: stack.clone(), service: name.clone() });
     warnings.extend(keys.filter_map(|key| pause_warning(view, &key)));
-    Ok(Planned { keep, waiting, headroom: headroom(&candidates, &ground), changes, warnings })
+    Ok(Planned { keep, waiting, headroom: headroom(&candidates, &ledger), changes, warnings })
 }
 
 /// Checks a stack to which the service `key` was added, and returns only the warnings about that service.
@@ -141,7 +143,7 @@ struct ExistingClaims {
     keep: BTreeSet<ReplicaKey>,
     /// The replicas that stop.
     changes: Vec<Move>,
-    /// The current node of each replica that is updated. A replica that stops first tries that node first.
+    /// The current node of each replica that is updated. With `stop-first`, the new revision tries that node first.
     before: BTreeMap<ReplicaKey, NodeId>,
     /// The replicas whose new revision starts while the old one runs.
     beside: BTreeMap<ReplicaKey, InForce>,
@@ -149,7 +151,7 @@ struct ExistingClaims {
     old: BTreeMap<ReplicaKey, InForce>,
 }
 
-/// Groups the existing claims, and removes those that stop at once from `after`.
+/// Groups the existing claims. Claims that stop immediately are removed from `after`.
 fn classify_claims<'a>(
     view: &View,
     after: &mut View,
@@ -167,13 +169,13 @@ fn classify_claims<'a>(
         let leaves = |node, service: &Service| view.is_drained(node) && service.mode.job().is_none();
         let UpdatePolicy { order, parallelism, .. } = update(key);
         let starts_first = |node, slot: Slot, service: &Service| {
-            // A node slot cannot move, so it is updated in place if its node accepts no new replicas.
+            // A replica of a global service cannot move, so it is updated in place if its node accepts no new replicas.
             let is_bound =
                 matches!(slot, Slot::Node(_)) && orders_misfit(&service.spec, view.orders_of(node)).is_some();
             let may = !is_bound && !is_lone(&key.stack, &service.spec) && service.mode.job().is_none();
             order == UpdateOrder::StartFirst && may
         };
-        // Node slots do not wait for each other.
+        // Replicas of a global service do not wait for each other.
         let waits = |service: &Service| parallelism > 0 && matches!(service.mode, Mode::Replicated(_));
         for (node, id, replica, revision, is_of_this_run) in claims {
             match after.wanted(&replica) {
@@ -207,8 +209,8 @@ fn classify_claims<'a>(
     held
 }
 
-/// A service as a deploy would write it. A changed job starts over, and a failed one is retried. The time of the last
-/// restart is kept, so the deploy does not repeat it.
+/// Returns a service as a deploy would write it. A changed job starts over, and a failed job is retried. The time of
+/// the last restart is kept, so the deploy does not cause another restart.
 fn as_deployed(view: &View, key: &ServiceKey, mut service: Service) -> Service {
     service.spec.restarted_ms = view.restarted_ms(key);
     let revision = RevisionId(hash64(&codec::encode(&service.spec)));
@@ -222,10 +224,11 @@ fn as_deployed(view: &View, key: &ServiceKey, mut service: Service) -> Service {
     service
 }
 
-/// A stamp after all others, so that no existing finish record counts.
+/// The latest possible timestamp. A job with this timestamp ignores all existing records of finished runs.
 const NEVER: Hlc = Hlc(u64::MAX);
 
-/// One warning for each service with unplaced replicas: their number, and the nearest miss of the first.
+/// Returns one warning for each service with unplaced replicas. The warning has their number, and the first reason why
+/// the first replica fits nowhere.
 fn unplaced_warnings(changes: &[Move], stack: &StackName, services: &BTreeMap<ServiceName, Service>) -> Vec<String> {
     let mut counts: BTreeMap<(&str, &str), (usize, &Move)> = BTreeMap::new();
     for change in changes.iter().filter(|change| change.lacks_place()) {

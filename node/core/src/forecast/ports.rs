@@ -1,4 +1,5 @@
-//! Warns the author of a deploy about published ports: clashes with other stacks, and where ports are open or closed.
+//! Builds a deploy's warnings about published ports: conflicts with other stacks, and public addresses on which ports
+//! are open or closed.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -13,7 +14,7 @@ use crate::requests::contradictions::are_exclusive;
 use crate::text::{listed, node_name};
 use crate::view::View;
 
-/// The first fixed port of a container whose addresses the file leaves to the node.
+/// Returns a container's first fixed published port that has no `host_ip`, so that the node chooses its addresses.
 pub(crate) fn default_port(spec: &ServiceSpec) -> Option<&PortSpec> {
     let is_default = |(index, port): &(usize, &PortSpec)| {
         port.published.is_some() && !spec.is_local_port(*index) && spec.host_ips.of(&port.name).is_empty()
@@ -38,7 +39,7 @@ pub(super) fn warnings(
     shared.chain(opened).collect()
 }
 
-/// The hint that ports stay closed on public addresses, for the first service that it applies to.
+/// Warns that ports stay closed on public addresses. The warning uses the first affected service as its example.
 pub(super) fn closed_warning(
     view: &View,
     stack: &StackName,
@@ -70,7 +71,8 @@ fn ports_of_other_stacks<'a>(view: &'a View, stack: &StackName) -> Publishers<'a
     publishers
 }
 
-/// Warns of the first port of a service that another stack has too, unless constraints keep the two apart.
+/// Warns about the first port of a service that another stack also publishes, unless constraints keep the two services
+/// on different nodes.
 fn shared_port(
     view: &View,
     (key, spec): (&ServiceKey, &ServiceSpec),
@@ -98,7 +100,7 @@ fn live_nodes(view: &View, key: &ServiceKey) -> BTreeSet<String> {
 
 /// The names of the nodes on which a service runs after these changes.
 fn planned_nodes(view: &View, key: &ServiceKey, changes: &[Move]) -> BTreeSet<String> {
-    // Changes are in the order of their replicas' names.
+    // The changes are sorted by replica name.
     let prefix = format!("{key}.");
     let from_first = changes.iter().skip(changes.partition_point(|change| change.replica < prefix));
     let own: Vec<&Move> = from_first.take_while(|change| change.replica.starts_with(&prefix)).collect();
@@ -110,18 +112,18 @@ fn planned_nodes(view: &View, key: &ServiceKey, changes: &[Move]) -> BTreeSet<St
     nodes
 }
 
-/// The names of the nodes that keep public addresses closed, each with these addresses.
+/// Maps a node's name to the public addresses on which that node keeps published ports closed.
 type Public<'a> = BTreeMap<String, &'a [IpAddr]>;
 
 fn public_addresses(view: &View) -> Public<'_> {
-    let standing = view.nodes().iter().filter(|(node, _)| view.is_up(**node));
-    let headers = standing.filter_map(|(_, known)| known.header.as_deref());
+    let up_nodes = view.nodes().iter().filter(|(node, _)| view.is_up(**node));
+    let headers = up_nodes.filter_map(|(_, known)| known.header.as_deref());
     let engines = headers.filter(|header| header.drivers.contains(&DriverKind::Docker));
     let closed = engines.map(|header| (header.name.to_string(), header.host_addresses.closed.as_slice()));
     closed.filter(|(_, closed)| !closed.is_empty()).collect()
 }
 
-/// `node (address)` of each node that has a matching address; none if no node has.
+/// Lists `node (address)` for each node that has a matching address. Returns `None` if no node has one.
 fn name_addresses(public: &Public<'_>, matches: impl Fn(&IpAddr) -> bool) -> Option<String> {
     let named =
         public.iter().filter_map(|(node, ips)| Some(format!("{node} ({})", ips.iter().find(|ip| matches(ip))?)));
@@ -138,7 +140,7 @@ fn closed_port(example: &PortSpec, public: &Public<'_>) -> Option<String> {
     ))
 }
 
-/// Warns once, at the deploy that opens a port on addresses that its nodes would keep closed.
+/// Warns if a deploy newly opens a port on public addresses that the nodes keep closed by default.
 fn opened_port(view: &View, (key, spec): (&ServiceKey, &ServiceSpec), public: &Public<'_>) -> Option<String> {
     let before = view.services().get(key).map(|force| &force.service.spec.host_ips);
     spec.host_ips.by_port.iter().find_map(|(name, ips)| {

@@ -1,8 +1,8 @@
 //! Models the order in which replicas update or leave drained nodes: a few of each service at a time, lowest slot
 //! first.
 //!
-//! Replicas that start before the old one stops can all be queued at once. If the old one stops first, a replica that
-//! finds no node blocks all later slots. Time is not modelled: the next replica follows once an earlier one is placed.
+//! With `start-first`, all replicas can be queued at once. With `stop-first`, a replica that finds no node blocks all
+//! later slots. Time is not modelled: the next replica follows as soon as an earlier one is placed.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
@@ -23,12 +23,12 @@ pub(super) fn queue_kept<'a>(
     from: impl Fn(&ReplicaKey) -> Option<NodeId>,
 ) -> Vec<QueuedReplica<'a>> {
     let slots = of_services(kept).flat_map(|slots| slots.iter().enumerate());
-    let seeking = slots.map(|(before, slot)| QueuedReplica {
+    let queued = slots.map(|(before, slot)| QueuedReplica {
         is_kept: true,
         round: (before + 1).saturating_sub(at_a_time(&slot.replica.service)),
         ..QueuedReplica::open(*slot, from(slot.replica))
     });
-    seeking.collect()
+    queued.collect()
 }
 
 /// Groups the slots by service.
@@ -36,20 +36,21 @@ fn of_services<'s, 'a>(slots: &'s [WaitingReplica<'a>]) -> impl Iterator<Item = 
     slots.chunk_by(|one, next| one.replica.service == next.replica.service)
 }
 
-/// Replaces a replica on its current node, if it fits there. A job counts as new work, which orders may forbid.
+/// Replaces a replica on its current node, if it fits there. A job counts as a new replica, so a cordon or drain of the
+/// node can prevent the replacement.
 pub(super) fn replace_in_place<'a, F: Fn(NodeId) -> Vec<Tenant<'a>>>(
-    (ground, view, nodes): (&mut PlanLedger<'a>, &View, &[Candidate<'_>]),
+    (ledger, view, nodes): (&mut PlanLedger<'a>, &View, &[Candidate<'_>]),
     preemption: &mut Preemption<'a, F>,
     waiting: &WaitingReplica<'a>,
     from: Option<NodeId>,
 ) -> Option<Move> {
-    let (node, asking) = (from?, ground.prepare(waiting));
+    let (node, request) = (from?, ledger.prepare(waiting));
     let is_job = view.wanted(waiting.replica).is_some_and(|force| force.service.mode.job().is_some());
-    let has_for = |index: &usize| {
-        if is_job { ground.can_place(&asking, *index) } else { ground.can_update(&asking, *index) }
+    let has_room = |index: &usize| {
+        if is_job { ledger.can_place(&request, *index) } else { ledger.can_update(&request, *index) }
     };
-    let index = index_of(nodes, node).filter(has_for)?;
-    preemption.assign(index, &asking, ground);
+    let index = index_of(nodes, node).filter(has_room)?;
+    preemption.assign(index, &request, ledger);
     let (replica, at) = (replica_text(view, waiting.replica), node_name(view, node));
     Some(Move { replica, action: "replace", from: at.clone(), to: at, why: Vec::new() })
 }
@@ -68,7 +69,8 @@ struct Slots<'a> {
 }
 
 impl<'a> StopFirstQueue<'a> {
-    /// `old` has the replicas to update, and `untaken` those that already have no owner.
+    /// Creates the queue. `old` holds the replicas to update, and `untaken` holds the replicas that already have no
+    /// owner.
     pub(super) fn new(
         old: &[WaitingReplica<'a>],
         untaken: &'a BTreeMap<ReplicaKey, InForce>,
@@ -94,25 +96,26 @@ impl<'a> StopFirstQueue<'a> {
     pub(super) fn follow<F: Fn(NodeId) -> Vec<Tenant<'a>>>(
         &mut self,
         replica: &ReplicaKey,
-        scene: (&mut PlanLedger<'a>, &View, &[Candidate<'_>]),
+        context: (&mut PlanLedger<'a>, &View, &[Candidate<'_>]),
         preemption: &mut Preemption<'a, F>,
         moves: &mut BTreeMap<&'a ReplicaKey, Move>,
     ) -> Vec<QueuedReplica<'a>> {
         let service = &replica.service;
         let is_awaited = self.0.get_mut(service).is_some_and(|slots| slots.open.remove(replica));
-        if is_awaited { self.stop_next(service, scene, preemption, moves) } else { Vec::new() }
+        if is_awaited { self.stop_next(service, context, preemption, moves) } else { Vec::new() }
     }
 
-    /// Stops the next replicas of a service and replaces them on their nodes. Returns those that need another node.
+    /// Stops the next replicas of a service and replaces them on their nodes. Returns the replicas that need another
+    /// node.
     pub(super) fn stop_next<F: Fn(NodeId) -> Vec<Tenant<'a>>>(
         &mut self,
         service: &ServiceKey,
-        (ground, view, nodes): (&mut PlanLedger<'a>, &View, &[Candidate<'_>]),
+        (ledger, view, nodes): (&mut PlanLedger<'a>, &View, &[Candidate<'_>]),
         preemption: &mut Preemption<'a, F>,
         moves: &mut BTreeMap<&'a ReplicaKey, Move>,
     ) -> Vec<QueuedReplica<'a>> {
-        let mut seeking = Vec::new();
-        let Some(slots) = self.0.get_mut(service) else { return seeking };
+        let mut queued = Vec::new();
+        let Some(slots) = self.0.get_mut(service) else { return queued };
         let Slots { at_a_time, open, behind } = slots;
         let has_turn = |next: &QueuedReplica<'_>, open: &BTreeSet<&ReplicaKey>| {
             open.range::<ReplicaKey, _>(..next.waiting.replica).take(*at_a_time).count() < *at_a_time
@@ -122,18 +125,18 @@ impl<'a> StopFirstQueue<'a> {
             let is_old = |tenant: &Tenant<'_>| tenant.id.is_some() && tenant.replica == waiting.replica;
             let index = from.and_then(|node| index_of(nodes, node));
             // A preempted replica is already queued for placement.
-            if index.is_some_and(|index| preemption.evict(index, is_old, ground).is_empty()) {
+            if index.is_some_and(|index| preemption.evict(index, is_old, ledger).is_empty()) {
                 continue;
             }
-            match replace_in_place((ground, view, nodes), preemption, &waiting, from) {
+            match replace_in_place((ledger, view, nodes), preemption, &waiting, from) {
                 Some(replaced) => drop(moves.insert(waiting.replica, replaced)),
                 None => {
                     open.insert(waiting.replica);
-                    seeking.push(next);
+                    queued.push(next);
                 }
             }
         }
-        seeking
+        queued
     }
 
     /// Marks the replicas whose turn never comes as `stay`, with the reason of the first unplaced slot.

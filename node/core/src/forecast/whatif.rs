@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::turns::{StopFirstQueue, queue_kept};
 use super::{
-    Headroom, Move, QueuedReplica, has_majority, headroom, keep_old_revisions, place_all, refusals, scene,
+    Headroom, Move, QueuedReplica, empty_ledger, has_majority, headroom, keep_old_revisions, place_all, refusals,
     take_leaseless, untaken, waiting,
 };
 use crate::claims::rebalance::plan_moves;
@@ -63,11 +63,11 @@ pub enum Change {
 pub struct Supposed {
     /// Nodes that would be gone, or drained.
     pub gone: Vec<String>,
-    /// The replicas that would move or find no node. Those that already wait are listed only if they could start.
+    /// The replicas that would move or find no node. Replicas that already wait are listed only if they could start.
     pub changes: Vec<Move>,
     /// How many replicas would move or start. Rebalancing moves to new nodes happen one at a time.
     pub moves: usize,
-    /// How many running replicas would find no node. Those on a drained node would stay there.
+    /// How many running replicas would find no node. Such a replica on a drained node would stay there.
     pub unplaceable: usize,
     /// Services whose DNS names would have no replica until the replacements are ready.
     pub names_empty: Vec<String>,
@@ -83,12 +83,12 @@ pub struct Supposed {
 /// A change names no valid nodes, or adds too many.
 pub fn suppose(view: &View, voters: &[NodeId], changes: &[Change]) -> Result<Supposed, Problem> {
     let mut after = view.clone();
-    let (mut gone, mut drained, mut came) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
+    let (mut gone, mut drained, mut added) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
     for change in changes {
         match change {
             Change::Lose(which) => gone.extend(select_nodes(view, which)?),
             Change::Drain(which) => drained.extend(select_nodes(view, which)?),
-            Change::Add { like, count } => came.extend(add(&mut after, like, *count, came.len())?),
+            Change::Add { like, count } => added.extend(add(&mut after, like, *count, added.len())?),
             Change::Label { node, label, value } => set_labels(&mut after, node, label, value)?,
         }
     }
@@ -101,10 +101,11 @@ pub fn suppose(view: &View, voters: &[NodeId], changes: &[Change]) -> Result<Sup
     }
     end_unsuited(&mut after);
     end_without_majority(&mut after, voters);
-    // Drained replicas run until their successors are ready, so they never empty a DNS name.
+    // Compute this before removing drained replicas. They run until their successors are ready, so a drain never leaves
+    // a DNS name without replicas.
     let names_empty = names_empty(view, &after);
     let leaving = end_leaving(&mut after);
-    let (moves, headroom) = predict_moves((view, &after), voters, &leaving, came);
+    let (moves, headroom) = predict_moves((view, &after), voters, &leaving, added);
     let stay = moves.iter().filter(|change| change.action == "stay");
     let stay: BTreeSet<&str> = stay.map(|change| change.replica.as_str()).collect();
     for (node, id, alloc) in leaving {
@@ -128,13 +129,13 @@ pub fn suppose(view: &View, voters: &[NodeId], changes: &[Change]) -> Result<Sup
 /// An allocation with its node and id.
 type Claimed = (NodeId, AllocId, Arc<Allocation>);
 
-/// Places the replicas that lose their owner, those `leaving` drained nodes, and those that new nodes take by
-/// rebalancing. Returns the moves and the free resources.
+/// Places three groups of replicas: those that lose their owner, those in `leaving` (from drained nodes), and those
+/// that rebalancing moves to new nodes. Returns the moves and the free resources.
 fn predict_moves(
     (view, after): (&View, &View),
     voters: &[NodeId],
     leaving: &[Claimed],
-    came: Vec<NodeId>,
+    added: Vec<NodeId>,
 ) -> (Vec<Move>, Headroom) {
     let leaving: BTreeSet<&ReplicaKey> = leaving.iter().map(|(.., alloc)| &alloc.replica).collect();
     let (waited, mut open) = (untaken(view), untaken(after));
@@ -144,18 +145,18 @@ fn predict_moves(
     let mut moves = take_leaseless(after, voters, &mut open, has_waited, from);
     let refused = refusals(after, &open);
     let (candidates, mix) = (after.candidates(), after.mix());
-    let mut ground = scene(&candidates, &mix);
+    let mut ledger = empty_ledger(&candidates, &mix);
     let (kept, lost): (Vec<WaitingReplica<'_>>, Vec<WaitingReplica<'_>>) =
         waiting(&open, &refused).into_iter().partition(|waiting| leaving.contains(waiting.replica));
-    let mut seeking = queue_kept(&kept, |service| max_parallel_moves(&after.update_policy(service)), from);
-    seeking.extend(lost.into_iter().map(|waiting| QueuedReplica {
+    let mut queued = queue_kept(&kept, |service| max_parallel_moves(&after.update_policy(service)), from);
+    queued.extend(lost.into_iter().map(|waiting| QueuedReplica {
         has_waited: has_waited(waiting.replica),
         ..QueuedReplica::open(waiting, from(waiting.replica))
     }));
     let (mut preemption, nothing) = (Preemption::new(|node| after.tenants(node)), StopFirstQueue::default());
-    let placed = place_all(&mut ground, &mut preemption, after, &candidates, seeking, nothing, BTreeMap::new());
+    let placed = place_all(&mut ledger, &mut preemption, after, &candidates, queued, nothing, BTreeMap::new());
     moves.extend(placed.into_values());
-    for (relief, to) in plan_moves(after, &candidates, &mut ground, came.into_iter()) {
+    for (relief, to) in plan_moves(after, &candidates, &mut ledger, added.into_iter()) {
         moves.push(Move {
             replica: replica_text(view, &relief.replica),
             action: "move",
@@ -165,7 +166,7 @@ fn predict_moves(
         });
     }
     moves.sort();
-    (moves, headroom(&candidates, &ground))
+    (moves, headroom(&candidates, &ledger))
 }
 
 /// The node on which a replica runs.
@@ -174,7 +175,8 @@ fn owner(view: &View, replica: &ReplicaKey) -> Option<NodeId> {
     live.max_by_key(|(node, _, alloc)| (alloc.epoch, *node)).map(|(node, ..)| node)
 }
 
-/// The nodes of a service's replicas that appear in DNS answers: those with a port that other nodes can reach.
+/// Returns the node of each replica that appears in DNS answers. A replica appears if other nodes can reach one of its
+/// ports.
 fn nodes_in_dns<'a>(view: &'a View, service: &ServiceKey) -> impl Iterator<Item = NodeId> + use<'a> {
     let all = view.of_service(service).filter(move |(node, ..)| view.is_up(*node));
     let named = all.filter_map(move |(node, _, alloc)| dns_names::instance(view, node, alloc));
@@ -202,8 +204,8 @@ fn names_change(view: &View, after: &View, moves: &[Move]) -> Vec<String> {
     changes.collect()
 }
 
-/// Removes allocations whose node violates their constraints, as its agent would. An old revision is checked against
-/// its own constraints, unless it has a node slot.
+/// Removes each allocation whose node violates its constraints, as the node's agent would. An old revision is checked
+/// against that revision's constraints, except in a global service, where the current constraints apply.
 fn end_unsuited(after: &mut View) {
     let mut ended: Vec<(NodeId, AllocId)> = Vec::new();
     for (key, force) in after.services() {
@@ -233,8 +235,8 @@ fn end_without_majority(after: &mut View, voters: &[NodeId]) {
     if has_majority(after, voters) {
         return;
     }
-    let lone = after.services().iter().filter(|(_, force)| force.service.spec.prefer == Prefer::Majority);
-    let all = lone.flat_map(|(key, _)| after.of_service(key));
+    let leased = after.services().iter().filter(|(_, force)| force.service.spec.prefer == Prefer::Majority);
+    let all = leased.flat_map(|(key, _)| after.of_service(key));
     let ended: Vec<(NodeId, AllocId)> = all.map(|(node, id, _)| (node, id)).collect();
     for (node, id) in ended {
         after.set_allocation(node, id, None);
@@ -255,7 +257,7 @@ fn end_leaving(after: &mut View) -> Vec<Claimed> {
     all.into_iter().filter_map(|(node, id)| Some((node, id, after.set_allocation(node, id, None)?))).collect()
 }
 
-/// The nodes that `node=a,b` or `LABEL=value,...` names; at least one.
+/// Returns the nodes that `node=a,b` or `LABEL=value,...` selects. Fails if a value matches no node.
 fn select_nodes(view: &View, which: &str) -> Result<Vec<NodeId>, RequestProblem> {
     let (label, values) =
         which.split_once('=').ok_or_else(|| RequestProblem::InvalidSelector { text: which.into() })?;
@@ -284,7 +286,7 @@ fn node_named(view: &View, text: &str) -> Result<NodeId, RequestProblem> {
             && (id.to_string() == text || known.header.as_ref().is_some_and(|h| h.name.as_str() == text))
     };
     let mut found: Vec<NodeId> = view.nodes().iter().filter(means).map(|(id, _)| *id).collect();
-    // A reinstalled host has the name of its dead predecessor.
+    // A reinstalled host has the same name as its dead predecessor, so prefer the node that is up.
     if found.iter().any(|id| view.is_up(*id)) {
         found.retain(|id| view.is_up(*id));
     }
@@ -295,8 +297,8 @@ fn node_named(view: &View, text: &str) -> Result<NodeId, RequestProblem> {
     }
 }
 
-/// Adds copies of a node. Their names and ids derive from that node and from the number added `before`, so every node
-/// gives the same answer.
+/// Adds copies of the node `like`. Their names and ids derive from that node and from `before`, the number of nodes
+/// already added, so every node gives the same answer.
 fn add(after: &mut View, like: &str, count: u32, before: usize) -> Result<Vec<NodeId>, RequestProblem> {
     let before = u32::try_from(before).unwrap_or(MAX_NEW);
     let all = before.saturating_add(count);
@@ -306,7 +308,7 @@ fn add(after: &mut View, like: &str, count: u32, before: usize) -> Result<Vec<No
     let model = node_named(after, like)?;
     let header = after.nodes().get(&model).and_then(|known| known.header.clone());
     let header = header.ok_or_else(|| RequestProblem::ResourcesUnknown { node: like.into() })?;
-    let mut came = Vec::new();
+    let mut added = Vec::new();
     for n in before + 1..=all {
         let text = alloc::format!("new-{n}");
         let mut header = (*header).clone();
@@ -316,9 +318,9 @@ fn add(after: &mut View, like: &str, count: u32, before: usize) -> Result<Vec<No
         let id = NodeId(id.to_be_bytes());
         after.set_header(id, Some(Arc::new(header)));
         after.set_member(id, MemberState::Alive);
-        came.push(id);
+        added.push(id);
     }
-    Ok(came)
+    Ok(added)
 }
 
 /// Sets a label on one node, or on all nodes that a selector such as `zone=z` matches.
@@ -330,7 +332,7 @@ fn set_labels(after: &mut View, which: &str, label: &str, value: &str) -> Result
 fn set_label(after: &mut View, id: NodeId, label: &str, value: &str) -> Result<(), RequestProblem> {
     let orders = after.orders_of(id);
     if orders.labels.contains_key(label) {
-        // An operator's label overrides the agent's, which applies again once it is removed.
+        // An operator's label overrides the agent's label. Removing the operator's label restores the agent's.
         let mut orders = orders.clone();
         if value.is_empty() {
             orders.labels.remove(label);

@@ -12,10 +12,11 @@ use super::Namespace;
 use crate::view::network::{readiness, subnet_claims};
 use crate::view::{KnownNode, View};
 
-/// A deploy refuses cycles of `network_mode: service:`, but a rollback of one service can close one.
+/// The longest chain of `network_mode: service:` that is followed. A deploy refuses cycles, but a rollback of one
+/// service can create one.
 const MAX_PEER_CHAIN: usize = 8;
 
-/// The whole map; none while the cluster has no pools.
+/// Builds the whole map. Returns `None` while the cluster has no pools.
 pub(crate) fn build(view: &View) -> Option<NetworkMap> {
     let pools = view.addressing().pools?;
     let hosts = view.nodes().iter().filter_map(|(node, known)| Some((*node, host(view, *node, known)?))).collect();
@@ -50,7 +51,8 @@ fn service(view: &View, key: &ServiceKey) -> Service {
     let mut service = spec.map_or_else(Service::default, |spec| Service::new(&key.stack, &spec.networks));
     let (owner, namespace) = spec.map_or((None, Namespace::Unreachable), |spec| namespace_owner(view, key, spec));
     if let Some(owner) = owner {
-        // It is a member wherever the owner is. The owner's names and fixed addresses stay the owner's.
+        // The service joins all networks of the namespace's owner, but does not get the owner's aliases or fixed
+        // addresses.
         let joined = |membership: Membership| Membership { is_internal: membership.is_internal, ..Default::default() };
         let networks = Service::new(&key.stack, &owner.networks).networks.into_iter();
         service.networks = networks.map(|(name, membership)| (name, joined(membership))).collect();
@@ -70,7 +72,8 @@ fn service(view: &View, key: &ServiceKey) -> Service {
     service
 }
 
-/// Follows a chain of `network_mode: service:`. Returns the peer that owns the namespace, if any, and its kind.
+/// Follows a chain of `network_mode: service:`. Returns the service that owns the namespace, if that is another
+/// service, and the namespace's kind.
 fn namespace_owner<'a>(
     view: &'a View,
     key: &ServiceKey,

@@ -1,7 +1,8 @@
 //! The decisions of the service network: pools, this node's subnets, and the addresses of containers and services.
 //!
-//! [`Network`] reads the view and the node's own containers, and returns [`Effect`]s. `wiring` carries them out on the
-//! node. A node takes part if its agent has put a tunnel into its header. Other nodes write nothing on their own.
+//! [`Network`] reads the view and the node's own containers, and returns [`Effect`]s. `wiring` carries the effects out
+//! on the node. A node takes part if its agent has put a tunnel into the node's header. A node that does not take part
+//! writes network records only on request.
 
 pub(crate) mod map;
 mod moves;
@@ -36,14 +37,14 @@ use subnets::Subnets;
 
 /// The longest that a container waits for its node's subnet. It then starts outside the network and is attached later.
 const START_PATIENCE: Duration = Duration::from_secs(10);
-/// The chores wait this long after a change, so that the other records of the same deploy can arrive.
+/// Register maintenance waits this long after a change, so that the other records of the same deploy can arrive.
 const CHORES_DELAY: Duration = Duration::from_secs(1);
-/// The longest pause between two rounds of chores, since the wall clock can jump.
+/// The longest pause between two rounds of register maintenance. The limit is needed because the wall clock can jump.
 const CHORES_PERIOD: Duration = Duration::from_secs(3_600);
 /// How often a node checks whether a freed address can be reused, or whether it may claim a subnet yet.
 const RETRY: Duration = Duration::from_secs(5);
 
-/// The state that the network may read.
+/// The read-only input of [`Network`].
 pub(crate) struct Context<'a> {
     pub(crate) view: &'a View,
     pub(crate) state: &'a State,
@@ -61,9 +62,9 @@ pub(crate) struct Context<'a> {
 pub(crate) struct Container {
     pub(crate) attempt: u32,
     pub(crate) phase: Phase,
-    /// The address in its record.
+    /// The address in the allocation's record.
     pub(crate) address: Option<Ipv4Addr>,
-    /// True if it runs in its own network namespace and is not being stopped.
+    /// True if the container runs in its own network namespace and is not being stopped.
     pub(crate) is_movable: bool,
 }
 
@@ -85,32 +86,32 @@ pub(crate) enum Effect {
 /// Where a container starts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Placement {
-    /// At this address.
+    /// The container starts at this address.
     At(Ipv4Addr),
-    /// Outside the network.
+    /// The container starts outside the network.
     Outside,
-    /// Not yet: its node is about to get a subnet.
+    /// The container waits, because its node is about to get a subnet.
     Later,
 }
 
-/// This node's part in the service network.
+/// This node's state in the service network.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Network {
     subnets: Subnets,
-    book: AddressBook,
+    address_book: AddressBook,
     moves: Moves,
-    /// The agent's last report; none before the first.
+    /// The agent's last report of the host's routes. `None` before the first report.
     routes: Option<RouteReport>,
     /// Since when containers have been waiting for an address.
     waiting_since: Option<Instant>,
     /// When to retry claiming a subnet, or finding addresses for containers that lack one.
     retry_at: Option<Instant>,
     chores_at: Option<Instant>,
-    /// The view's version of claims at the last update.
+    /// The view's `claims_version` at the last update.
     seen_claims: u64,
     /// The version of the map that was last announced to the agent.
     announced: Option<(u64, bool)>,
-    /// Ongoing problems that were reported. Each is reported again only after it has cleared.
+    /// The ongoing problems that were already reported. A problem is reported again only if it clears and then recurs.
     problems: Problems,
 }
 
@@ -126,7 +127,7 @@ pub(crate) fn takes_part(view: &View) -> bool {
     view.nodes().get(&view.me()).and_then(|known| known.stated()).is_some_and(|header| header.network.is_some())
 }
 
-fn is_ours(view: &View, address: Ipv4Addr) -> bool {
+fn is_in_own_subnet(view: &View, address: Ipv4Addr) -> bool {
     view.addressing().owns(view.me(), subnet_of(address))
 }
 
@@ -150,7 +151,7 @@ impl Network {
         self.routes = Some(report);
     }
 
-    /// Forgets subnets and moves, because the node no longer takes part.
+    /// Forgets this node's subnets and pending address changes, because the node no longer takes part.
     pub(crate) fn leave(&mut self) {
         *self = Self { routes: self.routes.take(), announced: self.announced, ..Self::default() };
     }
@@ -163,26 +164,27 @@ impl Network {
             .fold(None, earliest)
     }
 
-    /// True if [`update`](Self::update) has nothing to do until a record, an allocation or a deadline calls for it.
+    /// True if [`update`](Self::update) has no work until a record or an allocation changes, or a deadline passes.
     pub(crate) fn is_idle(&self, view: &View) -> bool {
         let is_waiting = self.retry_at.is_some() || self.moves.next().is_some() || self.subnets.is_full();
         !is_waiting && self.subnets.usable(view).next().is_some()
     }
 
-    /// Takes over from an earlier agent. `held` are the addresses of its allocations, the newest last. The `others`
-    /// were in use recently, so their quarantine begins now.
+    /// Restores the address state after an agent restart. `held` lists the addresses of the existing allocations,
+    /// newest last. The addresses in `others` were in use recently, so their quarantine begins now.
     pub(crate) fn adopt(&mut self, held: &[Ipv4Addr], others: &[Ipv4Addr], now: Instant, wall: Wall) {
         if self.claims().iter().any(|claim| claim.was_used) {
-            // If no address is known, start the rotation at a varying point instead of where the earlier agent started.
+            // If no address is known, start allocating at a pseudo-random address, not where the earlier agent started.
             let [.., last] = hash64(&wall.0.to_be_bytes()).to_be_bytes();
-            self.book.continue_after(Ipv4Addr::new(0, 0, 0, last));
+            self.address_book.continue_after(Ipv4Addr::new(0, 0, 0, last));
         }
-        others.iter().chain(held).for_each(|address| self.book.continue_after(*address));
-        self.book.set_used(others.iter().chain(held).copied().collect(), now);
+        others.iter().chain(held).for_each(|address| self.address_book.continue_after(*address));
+        self.address_book.set_used(others.iter().chain(held).copied().collect(), now);
         held.iter().for_each(|address| self.subnets.mark_used(subnet_of(*address), wall));
     }
 
-    /// Has the driver confirm the address of an adopted container for which it reported none.
+    /// Makes the driver attach an adopted container at its recorded address, because the driver reported no address for
+    /// it.
     pub(crate) fn confirm(&mut self, alloc: AllocId, attempt: u32, address: Ipv4Addr, now: Instant) {
         self.moves.begin(alloc, attempt, address, now);
     }
@@ -192,7 +194,9 @@ impl Network {
         if !takes_part(view) {
             return Placement::Outside;
         }
-        if let Some(address) = previous.filter(|address| is_ours(view, *address)).or_else(|| self.take(view, now)) {
+        if let Some(address) =
+            previous.filter(|address| is_in_own_subnet(view, *address)).or_else(|| self.take(view, now))
+        {
             return Placement::At(address);
         }
         // The next update may have to claim another subnet.
@@ -203,7 +207,7 @@ impl Network {
     }
 
     fn take(&mut self, view: &View, now: Instant) -> Option<Ipv4Addr> {
-        let address = self.book.take(self.subnets.usable(view), now);
+        let address = self.address_book.take(self.subnets.usable(view), now);
         self.subnets.set_full(address.is_none() && self.subnets.usable(view).next().is_some());
         self.waiting_since = self.waiting_since.filter(|_| address.is_none());
         address
@@ -232,11 +236,11 @@ impl Network {
     pub(crate) fn update(&mut self, context: &Context<'_>, containers: &BTreeMap<AllocId, Container>) -> Vec<Effect> {
         let mut effects = Vec::new();
         self.update_containers(context, containers, &mut effects);
-        self.subnets.review(context, &self.book, &mut effects);
+        self.subnets.review(context, &self.address_book, &mut effects);
         self.move_containers(context, containers, &mut effects);
-        // A container that has just got its address makes its subnet a used one.
+        // Mark a subnet as used as soon as a container has an address in it.
         let addresses = containers.values().filter_map(|container| container.address).chain(self.moves.addresses());
-        for subnet in addresses.map(subnet_of).filter(|subnet| self.book.uses(*subnet)) {
+        for subnet in addresses.map(subnet_of).filter(|subnet| self.address_book.uses(*subnet)) {
             self.subnets.mark_used(subnet, context.wall);
         }
         if let Some((pools, report)) = context.view.addressing().pools.zip(self.routes.as_ref()) {
@@ -264,20 +268,20 @@ impl Network {
     ) {
         let (view, now) = (context.view, context.now);
         let runs = |alloc, attempt| containers.get(&alloc).is_some_and(|it| it.is_movable && it.attempt == attempt);
-        self.moves.prune(runs, |address| is_ours(view, address), now);
+        self.moves.prune(runs, |address| is_in_own_subnet(view, address), now);
         let mut used: BTreeSet<Ipv4Addr> = self.moves.addresses().collect();
         for (alloc, container) in containers {
             let Some(address) = container.address else { continue };
-            if container.phase == Phase::Pending && !is_ours(view, address) {
+            if container.phase == Phase::Pending && !is_in_own_subnet(view, address) {
                 effects.push(Effect::SetAddress { alloc: *alloc, address: None });
             } else {
                 used.insert(address);
             }
         }
-        self.book.set_used(used, now);
+        self.address_book.set_used(used, now);
     }
 
-    /// Begins a move for each running container that has no address, or one in a lost subnet.
+    /// Starts an address change for each running container that has no address, or has an address in a lost subnet.
     fn move_containers(
         &mut self,
         context: &Context<'_>,
@@ -287,7 +291,7 @@ impl Network {
         let (view, now) = (context.view, context.now);
         let retry_at = self.retry_at.take().filter(|at| *at > now);
         for (alloc, container) in containers.iter().filter(|(_, container)| container.is_movable) {
-            if container.address.is_some_and(|address| is_ours(view, address)) || self.moves.contains(*alloc) {
+            if container.address.is_some_and(|address| is_in_own_subnet(view, address)) || self.moves.contains(*alloc) {
                 continue;
             }
             let Some(address) = self.take(view, now) else {
@@ -349,7 +353,8 @@ impl Network {
     }
 }
 
-/// This host's routes and every member's address. A pool that contained a member would route gossip into the tunnel.
+/// Returns this host's routes plus every member's address. A pool must avoid member addresses, or gossip would be
+/// routed into the tunnel.
 fn with_member_addresses(routes: &[Ipv4Net], view: &View) -> Vec<Ipv4Net> {
     let headers = view.nodes().values().filter_map(|known| known.stated());
     let addresses =

@@ -13,7 +13,7 @@ use super::Effect;
 
 /// A command that the driver has not answered is repeated after this time.
 const RESEND: Duration = Duration::from_secs(30);
-/// The wait after the first failure. It doubles with each further one.
+/// The delay after the first failure. The delay doubles with each further failure.
 const FIRST_RETRY: Duration = Duration::from_secs(2);
 const LONGEST_RETRY: Duration = Duration::from_secs(300);
 
@@ -21,7 +21,7 @@ const LONGEST_RETRY: Duration = Duration::from_secs(300);
 struct Move {
     attempt: u32,
     address: Ipv4Addr,
-    /// When the driver is asked next.
+    /// When to send the next command to the driver.
     due: Instant,
     failures: u32,
 }
@@ -33,7 +33,7 @@ pub(super) struct Moves {
 }
 
 impl Moves {
-    /// Begins a move. The next [`send_due`](Self::send_due) asks the driver.
+    /// Begins a move. The next [`send_due`](Self::send_due) sends the command to the driver.
     pub(super) fn begin(&mut self, alloc: AllocId, attempt: u32, address: Ipv4Addr, now: Instant) {
         self.all.insert(alloc, Move { attempt, address, due: now, failures: 0 });
     }
@@ -51,17 +51,17 @@ impl Moves {
         self.all.values().map(|of| of.due).min()
     }
 
-    /// Drops the moves of runs that have ended, and due moves whose target address has been lost too.
+    /// Drops the moves of containers that no longer run, and due moves whose target address is in a lost subnet.
     pub(super) fn prune(
         &mut self,
         runs: impl Fn(AllocId, u32) -> bool,
-        is_ours: impl Fn(Ipv4Addr) -> bool,
+        is_in_own_subnet: impl Fn(Ipv4Addr) -> bool,
         now: Instant,
     ) {
-        self.all.retain(|alloc, of| runs(*alloc, of.attempt) && (is_ours(of.address) || of.due > now));
+        self.all.retain(|alloc, of| runs(*alloc, of.attempt) && (is_in_own_subnet(of.address) || of.due > now));
     }
 
-    /// Asks the driver for each move that is due.
+    /// Sends the driver a command for each move that is due.
     pub(super) fn send_due(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         for (alloc, of) in self.all.iter_mut().filter(|(_, of)| of.due <= now) {
             of.due = now + RESEND;
@@ -78,7 +78,7 @@ impl Moves {
         self.all.remove(&alloc);
     }
 
-    /// Schedules the next try after a failure and returns the wait.
+    /// Schedules a retry after a failure, and returns the delay.
     pub(super) fn retry(&mut self, alloc: AllocId, now: Instant) -> Duration {
         let Some(of) = self.all.get_mut(&alloc) else { return Duration::ZERO };
         let wait = FIRST_RETRY.saturating_mul(2_u32.saturating_pow(of.failures)).min(LONGEST_RETRY);

@@ -5,7 +5,7 @@ use dunlin_gossip::model::{ContainerOption, Peer, ServiceName, Workload};
 /// The network namespace of a workload.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Namespace<'a> {
-    /// A container with a namespace, and so an address, of its own.
+    /// A container with its own namespace, and so with its own address.
     Own,
     /// A container in the namespace of a replica of this service.
     OfPeer(&'a ServiceName),

@@ -1,7 +1,8 @@
-//! Writes the network's registers: virtual addresses with each deploy, and the chores that one node does for all.
+//! Writes the network's registers. Each deploy writes its virtual addresses, and one node does the periodic maintenance
+//! (the *chores*) for the cluster.
 //!
-//! The live node with the lowest id that takes part does the chores. It is harmless if two nodes do them: concurrent
-//! values merge by fixed rules, and the next round writes the merged value.
+//! The live node in the service network with the lowest id does the chores. It is harmless if two nodes do them:
+//! concurrent values merge by fixed rules, and the next round writes the merged value.
 
 use alloc::collections::BTreeSet;
 use alloc::string::ToString;
@@ -34,7 +35,7 @@ pub(super) fn does_chores(view: &View) -> bool {
     first.is_some_and(|(node, _)| *node == view.me())
 }
 
-/// Puts the virtual addresses of the services in a deploy's batch in front of it, so that they arrive first.
+/// Prepends the virtual addresses of a deploy's services to the deploy's batch, so that the addresses arrive first.
 pub(super) fn with_virtual_addresses(view: &View, state: &State, batch: Batch, wall: Wall) -> Batch {
     let Some(pools) = view.addressing().pools else { return batch };
     let mut writer = Writer::new(view, state, pools, wall);
@@ -45,7 +46,7 @@ pub(super) fn with_virtual_addresses(view: &View, state: &State, batch: Batch, w
             writer.keep_address(&key, false);
         }
     }
-    // The chores catch up on addresses that do not fit.
+    // The next round of chores writes the addresses that do not fit into this batch.
     writer.batch.truncate(MAX_BATCH.saturating_sub(batch.iter().filter(|(_, payload)| payload.is_some()).count()));
     writer.batch.extend(batch);
     writer.batch
@@ -73,16 +74,19 @@ pub(super) fn chores(view: &View, state: &State, pools: Pools, wall: Wall) -> Ch
     }
     for (key, claim) in addressing.addresses.claims().iter().filter(|(key, _)| !view.is_deployed(key)) {
         let freed = claim.freed.unwrap_or(wall);
-        let rests = writer.is_quarantined(freed);
-        writer.set(RecordId::virtual_address(key), rests.then_some(AddressClaim { freed: Some(freed), ..*claim }));
+        let is_quarantined = writer.is_quarantined(freed);
+        writer.set(
+            RecordId::virtual_address(key),
+            is_quarantined.then_some(AddressClaim { freed: Some(freed), ..*claim }),
+        );
     }
     let resting = addressing.resting.iter().filter(|(subnet, _)| !addressing.released.contains(*subnet));
     let released = addressing.released.iter().map(|subnet| (subnet, &wall));
     for (subnet, since) in resting.chain(released) {
-        let rests = writer.is_quarantined(*since);
-        writer.set(RecordId::resting_subnet(*subnet), rests.then_some(*since));
+        let is_quarantined = writer.is_quarantined(*since);
+        writer.set(RecordId::resting_subnet(*subnet), is_quarantined.then_some(*since));
     }
-    // The view lacks writes that are not on disk yet, and the chores must not undo those.
+    // Skip registers with writes that are not on disk yet. The view lacks those writes, so the chores could undo them.
     writer
         .batch
         .retain(|(id, _)| state.upcoming(id).iter().map(Record::hash).eq(state.siblings(id).iter().map(Record::hash)));
@@ -97,7 +101,7 @@ struct Writer<'a> {
     pools: Pools,
     wall: Wall,
     batch: Batch,
-    /// The addresses that this batch gives out.
+    /// The addresses that this batch assigns.
     taken: BTreeSet<Ipv4Addr>,
     is_exhausted: bool,
     next: Option<Wall>,
@@ -108,7 +112,8 @@ impl<'a> Writer<'a> {
         Self { view, state, pools, wall, batch: Vec::new(), taken: BTreeSet::new(), is_exhausted: false, next: None }
     }
 
-    /// Writes a register unless it holds this value and no other. A register that cannot be read is left alone.
+    /// Writes a register unless `wanted` is already its only value. A register that cannot be decoded is left
+    /// unchanged.
     fn set<T: Serialize + DeserializeOwned + PartialEq>(&mut self, id: RecordId, wanted: Option<T>) {
         let Some(held) = values::<T>(&self.state.upcoming(&id)) else { return };
         if held.is_empty() != wanted.is_none() || held.iter().any(|value| Some(value) != wanted.as_ref()) {
@@ -116,7 +121,8 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Keeps the address that a service has won, or claims the first free one in the order of its name's hash.
+    /// Keeps the address that a service has won, or claims the first free address. The hash of the service's name sets
+    /// the search order.
     fn keep_address(&mut self, service: &ServiceKey, has_port_aliases: bool) {
         let won = self.view.addressing().won_address(service).map(|claim| (claim.address, claim.since));
         let Some((address, since)) = won.or_else(|| Some((self.take_address(service)?, self.wall))) else { return };
@@ -138,7 +144,8 @@ impl<'a> Writer<'a> {
         address
     }
 
-    /// True if a quarantine that began at `since` is still running. Records its end for the next round.
+    /// True if a quarantine that began at `since` is still running. If so, schedules the next round for when the
+    /// quarantine ends.
     fn is_quarantined(&mut self, since: Wall) -> bool {
         let end = since.plus(QUARANTINE);
         if end > self.wall {

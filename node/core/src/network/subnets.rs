@@ -1,4 +1,5 @@
-//! This node's claims on subnets: it makes them, notices when it loses one, and drops a lost one once it is empty.
+//! Manages this node's subnet claims: makes claims, detects lost claims, and drops a lost subnet once no container uses
+//! it.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -13,17 +14,18 @@ use super::{Context, Effect};
 use crate::contract::NetworkEvent;
 use crate::view::View;
 
-/// A node claims no more subnets than this. That is room for 4,048 containers, and keeps its header small.
+/// The maximum number of subnets per node. That is room for 4,048 containers, and keeps the node's header small.
 const MAX_SUBNETS: usize = 16;
 
 /// The subnets that this node claims.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Subnets {
-    /// As the node's header states them, oldest first.
+    /// The claims in the node's header, oldest first.
     claims: Vec<SubnetClaim>,
-    /// New claims, each with the time by which a competing claim would have arrived. They are not used until then.
+    /// The newly claimed subnets, each with the time by which a competing claim would have arrived. A subnet is
+    /// *settled*, and can be used, after that time.
     unsettled: BTreeMap<Ipv4Net, Instant>,
-    /// Lost claims that were reported.
+    /// The lost subnets for which an event was already logged.
     lost: BTreeSet<Ipv4Net>,
     /// True if a container found no free address in the subnets that the node has.
     is_full: bool,
@@ -63,7 +65,7 @@ impl Subnets {
         self.claims.iter().map(|claim| claim.subnet).filter(|subnet| view.addressing().owns(view.me(), *subnet))
     }
 
-    /// Notes that a container has an address in a subnet. If the node has forgotten that subnet, it claims it again.
+    /// Records that a container has an address in a subnet. If the node has no claim on that subnet, this adds one.
     pub(super) fn mark_used(&mut self, subnet: Ipv4Net, wall: Wall) {
         match self.claims.iter_mut().find(|claim| claim.subnet == subnet) {
             Some(claim) => claim.was_used = true,
@@ -71,13 +73,14 @@ impl Subnets {
         }
     }
 
-    /// Notes whether the last container found an address. If not, and no claim is settling, another subnet is needed.
+    /// Records whether the last address allocation failed. After a failure, the node needs another subnet, unless a new
+    /// claim is still settling.
     pub(super) fn set_full(&mut self, is_full: bool) {
         self.is_full = is_full && self.unsettled.is_empty();
     }
 
-    /// Settles new claims, reports lost ones, and drops those that are lost and empty.
-    pub(super) fn review(&mut self, context: &Context<'_>, book: &AddressBook, effects: &mut Vec<Effect>) {
+    /// Settles new claims, reports lost claims, and drops lost subnets that no container uses.
+    pub(super) fn review(&mut self, context: &Context<'_>, address_book: &AddressBook, effects: &mut Vec<Effect>) {
         let (addressing, me) = (context.view.addressing(), context.view.me());
         self.unsettled.retain(|_, settles| *settles > context.now);
         let Some(pools) = addressing.pools else { return };
@@ -89,7 +92,7 @@ impl Subnets {
                 effects.push(Effect::Report(NetworkEvent::SubnetLost { subnet, to }));
                 self.unsettled.remove(&subnet);
             }
-            let is_kept = !is_lost || book.uses(subnet);
+            let is_kept = !is_lost || address_book.uses(subnet);
             if !is_lost || !is_kept {
                 self.lost.remove(&subnet);
             }
@@ -97,7 +100,8 @@ impl Subnets {
         });
     }
 
-    /// Claims the first free subnet of the node's hash order, if the node has none or all are full.
+    /// Claims a free subnet if the node has none, or if all its subnets are full. The hash of the node's id sets the
+    /// search order.
     pub(super) fn claim(&mut self, context: &Context<'_>, pools: Pools, routes: &[Ipv4Net], effects: &mut Vec<Effect>) {
         let view = context.view;
         if !self.is_full && self.owned(view).next().is_some() {

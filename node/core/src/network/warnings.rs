@@ -1,4 +1,4 @@
-//! The warning of a deploy about nodes that take no part in the service network.
+//! Builds a deploy's warning about nodes that are not in the service network.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -16,7 +16,7 @@ pub(crate) fn is_everywhere(nodes: &[Candidate<'_>]) -> bool {
     !nodes.is_empty() && nodes.iter().all(|node| node.header.network.is_some())
 }
 
-/// The warning for a stack whose containers need the network, in a cluster where some nodes lack it.
+/// Returns a warning if a stack's containers need the service network and some nodes are not in it.
 pub(crate) fn missing_on(
     stack: &StackName,
     services: &BTreeMap<ServiceName, Service>,

@@ -20,9 +20,9 @@ use crate::engine::Node;
 use crate::snapshot::Batch;
 use crate::view::network::subnet_claims;
 
-/// A new subnet is used after this time at the latest.
+/// The longest that a node waits for competing claims before it uses a new subnet.
 const LONGEST_SETTLE: Duration = Duration::from_secs(2);
-/// A container that waits for its node's subnet asks again after this time.
+/// The retry interval for starting a container that waits for its node's subnet.
 const START_RETRY: Duration = Duration::from_millis(100);
 
 impl Network {
@@ -34,7 +34,7 @@ impl Network {
         network
     }
 
-    /// Puts this node's subnets into a header from the agent.
+    /// Adds this node's subnet claims to a header that the agent supplied.
     pub(crate) fn complete(&mut self, header: &mut NodeHeader) {
         match &mut header.network {
             Some(network) => network.subnets = self.claims().to_vec(),
@@ -59,7 +59,8 @@ impl OwnAllocation {
         }
     }
 
-    /// The address for the driver. A container in a peer's namespace gets its address from there.
+    /// The address to pass to the driver. `None` for a container that shares another container's namespace, and so its
+    /// address.
     pub(crate) fn start_address(&self) -> Option<Ipv4Addr> {
         self.record.address.filter(|_| self.namespace() == Some(Namespace::Own))
     }
@@ -74,10 +75,11 @@ impl Node {
         self.startup.is_adopted().then(|| map::build(&self.view)).flatten()
     }
 
-    /// Inserts [`Output::NetworkChanged`] at position `first` of the outputs if the map has changed.
+    /// If the map has changed, inserts [`Output::NetworkChanged`] into the outputs at position `first`.
     pub(crate) fn announce_map(&mut self, first: usize, out: &mut Outputs) {
         let addressing = self.view.addressing();
-        // The map changes when the boot's grace period ends: nodes that have not been heard from then count as down.
+        // The map also changes when the grace period after boot ends. From then on, nodes that were never heard from
+        // count as down.
         let version = addressing.pools.map(|_| (addressing.map_version, self.view.grace));
         if self.startup.is_adopted() && core::mem::replace(&mut self.network.announced, version) != version {
             out.list.insert(first.min(out.list.len()), Output::NetworkChanged);
@@ -89,7 +91,7 @@ impl Node {
         self.is_network_active().then(|| self.network.next(&self.view, now)).flatten()
     }
 
-    /// True if the network has no work without a deadline.
+    /// True if the network has no pending work, apart from scheduled deadlines.
     pub(crate) fn is_network_idle(&self) -> bool {
         !self.is_network_active() || self.network.is_idle(&self.view)
     }
@@ -98,7 +100,7 @@ impl Node {
         self.config.header.network.is_some() && self.startup.is_adopted() && !self.failed && self.leaving.is_none()
     }
 
-    /// Lets the network do what is due.
+    /// Runs the network's due work and applies its effects.
     pub(crate) fn update_network(&mut self, now: Instant, wall: Wall, out: &mut Outputs) {
         if !self.is_network_active() {
             return;
@@ -176,7 +178,8 @@ impl Node {
         changes.into_iter().for_each(|(id, address)| self.set_address(id, address, now));
     }
 
-    /// Gives an allocation that is about to start its address. Returns false if it has to wait for one.
+    /// Assigns an address to an allocation that is about to start. Returns false if the allocation must wait for an
+    /// address.
     pub(crate) fn assign_address(&mut self, id: AllocId, now: Instant) -> bool {
         let Some(own) = self.owned.map.get(&id) else { return false };
         let placement = match own.namespace() {
@@ -197,7 +200,7 @@ impl Node {
         placement != Placement::Later
     }
 
-    /// Corrects the addresses in the previous boot's claims with those that the driver has found.
+    /// Corrects the addresses in the previous boot's claims to match the containers that the driver has found.
     pub(crate) fn adopt_addresses(
         &mut self,
         claims: &mut BTreeMap<AllocId, Allocation>,
@@ -240,7 +243,7 @@ impl Node {
         registers::with_virtual_addresses(&self.view, self.gossip.state(), batch, wall)
     }
 
-    /// The batch that moves the network to another range.
+    /// Builds the batch that moves the network to another address range.
     pub(crate) fn pool_change(&self, range: Ipv4Net, wall: Wall) -> Result<Batch, Reply> {
         let pools = Pools::within(range).map_err(|error| NetworkProblem::InvalidPool { error })?;
         if let Some(route) = pools.overlapping_route(&super::with_member_addresses(self.network.routes(), &self.view)) {

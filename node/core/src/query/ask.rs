@@ -19,7 +19,7 @@ use crate::contract::{Problem, ServiceProblem};
 use crate::engine::Node;
 use crate::forecast::misses::{describe_data_home, describe_misfit};
 pub use crate::forecast::{Change, Headroom, Move, Planned, Supposed, plan, suppose};
-use crate::forecast::{due, index_of, refusal_text, scene, untaken};
+use crate::forecast::{due, empty_ledger, index_of, refusal_text, untaken};
 use crate::placement::preempt::find_victims;
 use crate::placement::rank::{rank, replica_hash};
 use crate::placement::{Candidate, ConstraintSet, Misfit, PlanLedger, Score, WaitingReplica, attribute, request_text};
@@ -112,7 +112,7 @@ pub fn explain(view: &View, text: &str) -> Result<Explained, Problem> {
     let spec = &force.service.spec;
     let waiting = WaitingReplica { replica: &replica, spec, refused_by: &refused_by };
     let (candidates, mix) = (without.candidates(), without.mix());
-    let mut ground = scene(&candidates, &mix);
+    let mut ground = empty_ledger(&candidates, &mix);
     let ladder = ground.ladder(&waiting);
     let places: BTreeMap<NodeId, usize> = ladder.iter().enumerate().map(|(at, (node, ..))| (*node, at)).collect();
     // A current obstacle is more useful to show than an earlier refusal.

@@ -25,8 +25,8 @@ pub(super) fn apply(
     services
 }
 
-/// Updates the revisions that `depends_on` with `restart: true` names, so that a changed file or image restarts
-/// dependents.
+/// Updates the revision in each `depends_on` entry with `restart: true`, so that a changed file or image also restarts
+/// the dependent services.
 pub(crate) fn renew_dependents(services: &mut BTreeMap<ServiceName, Service>) {
     let mut revisions: BTreeMap<ServiceName, RevisionId> = BTreeMap::new();
     let mut entered = BTreeSet::new();

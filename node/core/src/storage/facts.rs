@@ -16,23 +16,23 @@ use serde::{Deserialize, Serialize};
 
 use crate::view::View;
 
-/// The most characters of a file's name that appear in the name of its copy.
+/// The maximum number of characters of a file's name that appear in the name of its copy.
 const COPY_STEM: usize = 40;
 
-/// The relevant part of the replicated state.
+/// The part of the replicated state that storage decisions need.
 #[derive(Clone, Debug)]
 pub struct Cluster {
-    /// The node that takes the deploy.
+    /// The node that handles the deploy.
     pub me: NodeId,
     /// The nodes that have a container engine, with their names.
     pub nodes: BTreeMap<NodeId, String>,
-    /// The nodes among them that are down. They are not queried.
+    /// The members of `nodes` that are down. They are not queried.
     pub down: BTreeSet<NodeId>,
     /// The recorded homes of all stacks.
     pub homes: BTreeMap<VolumeName, NodeId>,
     /// The stack's services before this deploy.
     pub in_force: BTreeMap<ServiceName, Arc<Service>>,
-    /// The services in force that have a started replica.
+    /// The services of `in_force` that have a started replica.
     pub started: BTreeSet<ServiceName>,
 }
 
@@ -44,7 +44,7 @@ impl Cluster {
         Self { me: NodeId([0; 16]), nodes, down, homes, in_force, started }
     }
 
-    /// Reads it from a node's view.
+    /// Reads the cluster's state from a node's view.
     #[must_use]
     pub fn of(view: &View, stack: Option<&StackName>) -> Self {
         let (mut nodes, mut down) = (BTreeMap::new(), BTreeSet::new());
@@ -71,38 +71,38 @@ impl Cluster {
     }
 }
 
-/// How a Compose file writes a path of the host.
+/// How a Compose file declares a mounted host path.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct PathUse {
-    /// It is relative to the file, as `./data` is.
+    /// True if the path is relative to the Compose file, like `./data`.
     pub is_beside: bool,
-    /// Docker Compose creates a folder there if it is missing.
+    /// True if Docker Compose would create a folder at the path when it is missing.
     pub may_create: bool,
-    /// The file declares that every node has it (`x-dunlin: {shared: true}`).
+    /// True if the Compose file declares that every node has the path (`x-dunlin: {shared: true}`).
     pub is_shared: bool,
 }
 
-/// A mounted path as the deploying host has it.
+/// A mounted path and its content on the deploying host.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct LocalPath {
-    /// How the file writes it.
+    /// How the Compose file declares the path.
     pub usage: PathUse,
-    /// The file or folder at the path. None if it is missing, or not beside the Compose file.
+    /// The file or folder at the path. `None` if it is missing, or if the path is not relative to the Compose file.
     pub found: Option<Finding>,
-    /// Its content; none if it is too large or cannot be read whole.
+    /// The content. `None` if it is too large or cannot be read completely.
     pub tree: Option<FileTree>,
 }
 
-/// A path or a named volume that exists.
+/// A description of a file, folder or named volume that exists on a machine.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Finding {
     /// Its type.
     pub kind: Kind,
     /// Equal for two findings if they are the same file of the same machine.
     pub identity: String,
-    /// [`FileTree::digest`], if it is small enough to have one.
+    /// The content's [`FileTree::digest`]. `None` if the content is too large.
     pub digest: Option<u64>,
-    /// Its files keep changing. A node checks that only for [`Occasion::NewHome`].
+    /// True if the files keep changing. A node checks this only for [`Occasion::NewHome`].
     pub is_changing: bool,
 }
 
@@ -133,11 +133,13 @@ pub struct Inquiry {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Occasion {
-    /// This stack is deployed. The report has its containers of Docker Compose, and its changed copies.
+    /// This stack is being deployed. The report includes the stack's Docker Compose containers and its changed copies
+    /// of shipped files.
     Deploy(StackName),
     /// The queried node becomes the home of the paths and volumes.
     NewHome {
-        /// The operator asserts that the data is complete. Otherwise no replica starts while something writes to it.
+        /// True if the operator asserts that the data is complete. If false, no replica starts while something writes
+        /// to the data.
         is_complete: bool,
     },
 }
@@ -147,8 +149,8 @@ pub enum Occasion {
 pub struct Report {
     /// The finding for each name, or none if it is missing. A name that the node cannot inspect is omitted.
     pub findings: BTreeMap<VolumeName, Option<Finding>>,
-    /// Running containers that dunlin did not start and that belong to the stack's Compose project or write to a
-    /// queried name.
+    /// The running containers that dunlin did not start, if they belong to the stack's Compose project or write to a
+    /// queried path or volume.
     pub containers: Vec<Container>,
     /// Copies of shipped files that a container has changed.
     pub changed: Vec<ChangedCopy>,
@@ -162,9 +164,9 @@ pub type Survey = BTreeMap<NodeId, Report>;
 pub struct Container {
     /// Its name.
     pub name: String,
-    /// Docker Compose started it for a project with the stack's name.
+    /// True if Docker Compose started the container for a project with the stack's name.
     pub is_of_project: bool,
-    /// The names of the inquiry that it mounts for writing.
+    /// The queried paths and volumes that the container mounts for writing.
     pub writes: BTreeSet<VolumeName>,
 }
 
@@ -173,7 +175,7 @@ pub struct Container {
 pub struct ChangedCopy {
     /// The service that mounts it.
     pub service: ServiceName,
-    /// Its path on the node, which ends in its [`copy_name`].
+    /// The copy's path on the node. The path ends in the [`copy_name`].
     pub path: String,
 }
 
@@ -185,7 +187,7 @@ pub fn copy_name(target: &str) -> String {
     format!("{:016x}-{stem}", hash64(target.as_bytes()))
 }
 
-/// An absolute path without `.`, `..`, doubled slashes or a trailing one. Symbolic links are not followed.
+/// Returns an absolute path without `.`, `..`, doubled slashes or a trailing slash. Symbolic links are not followed.
 #[must_use]
 pub fn normalize(path: &str) -> String {
     let mut parts = Vec::new();
@@ -210,7 +212,7 @@ pub(super) fn lineage(path: &str) -> impl Iterator<Item = &str> {
     path.match_indices('/').skip(1).filter_map(|(end, _)| path.get(..end)).chain([path])
 }
 
-/// The mounts of paths of the host, each with its [`normalize`]d path.
+/// Returns a service's bind mounts, each with its [`normalize`]d host path.
 pub(super) fn binds(service: &Service) -> impl Iterator<Item = (String, &HostPath, &Mount)> {
     service.spec.workload.mounts().iter().filter_map(|mount| match &mount.source {
         MountSource::Host(host) => Some((normalize(&host.path), host, mount)),
@@ -218,13 +220,13 @@ pub(super) fn binds(service: &Service) -> impl Iterator<Item = (String, &HostPat
     })
 }
 
-/// A volume or folder that one node has already.
+/// A volume or folder that already exists on a node, which becomes its home.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FoundHome {
     /// Its name.
     pub volume: VolumeName,
     /// The node that has it.
     pub node: NodeId,
-    /// The stack that `dunlin rm --volumes` removes it with; none for an external volume.
+    /// The stack whose `dunlin rm --volumes` removes the volume or folder. `None` for an external volume.
     pub stack: Option<StackName>,
 }

@@ -1,4 +1,4 @@
-//! Finds the node that has the data of a volume or folder without a home.
+//! Finds the node that has the data, for a volume or folder that has no home yet.
 
 use alloc::vec::Vec;
 
@@ -16,7 +16,7 @@ pub(super) fn holders<'a>(name: &VolumeName, cluster: &Cluster, survey: &'a Surv
     found
 }
 
-/// True if a node has looked for this name and does not have it.
+/// True if at least one node has reported that it does not have this volume or path.
 pub(super) fn is_missing_somewhere(name: &VolumeName, survey: &Survey) -> bool {
     survey.values().any(|report| report.findings.get(name) == Some(&None))
 }
@@ -26,7 +26,8 @@ pub(super) fn is_same(a: &Finding, b: &Finding) -> bool {
     a.identity == b.identity || (a.digest.is_some() && a.digest == b.digest)
 }
 
-/// The node that has content of this name; else the only one that has the name at all; else none.
+/// Returns the node on which the volume or path has content. If it is empty everywhere, returns the only node that has
+/// it, or else `None`.
 ///
 /// # Errors
 /// Several nodes have different content.

@@ -1,14 +1,15 @@
 //! Decides which node is the home of a volume: the node that has its data.
 //!
-//! The first claim that needs a volume writes its home, before anything starts. The home is *vacant* until the first
-//! replica that mounts it runs; then it is written again. A vacant home is released when its claims end or its node
-//! goes down.
+//! The first claim that needs a volume writes the volume's home record, before anything starts. The home is *vacant*
+//! until the first replica that mounts the volume runs; then the record is written again. A vacant home is released
+//! when its claims end or its node goes down.
 //!
-//! Any node may write a home, so both sides of a partition can. Afterwards all nodes choose the same one: the home that
-//! had data first. The other node stops its replicas. Its data stays in its engine, where people can find it.
+//! Any node may write a home, so each side of a partition can write a different one. After the partition, all nodes
+//! choose the home that had data first. The losing node stops its replicas. The losing node's data stays in its engine,
+//! where an operator can recover it.
 //!
-//! Once a home has data, nothing starts without that data, even if the node was removed or its engine has lost the
-//! volume. Only an operator moves such a home or gives it up.
+//! Once a home has data, no replica that needs the volume starts without that data, even if the node was removed or its
+//! engine has lost the volume. Only an operator can move or abandon such a home.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -28,13 +29,13 @@ use crate::view::View;
 /// Tracks the vacant homes on this node.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct VolumeHomes {
-    /// Volumes with their home here on which no replica has run yet.
+    /// The volumes whose home is this node, and which no replica has used yet.
     vacant: BTreeSet<VolumeName>,
-    /// Volumes on which a replica has run, while their record still says vacant.
+    /// The volumes that a replica has used, but whose home record is still marked vacant.
     occupied: BTreeSet<VolumeName>,
 }
 
-/// Homes to write. The engine passes the update to [`VolumeHomes::commit`] if the write is accepted.
+/// A set of home records to write. If the write is accepted, the caller passes the update to [`VolumeHomes::commit`].
 pub(crate) struct HomeUpdate {
     /// The new home of each volume, or none to delete it.
     pub(crate) homes: Vec<(VolumeName, Option<Home>)>,
@@ -54,7 +55,8 @@ impl HomeUpdate {
 }
 
 impl VolumeHomes {
-    /// Finds this node's vacant homes after a boot. A replica may have started before the last boot could record that.
+    /// Finds this node's vacant homes after a boot. It also finds homes that a replica used before the previous boot
+    /// could record the use.
     pub(crate) fn restore(
         cluster: Snapshot<'_>,
         claims: &BTreeMap<AllocId, Allocation>,
@@ -76,12 +78,12 @@ impl VolumeHomes {
         Self { vacant, occupied }
     }
 
-    /// True if no home on this node may need a write.
+    /// True if this node has no vacant home, so no home record can need a write.
     pub(crate) fn is_settled(&self) -> bool {
         self.vacant.is_empty() && self.occupied.is_empty()
     }
 
-    /// Records that an own allocation runs, so that its volumes have data.
+    /// Records that an allocation on this node has started, which means that its volumes have data.
     pub(crate) fn on_started(&mut self, cluster: Snapshot<'_>, id: AllocId) {
         let Some(own) = cluster.owned.map.get(&id) else { return };
         let Some(spec) = own.spec() else { return };
@@ -93,7 +95,8 @@ impl VolumeHomes {
         }
     }
 
-    /// Makes this node the home of a replica's volumes that have none. None if the replica's data is on another node.
+    /// Plans to make this node the home of each of a replica's volumes that has no home. Returns `None` if the
+    /// replica's data is on another node.
     pub(crate) fn plan_claim(
         cluster: Snapshot<'_>,
         replica: &ReplicaKey,
@@ -110,8 +113,8 @@ impl VolumeHomes {
         if view.homes().elsewhere((replica, spec), me).is_some() {
             return None;
         }
-        // A volume that was forgotten while in use still has its data here. An ended allocation proves nothing: its data
-        // was given up and may be gone.
+        // If a home was forgotten while a replica here used the volume, the data is still here, so the new home is not
+        // vacant. An ended allocation does not count, because its data was abandoned and may be gone.
         let has_run = |own: &&OwnAllocation| own.record.holds_resources() && own.record.endpoint.is_some();
         let is_vacant =
             |volume: &&VolumeName| !cluster.owned.map.values().filter(has_run).any(|own| mounts(own, volume));
@@ -147,8 +150,8 @@ impl VolumeHomes {
         Some(HomeUpdate { homes, purpose: Purpose::FirstUse })
     }
 
-    /// Releases the vacant homes that no live allocation needs. The volume can then be placed anywhere, and nobody has
-    /// to choose between this home and one with data.
+    /// Plans to release the vacant homes that no live allocation needs. Such a volume can then be placed anywhere, and
+    /// no operator has to resolve a conflict between the vacant home and a home with data.
     pub(crate) fn plan_release(&self, cluster: Snapshot<'_>) -> Option<HomeUpdate> {
         let is_needed = |volume: &VolumeName| {
             cluster.owned.map.values().any(|own| own.record.phase.is_live() && mounts(own, volume))
@@ -159,8 +162,9 @@ impl VolumeHomes {
                 all_homes(cluster, volume).into_iter().partition(|home| home.node == cluster.me);
             let next = others.iter().min();
             let is_in_force = own.iter().any(|own| next.is_none_or(|next| own < next));
-            // A write replaces all values of the register. Release a losing home only if there is exactly one other
-            // home, or the write would hide a conflict between two other nodes.
+            // A write replaces all concurrent values of the register. So if this node's home has lost a conflict,
+            // release it only if there is exactly one other home. Otherwise the write would hide a conflict between two
+            // other nodes.
             let has_lost = others.len() == 1 && next.is_some_and(|home| !home.vacant);
             if own.is_empty() || is_in_force || has_lost {
                 released.insert(volume.clone());
@@ -188,12 +192,12 @@ pub(crate) fn data_here(cluster: Snapshot<'_>, replica: &ReplicaKey, spec: &Serv
 }
 
 /// True if `node` is down and some vacant home is on a down node. Homes on other down nodes count too, because `node`
-/// may have been responsible for releasing them.
+/// may have been responsible for releasing those homes.
 pub(crate) fn may_have_orphaned(view: &View, node: NodeId) -> bool {
     !view.is_up(node) && view.volumes().values().any(|home| home.vacant && !view.is_up(home.node))
 }
 
-/// The batch that releases the homes whose node went away before anything started there. Homes with data stay.
+/// Builds the batch that releases the vacant homes of down or removed nodes. Homes with data stay.
 pub(crate) fn release_orphans(cluster: Snapshot<'_>) -> Batch {
     let view = cluster.view;
     let is_orphan = |volume: &VolumeName, home: &Home| {
@@ -209,7 +213,7 @@ pub(crate) fn release_orphans(cluster: Snapshot<'_>) -> Batch {
     orphans.map(|(volume, _)| (RecordId::volume(volume), next(volume).map(|home| codec::encode(&home)))).collect()
 }
 
-/// True if a replica can write data that its next process finds again.
+/// True if a replica can write data that survives a restart of the replica.
 pub(crate) fn keeps_data(replica: &ReplicaKey, spec: &ServiceSpec) -> bool {
     let is_kept = |mount: &Mount| match &mount.source {
         MountSource::Host(_) => !mount.read_only,
@@ -219,7 +223,8 @@ pub(crate) fn keeps_data(replica: &ReplicaKey, spec: &ServiceSpec) -> bool {
     spec.data(&replica.service.stack).next().is_some() || spec.workload.mounts().iter().any(is_kept)
 }
 
-/// The stamp of a home that is written now. A clock that is ahead must not make the home look younger.
+/// Returns the timestamp for a home that is written now. It is capped at the cluster's median time, so that a fast
+/// clock does not make the home look newer.
 pub(crate) fn home_stamp(cluster: Snapshot<'_>, wall: Wall) -> Hlc {
     cluster.stamp(wall.min(cluster.gossip.median_wall(wall)))
 }
@@ -229,7 +234,8 @@ fn vacant_home<'a>(cluster: Snapshot<'a>, volume: &VolumeName) -> Option<&'a Hom
     cluster.view.volumes().get(volume).filter(|home| home.node == cluster.me && home.vacant)
 }
 
-/// Every home of a volume, on disk or not. Each side of a partition can have written one.
+/// Returns all concurrent homes of a volume, including writes that are not on disk yet. Each side of a partition can
+/// have written one.
 fn all_homes(cluster: Snapshot<'_>, volume: &VolumeName) -> Vec<Home> {
     cluster.gossip.state().upcoming(&RecordId::volume(volume)).iter().filter_map(Record::read_as).collect()
 }

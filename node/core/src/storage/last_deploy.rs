@@ -1,5 +1,5 @@
-//! Reads the last deploy's decisions back from the services in force. The next deploy keeps them regardless of what is
-//! on the disks: a folder that dunlin created must not look like one that was always there.
+//! Recovers the last deploy's decisions from the deployed services. The next deploy keeps these decisions regardless of
+//! what is on the disks. Otherwise it would mistake a folder that dunlin created for one that the user provided.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -18,11 +18,11 @@ pub(super) struct LastDeploy<'a> {
     pub(super) data: BTreeSet<String>,
     /// Paths whose content was shipped as a copy.
     pub(super) copies: BTreeMap<&'a str, &'a FileTree>,
-    /// Folders that were seeded.
+    /// Folders whose initial content (the seed) was shipped.
     pub(super) seeds: BTreeMap<&'a str, &'a FileTree>,
     /// Paths that each node creates for itself.
     pub(super) created: BTreeSet<String>,
-    /// Paths that each node provides itself, and with which a replica has started.
+    /// Paths that each node must already have, and that a started replica has mounted.
     pub(super) own: BTreeSet<String>,
 }
 
@@ -59,7 +59,8 @@ fn data_folders(service: &Service) -> impl Iterator<Item = &str> {
     service.spec.constraints.iter().filter_map(Constraint::data).filter(|name| name.starts_with('/'))
 }
 
-/// Keeps a service on its data when the same file is deployed from another folder, where `./data` is another path.
+/// Keeps a service on its existing data when the same Compose file is deployed from another folder, so that `./data`
+/// resolves to another path.
 ///
 /// The old path is kept if the new one has the same last component, no home, and no content anywhere. Any other change
 /// of the path counts as intended, and only gets a note.

@@ -1,8 +1,8 @@
 //! Locates the data and files of a deploy: which folders get a home, which files are shipped, which volumes exist.
 //!
-//! The agent that takes a deploy asks the nodes what they have ([`Deploy::inquiry`]). [`Deploy::decide`] turns the
-//! answers into specifications and homes, and the agent writes these. Only this step looks at disks. Placement uses
-//! records alone.
+//! The agent that handles a deploy queries the nodes for their paths and volumes ([`Deploy::inquiry`]).
+//! [`Deploy::decide`] turns the replies into specifications and homes, which the agent writes. Only this step looks at
+//! disks. Placement uses records alone.
 //!
 //! A folder with a home is a volume whose name is its path, so [`crate::placement`] treats both alike.
 //!
@@ -53,7 +53,7 @@ pub struct Deploy {
 pub struct Decided {
     /// The services, with their files and with a constraint for each folder that has a home.
     pub services: BTreeMap<ServiceName, Service>,
-    /// Homes to record before the services: the data exists already.
+    /// The homes of data that already exists. They must be recorded before the services.
     pub homes: Vec<FoundHome>,
     /// Notes for the user who deploys.
     pub notes: Vec<Note>,
@@ -101,7 +101,8 @@ impl Deploy {
         if obstacles.is_empty() { Ok(Decided { services, homes, notes }) } else { Err(obstacles) }
     }
 
-    /// Applies the rules. While a specification exceeds the size of a record, its largest shipment counts as too large.
+    /// Applies the path rules. While a specification is too large for a record, marks its largest shipment as too large
+    /// to ship and applies the rules again.
     fn treat_paths(&mut self, cluster: &Cluster, survey: &Survey) -> Result<Treated, Vec<Obstacle>> {
         loop {
             let treatments = Rules::new(self, cluster, survey).treat_all()?;
@@ -144,7 +145,7 @@ impl Deploy {
     }
 }
 
-/// The treatment of each path, and the services that follow from them.
+/// The treatment of each path, and the services with those treatments applied.
 type Treated = (BTreeMap<String, Treatment>, BTreeMap<ServiceName, Service>);
 
 impl Cluster {

@@ -29,25 +29,26 @@ pub enum Note {
     Found { volume: VolumeName, node: String },
     /// These nodes did not report whether they have a volume or folder that now starts empty.
     NotAsked { volume: VolumeName, nodes: Vec<String> },
-    /// A volume or folder is not on the node that an operator declares as its home.
+    /// An operator declared a node as the home of a volume or folder, but the node does not have it.
     NotThere { volume: VolumeName, node: String },
-    /// The node that an operator declares as the home of a volume or folder did not report whether it has it.
+    /// An operator declared a node as the home of a volume or folder, but the node did not report whether it has the
+    /// data.
     NotChecked { volume: VolumeName, node: String },
     /// These containers write to a volume or folder. An empty list means that its files keep changing.
     BeingWritten { volume: VolumeName, node: String, containers: Vec<String> },
     /// A path that looks like a file exists nowhere, and becomes a folder.
     FolderForFile { path: String },
-    /// A path exists nowhere, and the file does not ask to create it.
+    /// A path exists nowhere, and the Compose file does not allow creating it.
     Missing { path: String },
     /// A service that may move writes to a path that is separate on each node.
     EachNodesOwn { service: ServiceKey, path: String },
-    /// A path is missing beside the file, and keeps the content of the last deploy.
+    /// A relative path is missing on the deploying host, so the content from the last deploy is kept.
     CopyKept { path: String },
     /// A container has changed its copy of a file, which the deploy does not replace.
     CopyChanged { service: ServiceKey, path: String, node: String, copy: String },
-    /// The service does not get the content beside the Compose file, because the folder is data on another host.
+    /// The local content of a relative path is not shipped, because the folder already holds data on another host.
     NotCopied { path: String, node: Option<String> },
-    /// The file is deployed from another folder, and its services keep their existing data.
+    /// The Compose file is deployed from another folder, and its services keep their existing data.
     FolderKept { written: String, kept: String, node: String },
     /// A service mounts another path in place of the one that holds its data.
     FolderLeft { written: String, left: String, node: String },
@@ -61,7 +62,8 @@ pub enum Note {
 pub enum Obstacle {
     /// Several nodes have different data of this name.
     SeveralHolders { volume: VolumeName, nodes: Vec<String> },
-    /// A path is too large to ship, or unreadable. It could be copied to `target`, or stay `here`.
+    /// A path is too large to ship, or unreadable. The message suggests copying it to the node `target`, or making the
+    /// node `here` its home.
     CannotTravel { path: String, target: String, here: Option<String> },
     /// A folder's path is too long for the key of its record.
     PathTooLong { path: String },
@@ -125,7 +127,7 @@ fn about_path(rules: &Rules<'_>, path: String, treatment: &Treatment, local: &Lo
     (is_filled && !is_used).then(|| Note::NotCopied { path, node: home.map(|home| rules.cluster.name(home)) })
 }
 
-/// True if a replica of a service can be on one node today and on another tomorrow.
+/// True if a service's replicas are not tied to a node, so they can move.
 fn may_move(service: &Service) -> bool {
     let mut constraints = service.spec.constraints.iter();
     let is_tied = constraints.any(|constraint| {
@@ -135,7 +137,7 @@ fn may_move(service: &Service) -> bool {
     !service.mode.is_global() && !is_tied
 }
 
-/// Notes on volumes and folders that had no home, each with the node that has it, if one does.
+/// Returns the notes on volumes and folders that had no home. `found` maps each to the node that has it, if any.
 pub(super) fn about_found(
     found: &BTreeMap<VolumeName, Option<NodeId>>,
     cluster: &Cluster,
@@ -159,7 +161,8 @@ pub(super) fn about_found(
     notes
 }
 
-/// The names of the containers that write to a volume: those of the stack's Compose project, or the others.
+/// Returns the names of the containers that write to a volume. `of_project` selects the containers inside or outside
+/// the stack's Compose project.
 fn writers(report: &Report, volume: &VolumeName, of_project: bool) -> Vec<String> {
     let writing = report.containers.iter().filter(|container| container.writes.contains(volume));
     writing.filter(|container| container.is_of_project == of_project).map(|container| container.name.clone()).collect()
@@ -183,8 +186,8 @@ pub(super) fn about_copies(
     notes
 }
 
-/// Reports the containers that Docker Compose still runs. Two databases on the same files would damage them, so that
-/// case is an obstacle.
+/// Reports the containers that Docker Compose still runs. A container that writes to the deploy's data is an obstacle,
+/// because two databases would corrupt the shared files.
 pub(super) fn about_compose(
     stack: &StackName,
     found: &[FoundHome],

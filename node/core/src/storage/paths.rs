@@ -1,4 +1,4 @@
-//! The rule for one mounted path of the host. `docs/src/design/storage.md` has it as a table.
+//! Decides how to treat each mounted host path. `docs/src/design/storage.md` shows the rules as a table.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
@@ -20,33 +20,35 @@ const SQLITE: &[u8] = b"SQLite format 3\0";
 /// How a mounted path is provided.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Treatment {
-    /// Each node mounts what it has there. A node that has nothing refuses the replica.
+    /// Each node mounts its own file or folder at the path. A node without the path refuses the replica.
     Own,
-    /// Each node creates the folder if it is missing, and fills it with the seed. It has no home.
+    /// Each node creates the folder if it is missing, and fills it with `seed`, the initial content. The folder has no
+    /// home.
     Created { seed: Option<FileTree> },
     /// The content is shipped, and each node mounts its copy.
     Copied(FileTree),
-    /// It is, or lies in, a folder with a home. The service runs where all these folders are.
+    /// The path is a folder with a home, or lies inside one. The service runs on the node that is the home of all
+    /// `folders`.
     Data { folders: BTreeSet<String>, seed: Option<(String, FileTree)> },
-    /// It gets a home: `home`, or else the first node that claims a replica. The service is also tied to the homes of
-    /// the folders `inside` it.
+    /// The path gets a home: the node `home`, or else the first node that claims a replica. The service is also tied to
+    /// the homes of the folders `inside` the path.
     NewData { home: Option<NodeId>, inside: BTreeSet<String>, seed: Option<FileTree> },
 }
 
 /// How the services of a deploy mount one path.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Usage {
-    /// Some service may write to it.
+    /// True if some service may write to the path.
     pub(super) is_written: bool,
-    /// Some service that is not global may write to it, so that it has to stay in one place.
+    /// True if some service that is not global may write to the path, so the path must stay on one node.
     is_state: bool,
-    /// Some service has several replicas.
+    /// True if some service that mounts the path has several replicas.
     has_replicas: bool,
-    /// Some service has constraints that the user wrote.
+    /// True if some service that mounts the path has constraints that the user wrote.
     is_constrained: bool,
 }
 
-/// The input of the rule.
+/// The input of the path rules.
 #[derive(Debug)]
 pub(super) struct Rules<'a> {
     pub(super) deploy: &'a Deploy,
@@ -76,7 +78,7 @@ impl<'a> Rules<'a> {
         Self { deploy, cluster, survey, before, usage, folders }
     }
 
-    /// The paths about which the nodes have to be asked.
+    /// Returns the paths whose treatment depends on what the nodes have, so the nodes must be queried.
     pub(super) fn open_paths(&self) -> Vec<String> {
         let is_open = |path: &str, usage: &Usage| {
             let Some(local) = self.deploy.paths.get(path).filter(|local| !local.usage.is_shared) else { return false };
@@ -91,7 +93,8 @@ impl<'a> Rules<'a> {
         self.usage.iter().filter(|(path, usage)| is_open(path, usage)).map(|(path, _)| path.clone()).collect()
     }
 
-    /// Treats every path. A folder comes before the paths inside it, which follow it if it gets a home.
+    /// Decides the treatment of every path. A folder is decided before the paths inside it, because those paths share
+    /// the folder's home if it gets one.
     pub(super) fn treat_all(mut self) -> Result<BTreeMap<String, Treatment>, Vec<Obstacle>> {
         let (mut treatments, mut obstacles) = (BTreeMap::new(), Vec::new());
         for (path, usage) in self.usage.clone() {
@@ -127,7 +130,8 @@ impl<'a> Rules<'a> {
         }
     }
 
-    /// The treatment that follows from the file, the records and the last deploy, if they are enough.
+    /// Returns the treatment if the Compose file, the records and the last deploy determine it without a query to the
+    /// nodes.
     fn settled(&self, path: &str, usage: Usage, local: &LocalPath) -> Option<Treatment> {
         if local.usage.is_shared {
             return Some(Treatment::Own);
@@ -150,7 +154,8 @@ impl<'a> Rules<'a> {
         (self.before.created.contains(path) && !travels_now).then_some(Treatment::Created { seed })
     }
 
-    /// True if an earlier deploy lacked this file and had a folder created in its place, which is still empty.
+    /// True if this file was missing at an earlier deploy, so a folder was created in its place, and that folder is
+    /// still empty.
     fn is_mistaken_folder(&self, path: &str, local: &LocalPath) -> bool {
         let name = VolumeName(path.to_string());
         let is_empty_at = |home: &NodeId| {
@@ -166,7 +171,8 @@ impl<'a> Rules<'a> {
         after.take_while(|other| other.starts_with(path)).filter(|other| is_within(other, path)).cloned().collect()
     }
 
-    /// A folder holds state if a folder inside it does: a copy of it would never show what is written there.
+    /// Marks a folder as holding state if a folder inside it holds state. A shipped copy of the outer folder would
+    /// never show writes to the inner one.
     fn with_folders_inside(&self, path: &str, usage: Usage) -> Usage {
         let after = self.usage.range::<str, _>((Bound::Excluded(path), Bound::Unbounded));
         let mut inside = after.take_while(|(other, _)| other.starts_with(path));
@@ -216,7 +222,8 @@ impl<'a> Rules<'a> {
         }
     }
 
-    /// Ships a single file, unless it holds a program's state and this node can be its home.
+    /// Ships a single file as a copy. If the file holds a program's state and is on this node, this node becomes its
+    /// home instead.
     fn file(&self, path: &str, usage: Usage, local: &LocalPath) -> Result<Treatment, Obstacle> {
         let bytes = local.tree.as_ref().and_then(FileTree::as_file);
         let is_state = usage.is_state && bytes.is_none_or(|bytes| bytes.is_empty() || bytes.starts_with(SQLITE));
@@ -226,7 +233,7 @@ impl<'a> Rules<'a> {
         self.copy(path, local)
     }
 
-    /// Ships content as a copy, unless the nodes have their own.
+    /// Ships content as a copy, unless every node already has the path and their contents differ from the local one.
     fn copy(&self, path: &str, local: &LocalPath) -> Result<Treatment, Obstacle> {
         let holders = self.holders(path);
         let differs = holders.iter().any(|(_, other)| local.found.as_ref().is_none_or(|own| !is_same(own, other)));
@@ -239,8 +246,8 @@ impl<'a> Rules<'a> {
         }
     }
 
-    /// Treats content that cannot be shipped. The deploy is accepted once another node has it, or if there is no other
-    /// node.
+    /// Treats content that cannot be shipped. The deploy is accepted once another node has the content, or if there is
+    /// no other node.
     fn copied_by_hand(&self, path: &str, local: &LocalPath) -> Result<Treatment, Obstacle> {
         let is_here = self.is_on_this_node(path, local);
         let mut filled = self.holders(path).into_iter().filter(|(_, found)| found.kind != Kind::EmptyFolder);
@@ -269,7 +276,8 @@ impl<'a> Rules<'a> {
         match &local.tree {
             Some(tree) if is_filled => self.new_data(path, None, Some(tree.clone())),
             None if is_filled => Err(notes::cannot_ship(path, false, self.cluster, self.survey)),
-            // The user may have prepared the empty folder with an owner. Constraints take precedence over its location.
+            // Prefer the node that has the empty folder, because the user may have set the folder's owner. The user's
+            // constraints override this preference.
             Some(_) | None => self.new_data(path, holder.filter(|_| !usage.is_constrained), None),
         }
     }
@@ -291,7 +299,7 @@ impl<'a> Rules<'a> {
         filled > 1 && filled == self.survey.len()
     }
 
-    /// True if the command line and the agent that takes the deploy see the same file.
+    /// True if the command line and the agent that handles the deploy see the same file.
     fn is_on_this_node(&self, path: &str, local: &LocalPath) -> bool {
         let is_own = |found: &Finding| local.found.as_ref().is_some_and(|own| own.identity == found.identity);
         self.holders(path).first().is_some_and(|(node, found)| *node == self.cluster.me && is_own(found))

@@ -1,4 +1,4 @@
-//! Tests the rules for paths and volumes on a cluster of three nodes. The first node takes the deploy.
+//! Tests the rules for paths and volumes on a cluster of three nodes. The first node handles the deploy.
 
 use alloc::format;
 use alloc::sync::Arc;
@@ -98,7 +98,7 @@ impl World {
         self
     }
 
-    /// Makes these services the started result of an earlier deploy.
+    /// Treats these services as already deployed and started.
     fn after(mut self, services: &BTreeMap<ServiceName, Service>) -> Self {
         self.cluster.in_force =
             services.iter().map(|(name, service)| (name.clone(), Arc::new(service.clone()))).collect();
@@ -200,7 +200,7 @@ fn folder_with_different_content_on_two_nodes_is_refused_until_it_has_a_home() {
 }
 
 #[test]
-fn equal_checkouts_on_several_nodes_leave_the_folder_on_the_deploying_node() {
+fn folder_with_equal_content_on_several_nodes_gets_the_deploying_node_as_home() {
     let world = data().on(2, "/p/data", Kind::Folder, b"same").local(1, "/p/data", Kind::Folder, b"same");
     assert_eq!(world.decide().found(), [("/p/data", node(1))]);
 }
@@ -216,12 +216,12 @@ fn mounts_inside_a_folder_follow_its_home() {
 }
 
 #[test]
-fn folder_around_a_recorded_one_is_tied_to_it() {
+fn parent_of_a_folder_with_a_home_is_tied_to_that_home() {
     assert_eq!(data().home("/p/data/db", 2).decide().folders("db"), ["/p/data", "/p/data/db"]);
 }
 
 #[test]
-fn read_only_folder_around_a_written_one_is_not_shipped() {
+fn read_only_parent_of_a_written_folder_is_not_shipped() {
     let world = data().mount("backup", "/p:ro", BESIDE).local(1, "/p", Kind::Folder, b"compose.yaml");
     let decided = world.decide();
     assert_eq!((decided.folders("backup"), decided.folders("db")), (vec!["/p"], vec!["/p"]));
@@ -285,7 +285,7 @@ fn large_folder_is_refused_with_the_command_that_copies_it() {
 }
 
 #[test]
-fn files_that_outgrow_a_record_together_refuse_the_largest() {
+fn largest_file_is_refused_when_files_together_exceed_a_record() {
     let world = config("/p/a:ro").mount("web", "/p/b:ro", BESIDE);
     let world =
         world.local(1, "/p/a", Kind::File, &[1; MAX_SPEC / 2]).local(1, "/p/b", Kind::File, &[1; MAX_SPEC / 2 + 9]);
@@ -293,7 +293,7 @@ fn files_that_outgrow_a_record_together_refuse_the_largest() {
 }
 
 #[test]
-fn paths_that_the_nodes_have_keep_their_meaning_and_revision() {
+fn paths_present_on_all_nodes_leave_the_service_unchanged() {
     for (text, kind) in
         [("/run/docker.sock", Kind::Special), ("/etc/localtime:ro", Kind::File), ("/mnt/nas", Kind::Folder)]
     {
@@ -308,7 +308,7 @@ fn paths_that_the_nodes_have_keep_their_meaning_and_revision() {
 #[test]
 fn file_that_differs_on_every_node_is_not_shipped() {
     let world = config("/p/id:ro").local(1, "/p/id", Kind::File, b"1").on(2, "/p/id", Kind::File, b"2");
-    assert_eq!(world.decide().shipped("web").len(), 1, "one node lacks it");
+    assert_eq!(world.decide().shipped("web").len(), 1, "the file must be shipped while one node lacks it");
     assert_eq!(world.on(3, "/p/id", Kind::File, b"3").decide().shipped("web"), []);
 }
 
@@ -349,7 +349,7 @@ fn missing_path_without_create_host_path_is_not_created() {
 }
 
 #[test]
-fn forgotten_file_becomes_a_folder_until_the_file_is_there() {
+fn missing_file_becomes_a_folder_until_a_deploy_provides_the_file() {
     let first = config("/p/nginx.conf").decide();
     assert_eq!(first.notes, [Note::FolderForFile { path: "/p/nginx.conf".into() }]);
     let world = config("/p/nginx.conf").local(1, "/p/nginx.conf", Kind::File, b"http {}").after(&first.services);
@@ -358,7 +358,7 @@ fn forgotten_file_becomes_a_folder_until_the_file_is_there() {
 }
 
 #[test]
-fn deploy_without_the_file_beside_it_keeps_the_last_content() {
+fn redeploy_with_a_missing_relative_file_keeps_the_last_content() {
     let first = config("/p/app.yml:ro").local(1, "/p/app.yml", Kind::File, b"a").decide();
     let second = config("/p/app.yml:ro").after(&first.services).decide();
     assert_eq!(second.services, first.services);
@@ -390,7 +390,7 @@ fn changed_copy_gets_a_note() {
 }
 
 #[test]
-fn changed_file_restarts_the_dependents_that_ask_for_it() {
+fn changed_file_restarts_dependents_with_restart_true() {
     let first = Dependency { service: name("web"), until: StartCondition::Started, revision: Some(RevisionId(1)) };
     let of = |content: &[u8]| {
         let world = config("/p/app.yml").local(1, "/p/app.yml", Kind::File, content).mount("app", "/x:ro", ABSOLUTE);
@@ -415,7 +415,7 @@ fn volume_with_data_on_two_nodes_is_refused() {
 }
 
 #[test]
-fn empty_volumes_on_several_nodes_choose_no_home() {
+fn volume_that_is_empty_on_several_nodes_gets_no_home() {
     let world = (1..=3).fold(with_volume(), |world, n| world.on(n, "shop_data", Kind::EmptyFolder, b""));
     assert_eq!(world.decide().found(), []);
 }
@@ -428,7 +428,7 @@ fn unresponsive_node_gets_a_note_when_a_volume_starts_empty() {
 }
 
 #[test]
-fn running_compose_project_is_named_and_refused_while_it_writes_to_the_data() {
+fn running_compose_project_gets_a_note_or_blocks_the_deploy_if_it_writes_to_the_data() {
     let running = |writes: &[&str]| {
         let mut world = with_volume().on(2, "shop_data", Kind::Folder, b"rows");
         let writes = writes.iter().map(|name| volume(name)).collect();

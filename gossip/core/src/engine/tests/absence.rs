@@ -148,7 +148,7 @@ fn node_that_copied_from_stale_disk_copies_again() {
     let fact = world.gossip(1).state().value(&settled).expect("hours are settled").clone();
     world.act(3, |gossip, _, wall, out| {
         for link in gossip.links.ids() {
-            gossip.links.get_mut(link).expect("it stands").empty = true;
+            gossip.links.get_mut(link).expect("the link exists").empty = true;
             gossip.merge_record(wall, fact.clone(), Origin::Link(link), out);
         }
     });
@@ -290,7 +290,7 @@ fn returning_node_does_not_copy_from_another_stale_node() {
 }
 
 #[test]
-fn node_without_state_sends_no_left_behind_proof() {
+fn wiped_node_does_not_make_a_stale_peer_restart() {
     let mut world = two_left_behind(1, 30);
     let wiped = (0..1_800).find(|_| world.run_with_restarts(4, Duration::from_millis(100)) == 1);
     assert!(wiped.is_some());
