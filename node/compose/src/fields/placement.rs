@@ -245,6 +245,9 @@ fn share(value: &Value<'_>, log: &mut Log<'_>) -> Option<u32> {
 
 fn models(value: &Value<'_>, log: &mut Log<'_>) -> Vec<String> {
     let items = value.list(log, MODELS).unwrap_or_default();
+    if items.len() > MAX_RULES {
+        value.error(log, format!("{} models, but the limit is {MAX_RULES}", items.len()), "remove some");
+    }
     items.iter().take(MAX_RULES).filter_map(|item| item.text(log, MODELS)).map(ToString::to_string).collect()
 }
 

@@ -190,3 +190,11 @@ fn partition_majority_refuses_incompatible_settings() {
         ),
     ]);
 }
+
+#[test]
+fn too_many_device_models_are_refused() {
+    let models: Vec<String> = (0..17).map(|n| format!("m{n}")).collect();
+    let devices = format!("[{{kind: gpu, models: [{}]}}]", models.join(", "));
+    let found = problems(&format!("services: {{s: {{image: i, x-dunlin: {{devices: {devices}}}}}}}\n"));
+    assert!(found.contains("17 models, but the limit is 16"), "{found}");
+}
