@@ -156,7 +156,7 @@ fn used_up_and_revoked_tokens_are_rejected() {
     });
     let table = text(&cluster.nodes[0].run(&["token", "ls"]).stdout);
     assert!(table.contains("1 of 1"), "{table}");
-    assert_join_refused(&cluster, token, &["may be used once, and was", "dunlin token create"]);
+    assert_join_refused(&cluster, token, &["was already used once", "dunlin token create"]);
     let removed = cluster.nodes[0].run(&["token", "rm", id]);
     assert!(removed.status.success(), "{}", text(&removed.stderr));
     assert_join_refused(&cluster, token, &["unknown or was revoked", "dunlin token create"]);

@@ -22,7 +22,7 @@ fn instance(n: u8, port: Option<u16>) -> Instance {
         protocol: Protocol::Tcp,
         inner: 80,
         outer,
-        reach: Reach::Flock,
+        reach: Reach::Cluster,
     });
     Instance {
         slot: Slot::Number(n.into()),

@@ -43,7 +43,7 @@ fn counted<T>(work: impl FnOnce() -> T) -> (T, usize) {
 
 fn zone(instances: u32) -> Zone {
     let port =
-        PublishedPort { name: "http".into(), protocol: Protocol::Tcp, inner: 80, outer: 80, reach: Reach::Flock };
+        PublishedPort { name: "http".into(), protocol: Protocol::Tcp, inner: 80, outer: 80, reach: Reach::Cluster };
     let instance = |n: u32| Instance {
         slot: Slot::Number(n),
         node: NodeId([1; 16]),

@@ -65,7 +65,8 @@ fn instance(rng: &mut Rng, slot: u64) -> Instance {
         0 => IpAddr::V6(Ipv6Addr::from(u128::from(draw))),
         _ => IpAddr::from([10, 1, u8::try_from(draw % 200).unwrap(), u8::try_from(draw / 300).unwrap()]),
     };
-    let port = PublishedPort { name: "http".into(), protocol: Protocol::Tcp, inner: 80, outer: 1, reach: Reach::Flock };
+    let port =
+        PublishedPort { name: "http".into(), protocol: Protocol::Tcp, inner: 80, outer: 1, reach: Reach::Cluster };
     let ports = if rng.below(5) == 0 { vec![] } else { vec![port] };
     Instance {
         slot: Slot::Number(u32::try_from(slot).unwrap()),

@@ -59,7 +59,7 @@ fn allocation(n: u32, sequence: u64) -> Record {
         protocol: Protocol::Tcp,
         inner: 8_080,
         outer: u16::try_from(20_000 + n % 10_000).unwrap_or(1),
-        reach: Reach::Flock,
+        reach: Reach::Cluster,
     };
     let epoch = Epoch(Hlc::from_wall(Wall(EPOCH)).0 + u64::from(n));
     let id = RecordId::allocation(owner, AllocId::of(&replica, epoch, owner));

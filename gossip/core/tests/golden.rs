@@ -45,7 +45,7 @@ fn replica(slot: Slot) -> ReplicaKey {
 }
 
 fn port() -> PublishedPort {
-    PublishedPort { name: "http".into(), protocol: Protocol::Tcp, inner: 80, outer: 8080, reach: Reach::Flock }
+    PublishedPort { name: "http".into(), protocol: Protocol::Tcp, inner: 80, outer: 8080, reach: Reach::Cluster }
 }
 
 fn spec(workload: Workload) -> ServiceSpec {

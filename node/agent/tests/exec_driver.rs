@@ -484,7 +484,7 @@ async fn failed_start_reports_reason() {
 }
 
 fn port(outer: u16) -> PublishedPort {
-    PublishedPort { name: "http".into(), protocol: Protocol::Tcp, inner: outer, outer, reach: Reach::Flock }
+    PublishedPort { name: "http".into(), protocol: Protocol::Tcp, inner: outer, outer, reach: Reach::Cluster }
 }
 
 async fn taken_port_fails_before_start() {
@@ -534,7 +534,8 @@ async fn hanging_probes_do_not_block_others() {
     // This listener accepts connections and never answers.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let outer = silent.local_addr().unwrap().port();
-    let port = PublishedPort { name: "http".into(), protocol: Protocol::Tcp, inner: outer, outer, reach: Reach::Flock };
+    let port =
+        PublishedPort { name: "http".into(), protocol: Protocol::Tcp, inner: outer, outer, reach: Reach::Cluster };
     let ask = |token, probe, timeout| {
         let (ports, address) = (vec![port.clone()], IpAddr::V4(Ipv4Addr::LOCALHOST));
         let trial = Box::new(ProbeRequest { probe, ports, address, timeout });

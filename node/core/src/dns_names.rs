@@ -207,7 +207,7 @@ fn instance_on(known: &KnownNode, node: NodeId, alloc: &Allocation) -> Option<In
     let header = header.filter(|header| endpoint.instance.is_none() && endpoint.node == header.service_address);
     // Allocate exactly: there is one such list per instance on every node.
     let mut ports = Vec::with_capacity(endpoint.ports.len());
-    ports.extend(endpoint.ports.iter().filter(|p| p.reach == Reach::Flock).cloned());
+    ports.extend(endpoint.ports.iter().filter(|p| p.reach == Reach::Cluster).cloned());
     Some(Instance {
         slot: alloc.replica.slot,
         node,
@@ -315,7 +315,7 @@ mod tests {
                 view.set_member(node, state);
                 let replica = replica(name, slot);
                 let (id, claim) = rules::new_claim(node, &replica, &force, Vec::new(), Vec::new(), Epoch(1), Wall(0));
-                let (name, protocol, reach) = (name.into(), Protocol::Tcp, Reach::Flock);
+                let (name, protocol, reach) = (name.into(), Protocol::Tcp, Reach::Cluster);
                 let ports = Vec::from([PublishedPort { name, protocol, inner: 80, outer: 80, reach }]);
                 let endpoint = Endpoint { instance: None, node: address(node), ports };
                 let alloc = Allocation { phase: Phase::Running, ready: true, endpoint: Some(endpoint), ..claim };

@@ -69,8 +69,8 @@ impl Churn {
                 return Err(faster_value.error("must be at least 1 (the recorded speed)"));
             }
             let (file, text) = name.file()?;
-            let outages = Arc::new(read(&file, &text)?);
             map.end("from, to, file, faster")?;
+            let outages = Arc::new(read(&file, &text)?);
             Source::Recorded { file, faster, outages }
         } else {
             let source =
@@ -247,10 +247,7 @@ mod tests {
             ("{from: 10s, to: 15s, file: t.csv, faster: 9, up: 1s}", "s:6: churn.up: "),
         ] {
             let refused = lines(churn, "node,down_start_s,down_end_s\n1,x,2\n").expect_err(churn);
-            assert!(
-                refused.starts_with(place) || churn.contains("up: 1s}") && place.contains("up"),
-                "{churn}: {refused}"
-            );
+            assert!(refused.starts_with(place), "{churn}: {refused}");
         }
         let none = parse("s", &format!("{REST}churn: {{from: 1s, to: 2s, file: t.csv, faster: 2}}\n"));
         assert!(none.is_err_and(|e| e.starts_with("s:6: churn.file: ")));

@@ -69,7 +69,7 @@ fn on(n: u8, slot: Slot, ports: &[(&str, Protocol, u16)]) -> Instance {
         protocol: *protocol,
         inner: *inner,
         outer: 8_000 + u16::from(n) * 10 + u16::try_from(at).unwrap(),
-        reach: Reach::Flock,
+        reach: Reach::Cluster,
     };
     let ports = ports.iter().enumerate().map(port).collect();
     Instance {

@@ -41,7 +41,7 @@ pub(crate) fn instances(n: u8) -> Vec<Instance> {
         protocol: Protocol::Tcp,
         inner: 80,
         outer,
-        reach: Reach::Flock,
+        reach: Reach::Cluster,
     };
     (1..=n)
         .map(|i| Instance {

@@ -115,7 +115,8 @@ pub enum Reach {
     /// Only from the same node.
     Node,
     /// From every node.
-    Flock,
+    #[serde(rename = "Flock")]
+    Cluster,
 }
 
 /// A port with the numbers that it actually has.
@@ -142,7 +143,7 @@ impl PublishedPort {
             protocol: spec.protocol,
             inner: spec.target.unwrap_or(outer),
             outer,
-            reach: if is_local { Reach::Node } else { Reach::Flock },
+            reach: if is_local { Reach::Node } else { Reach::Cluster },
         }
     }
 }

@@ -58,7 +58,7 @@ fn types_of(route: Route) -> (Option<Content>, Content) {
         Route::List(Listing::Tokens) => answers::<Vec<query::TokenRow>>(),
         Route::List(Listing::Conflicts) => answers::<Vec<query::ConflictRow>>(),
         Route::List(Listing::Rollouts) => answers::<Vec<query::RolloutRow>>(),
-        Route::List(Listing::Cluster) => answers::<query::Flock>(),
+        Route::List(Listing::Cluster) => answers::<query::ClusterExport>(),
         Route::List(Listing::Network) => answers::<query::NetworkReport>(),
         Route::SetNetworkPool => answers::<WrittenBody>(),
         Route::List(Listing::Volumes) => answers::<Vec<query::VolumeRow>>(),

@@ -83,8 +83,10 @@ fn required_addresses(spec: &StartSpec, port: &PublishedPort) -> Vec<IpAddr> {
     match (spec.host_ips.exclusive(&port.name), port.reach) {
         (Some(named), _) => named.to_vec(),
         (None, Reach::Node) => vec![Ipv4Addr::LOCALHOST.into()],
-        (None, Reach::Flock) if spec.workload.is_on_host_network() => vec![spec.address, Ipv4Addr::UNSPECIFIED.into()],
-        (None, Reach::Flock) => [Some(spec.address), spec.second_address].into_iter().flatten().collect(),
+        (None, Reach::Cluster) if spec.workload.is_on_host_network() => {
+            vec![spec.address, Ipv4Addr::UNSPECIFIED.into()]
+        }
+        (None, Reach::Cluster) => [Some(spec.address), spec.second_address].into_iter().flatten().collect(),
     }
 }
 
@@ -168,7 +170,7 @@ mod tests {
     use super::*;
 
     fn port(protocol: Protocol, outer: u16) -> PublishedPort {
-        PublishedPort { name: "p".into(), protocol, inner: outer, outer, reach: Reach::Flock }
+        PublishedPort { name: "p".into(), protocol, inner: outer, outer, reach: Reach::Cluster }
     }
 
     fn address(text: &str) -> IpAddr {

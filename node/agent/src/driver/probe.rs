@@ -268,7 +268,7 @@ mod tests {
             protocol: Protocol::Tcp,
             inner: port,
             outer: port,
-            reach: Reach::Flock,
+            reach: Reach::Cluster,
         };
         Target { ports: vec![port], address: IpAddr::V4(Ipv4Addr::LOCALHOST), found: None, mounts: None }
     }

@@ -244,7 +244,7 @@ pub(crate) async fn collect(mut from: mpsc::Receiver<bytes::Bytes>) -> String {
 }
 
 pub(crate) fn http(inner: u16, outer: u16) -> PublishedPort {
-    PublishedPort { name: "http".into(), protocol: Protocol::Tcp, inner, outer, reach: Reach::Flock }
+    PublishedPort { name: "http".into(), protocol: Protocol::Tcp, inner, outer, reach: Reach::Cluster }
 }
 
 pub(crate) fn free_port() -> u16 {

@@ -127,7 +127,7 @@ fn service(number: u32, round: u32) -> Result<NameChange, Failure> {
         protocol: Protocol::Tcp,
         inner: 80,
         outer: 8_080,
-        reach: Reach::Flock,
+        reach: Reach::Cluster,
     };
     let [_, b, c, d] = number.to_be_bytes();
     let address = Ipv4Addr::new(if round.is_multiple_of(2) { 10 } else { 11 }, b, c, d);

@@ -27,7 +27,7 @@ enum Stale {
 
 impl OwnAllocation {
     fn cluster_ports(&self) -> impl Iterator<Item = &PublishedPort> {
-        self.record.ports.iter().filter(|port| port.reach == Reach::Flock)
+        self.record.ports.iter().filter(|port| port.reach == Reach::Cluster)
     }
 
     /// Holds back the readiness of an adopted run that started under another address.
@@ -47,7 +47,7 @@ impl OwnAllocation {
         };
         if let Some(&address) = named.and_then(<[IpAddr]>::first) {
             // The driver always probes a port of `Reach::Node` at 127.0.0.1.
-            ports.iter_mut().for_each(|port| port.reach = Reach::Flock);
+            ports.iter_mut().for_each(|port| port.reach = Reach::Cluster);
             return (ports, address);
         }
         let endpoint = self.record.endpoint.as_ref();

@@ -71,7 +71,7 @@ impl PortScan {
         let addresses = [header.service_address, (header.second_address)?];
         let listens_there = own.spec().is_some_and(|spec| spec.workload.is_on_host_network());
         let is_tried =
-            |port: &&PublishedPort| listens_there && port.protocol == Protocol::Tcp && port.reach == Reach::Flock;
+            |port: &&PublishedPort| listens_there && port.protocol == Protocol::Tcp && port.reach == Reach::Cluster;
         let ports: Vec<PublishedPort> = own.record.ports.iter().filter(is_tried).take(MAX_PORTS).cloned().collect();
         let (open, accepted) = (Vec::new(), Vec::new());
         let begun =
@@ -158,7 +158,7 @@ impl OwnAllocation {
         let (node, mut ports) = (header.service_address, self.record.ports.clone());
         let mut instance = instance.or(assumed);
         // DNS resolves to the node's address, so it omits a port whose `host_ip` is another address.
-        for port in ports.iter_mut().filter(|port| port.reach == Reach::Flock) {
+        for port in ports.iter_mut().filter(|port| port.reach == Reach::Cluster) {
             let Some(named) = self.spec().and_then(|spec| spec.host_ips.exclusive(&port.name)) else { continue };
             if !named.contains(&node) {
                 port.reach = Reach::Node;
@@ -184,7 +184,7 @@ mod tests {
             protocol: Protocol::Tcp,
             inner: outer,
             outer,
-            reach: Reach::Flock,
+            reach: Reach::Cluster,
         };
         PortScan {
             addresses: [FOUR, SIX],

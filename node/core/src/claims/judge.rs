@@ -180,7 +180,7 @@ fn judge_job(cluster: Snapshot<'_>, record: &Allocation, force: &InForce) -> Opt
         || view.finish(&record.replica).map(|end| Judgement::Stop(format!("{:?} has finished it", end.node)));
     let Slot::Run(due, _) = record.replica.slot else {
         if record.revision != force.revision || !view.is_current_run(record) {
-            return Some(stop("its job was restarted"));
+            return Some(stop("its job has begun anew"));
         }
         return if has_ended(record) { Some(Judgement::Keep) } else { finished() };
     };

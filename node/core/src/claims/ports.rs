@@ -108,7 +108,7 @@ mod tests {
         let mut numbers: Vec<u16> = ports.iter().map(|port| port.outer).collect();
         numbers.sort_unstable();
         assert_eq!(numbers, [500, 501, 502]);
-        assert_eq!((ports[0].reach, ports[2].reach), (Reach::Flock, Reach::Node));
+        assert_eq!((ports[0].reach, ports[2].reach), (Reach::Cluster, Reach::Node));
         assert_eq!(chosen(&[502]), Err(RefusalReason::NoRoom));
     }
 

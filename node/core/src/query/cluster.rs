@@ -23,16 +23,18 @@ use crate::text::published_name;
 
 /// The nodes and services of a cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
-pub struct Flock {
+#[schemars(rename = "Flock")]
+pub struct ClusterExport {
     /// The nodes, ordered by name.
-    pub nodes: Vec<FlockNode>,
+    pub nodes: Vec<ExportedNode>,
     /// The services, ordered by stack and name.
-    pub services: Vec<FlockService>,
+    pub services: Vec<ExportedService>,
 }
 
 /// One node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
-pub struct FlockNode {
+#[schemars(rename = "FlockNode")]
+pub struct ExportedNode {
     /// Its name.
     pub name: String,
     /// Whether it is alive or suspect.
@@ -60,7 +62,8 @@ pub struct FlockNode {
 
 /// One service.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
-pub struct FlockService {
+#[schemars(rename = "FlockService")]
+pub struct ExportedService {
     /// Its stack.
     #[schemars(with = "String")]
     pub stack: StackName,
@@ -87,9 +90,9 @@ pub struct FlockService {
 
 /// Exports the cluster as this node knows it.
 #[must_use]
-pub fn cluster(node: &Node) -> Flock {
+pub fn cluster(node: &Node) -> ClusterExport {
     let view = node.view();
-    let mut nodes: Vec<FlockNode> = view
+    let mut nodes: Vec<ExportedNode> = view
         .nodes()
         .keys()
         .filter(|id| !node.gossip().roster().is_removed(**id))
@@ -97,15 +100,15 @@ pub fn cluster(node: &Node) -> Flock {
         .collect();
     nodes.sort_by(|a, b| a.name.cmp(&b.name));
     let services = view.services().keys().filter_map(|key| of_service(node, key)).collect();
-    Flock { nodes, services }
+    ClusterExport { nodes, services }
 }
 
-fn of_node(node: &Node, id: NodeId) -> Option<FlockNode> {
+fn of_node(node: &Node, id: NodeId) -> Option<ExportedNode> {
     let view = node.view();
     let known = view.nodes().get(&id)?;
     let header = known.header.as_deref()?;
     let orders = view.orders_of(id);
-    Some(FlockNode {
+    Some(ExportedNode {
         name: header.name.to_string(),
         up: matches!(known.state, Some(MemberState::Alive | MemberState::Suspect)),
         labels: header.labels.clone().into(),
@@ -120,7 +123,7 @@ fn of_node(node: &Node, id: NodeId) -> Option<FlockNode> {
     })
 }
 
-fn of_service(node: &Node, key: &ServiceKey) -> Option<FlockService> {
+fn of_service(node: &Node, key: &ServiceKey) -> Option<ExportedService> {
     let view = node.view();
     let mut service = Service::clone(&view.services().get(key)?.service);
     service.spec.environment.clear();
@@ -152,7 +155,7 @@ fn of_service(node: &Node, key: &ServiceKey) -> Option<FlockService> {
     let homes = service.spec.data(&key.stack).filter_map(|volume| view.volumes().get(&volume));
     let data = homes.filter(|_| !service.mode.is_global()).map(|home| home_name(view, home.node)).collect();
     let over = super::done(node, key, view.services().get(key)?, wanted).is_some();
-    Some(FlockService {
+    Some(ExportedService {
         stack: key.stack.clone(),
         name: key.service.clone(),
         rollout: view.rollout(key).map(|(_, rollout)| rollout.policy).unwrap_or_default(),

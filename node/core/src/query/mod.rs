@@ -37,7 +37,7 @@ use dunlin_gossip::time::{Instant, Wall};
 
 pub use crate::conflicts::{ConflictRow, FieldRow, VersionRow};
 pub use allocations::{allocations, allocations_of};
-pub use cluster::{Flock, FlockNode, FlockService, cluster};
+pub use cluster::{ClusterExport, ExportedNode, ExportedService, cluster};
 pub use conflict_list::{conflict_named, conflicts};
 pub use directories::is_directory_needed;
 pub use logs::{PastAllocationRow, logs_of, node_of_allocation, past_allocations};

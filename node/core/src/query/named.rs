@@ -66,7 +66,7 @@ fn why_not(state: Option<MemberState>, alloc: &Allocation) -> &'static str {
     if !alloc.ready {
         return "it is not ready: it is starting, or its health check fails";
     }
-    match endpoint.ports.iter().any(|port| port.reach == Reach::Flock) {
+    match endpoint.ports.iter().any(|port| port.reach == Reach::Cluster) {
         true => "",
         false => "it has no port that other nodes reach: publish one",
     }
@@ -74,7 +74,7 @@ fn why_not(state: Option<MemberState>, alloc: &Allocation) -> &'static str {
 
 fn row(node: &Node, id: dunlin_gossip::id::NodeId, alloc: &Allocation, why_not: String) -> NamedRow {
     let endpoint = alloc.endpoint.as_ref();
-    let ports = endpoint.into_iter().flat_map(|endpoint| &endpoint.ports).filter(|port| port.reach == Reach::Flock);
+    let ports = endpoint.into_iter().flat_map(|endpoint| &endpoint.ports).filter(|port| port.reach == Reach::Cluster);
     NamedRow {
         replica: replica_text(node.view(), &alloc.replica),
         node: node_name(node.view(), id),

@@ -19,7 +19,7 @@ pub(super) fn endpoints(view: &View, alloc: &Allocation) -> Vec<String> {
         let named = service.as_ref().and_then(|service| service.spec.host_ips.exclusive(&port.name)?.first());
         let address = match port.reach {
             Reach::Node => named.copied().unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST)),
-            Reach::Flock => endpoint.instance.unwrap_or(endpoint.node),
+            Reach::Cluster => endpoint.instance.unwrap_or(endpoint.node),
         };
         format!("{}/{}", SocketAddr::new(address, port.outer), port.protocol.as_str())
     };

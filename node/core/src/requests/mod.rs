@@ -81,55 +81,46 @@ impl Node {
     /// Dispatches a request by its kind.
     fn request(&mut self, id: RequestId, asker: &Requester, request: Request, now: Instant, wall: Wall) -> Started {
         let asked = |warnings| WriteRequest { id, asker, warnings };
-        let quiet = || asked(Vec::new());
+        let quiet = asked(Vec::new());
+        let policy = |ack, timeout| AckPolicy { ack, timeout };
         match request {
             Request::Deploy { stack, services, policies, waves, options, ack, timeout } => {
                 let (batch, warnings) = self.plan_deploy(&stack, services, &policies, waves, &options, wall)?;
-                self.write(
-                    asked(warnings),
-                    self.with_virtual_addresses(batch, wall),
-                    AckPolicy { ack, timeout },
-                    now,
-                    wall,
-                )
+                let batch = self.with_virtual_addresses(batch, wall);
+                self.write(asked(warnings), batch, policy(ack, timeout), now, wall)
             }
             Request::Add { service, specification, ack, timeout } => {
-                self.add((id, asker), &service, &specification, AckPolicy { ack, timeout }, now, wall)
+                self.add((id, asker), &service, &specification, policy(ack, timeout), now, wall)
             }
             Request::Drop { service, ack, timeout } => {
-                self.write(quiet(), self.plan_drop(&service)?, AckPolicy { ack, timeout }, now, wall)
+                self.write(quiet, self.plan_drop(&service)?, policy(ack, timeout), now, wall)
             }
             Request::Scale { service, replicas, ack, timeout } => {
                 let (batch, warnings) = self.plan_scale(&service, replicas, wall)?;
-                self.edit(asked(warnings), batch, AckPolicy { ack, timeout }, now, wall)
+                self.edit(asked(warnings), batch, policy(ack, timeout), now, wall)
             }
             Request::Restart { services, ack, timeout } => {
                 let (batch, warnings) = self.rollout_editor().restart_all(&services, wall)?;
-                self.edit(asked(warnings), batch, AckPolicy { ack, timeout }, now, wall)
+                self.edit(asked(warnings), batch, policy(ack, timeout), now, wall)
             }
             Request::Rollout { service, order, ack, timeout } => {
                 let batch = self.rollout_editor().order_rollout(&service, &order, wall)?;
-                self.edit(quiet(), batch, AckPolicy { ack, timeout }, now, wall)
+                self.edit(quiet, batch, policy(ack, timeout), now, wall)
             }
             Request::Remove { stack, ack, timeout } => {
-                self.write(quiet(), self.removal(&stack)?, AckPolicy { ack, timeout }, now, wall)
+                self.write(quiet, self.removal(&stack)?, policy(ack, timeout), now, wall)
             }
             Request::Resolve { register, keep, ack, timeout } => {
-                self.edit(quiet(), self.plan_resolve(&register, keep, wall)?, AckPolicy { ack, timeout }, now, wall)
+                self.edit(quiet, self.plan_resolve(&register, keep, wall)?, policy(ack, timeout), now, wall)
             }
             Request::CreateToken(token) => {
                 tokens::check_limit(&token)?;
-                self.write(
-                    quiet(),
-                    [(RecordId::token(token.id), Some(codec::encode(&token)))].into(),
-                    DEFAULT_ACK,
-                    now,
-                    wall,
-                )
+                let record = (RecordId::token(token.id), Some(codec::encode(&token)));
+                self.write(quiet, [record].into(), DEFAULT_ACK, now, wall)
             }
-            Request::RemoveTokens(tokens) => self.write(quiet(), self.revoke_tokens(&tokens)?, DEFAULT_ACK, now, wall),
+            Request::RemoveTokens(tokens) => self.write(quiet, self.revoke_tokens(&tokens)?, DEFAULT_ACK, now, wall),
             Request::NewVoters { lost_are_off } => {
-                self.write(quiet(), self.new_voters(lost_are_off, wall)?, DEFAULT_ACK, now, wall)
+                self.write(quiet, self.new_voters(lost_are_off, wall)?, DEFAULT_ACK, now, wall)
             }
             Request::CheckToken { id, secret_hash, node } => {
                 self.check_token(id, &secret_hash, node, self.gossip.median_wall(wall))?;
@@ -140,23 +131,21 @@ impl Node {
                 self.acks.held(id, Acks::deadline(now, timeout), hlc);
                 Ok(())
             }
-            Request::RemoveNode { node, ack, timeout } => {
-                self.remove_member(id, node, AckPolicy { ack, timeout }, now, wall)
-            }
+            Request::RemoveNode { node, ack, timeout } => self.remove_member(id, node, policy(ack, timeout), now, wall),
             Request::Order { node, edit, ack, timeout } => {
                 let (batch, warnings) = self.edit_orders(node, &edit, wall)?;
-                self.edit(asked(warnings), batch, AckPolicy { ack, timeout }, now, wall)
+                self.edit(asked(warnings), batch, policy(ack, timeout), now, wall)
             }
             Request::SetVolumeHome { volume, node, stack, ack, timeout } => {
                 let batch = volumes::set_home(self.snapshot(), &volume, node, stack, wall)?;
-                self.write(quiet(), batch, AckPolicy { ack, timeout }, now, wall)
+                self.write(quiet, batch, policy(ack, timeout), now, wall)
             }
             Request::SetNetworkPool { range } => {
-                self.write(quiet(), self.pool_change(range, wall)?, DEFAULT_ACK, now, wall)
+                self.write(quiet, self.pool_change(range, wall)?, DEFAULT_ACK, now, wall)
             }
             Request::SetRegistryLogin { registry, login } => {
                 let batch = registries::set_login(self.gossip.state(), &registry, login.as_ref())?;
-                self.write(quiet(), batch, DEFAULT_ACK, now, wall)
+                self.write(quiet, batch, DEFAULT_ACK, now, wall)
             }
             Request::Leave => self.leave(id, now),
         }

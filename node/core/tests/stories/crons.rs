@@ -11,7 +11,7 @@ use dunlin_gossip::model::{
 };
 use dunlin_gossip::time::Wall;
 
-use super::cluster::{Cluster, id, key, service};
+use super::cluster::{Cluster, key, service};
 use super::{refused, written};
 
 fn each_minute() -> Cron {
@@ -280,7 +280,6 @@ fn invalid_cron_is_refused() {
     let zone = dunlin_gossip::model::ZoneName::new("Europe/Atlantis").expect("it could be one");
     let (_, text) = refused(&cluster.deploy(0, &[("tidy", cron(Cron { zone, ..each_minute() }))]));
     assert!(text.contains("no time zone 'Europe/Atlantis'"), "{text}");
-    assert_eq!(id(0), cluster.hosts[0].id);
 }
 
 #[test]

@@ -59,7 +59,7 @@ fn admit(cluster: &mut Cluster, at: usize, who: usize) -> Reply {
 fn assert_used_up(reply: &Reply) {
     let (kind, text) = refused(reply);
     assert_eq!(kind, ProblemKind::TooMany);
-    assert!(text.contains("and was; make one with `dunlin token create`"), "{text}");
+    assert!(text.contains("which is its limit; make one with `dunlin token create`"), "{text}");
 }
 
 #[test]

@@ -138,7 +138,7 @@ fn losing_copy_of_data_is_used_only_after_home_is_set() {
     cluster.run(Duration::from_secs(20));
     let removal = Request::RemoveNode { node: id(on), ack: Ack::Default, timeout: TIMEOUT };
     let reply = call(&mut cluster, 2, removal);
-    assert!(written(&reply).warnings.iter().any(|warning| warning.contains("waits: shop_data;")), "{reply:?}");
+    assert!(written(&reply).warnings.iter().any(|warning| warning.contains("wait: shop_data;")), "{reply:?}");
     cluster.run(Duration::from_secs(60));
     assert_eq!(home(&cluster, 2), Some(id(on)));
     assert!(cluster.placed("db").is_empty(), "{}", cluster.describe());
@@ -361,7 +361,7 @@ fn replica_waits_for_removed_home_until_new_home_is_set() {
     cluster.run(Duration::from_secs(20));
     let request = Request::RemoveNode { node: id(on), ack: Ack::All, timeout: TIMEOUT };
     let reply = call(&mut cluster, others[0], request);
-    assert!(written(&reply).warnings.iter().any(|warning| warning.contains("waits: shop_data;")), "{reply:?}");
+    assert!(written(&reply).warnings.iter().any(|warning| warning.contains("wait: shop_data;")), "{reply:?}");
     // After its restart, this agent has no member entry for the removed node.
     cluster.kill_agent(others[1]);
     cluster.boot(others[1]);

@@ -104,7 +104,7 @@ fn instance(rng: &mut Rng, slot: u32) -> Instance {
         protocol: Protocol::Tcp,
         inner: 80,
         outer,
-        reach: Reach::Flock,
+        reach: Reach::Cluster,
     };
     let ports = if draw.is_multiple_of(5) { vec![] } else { vec![port("http", 8_000), port("https", 8_443)] };
     Instance {

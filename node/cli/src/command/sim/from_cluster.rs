@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use dunlin_agent::api::types::RoundTripsRow;
-use dunlin_core::query::{Flock, FlockNode, FlockService};
+use dunlin_core::query::{ClusterExport, ExportedNode, ExportedService};
 use dunlin_gossip::model::{Mode, ServiceName, StackName};
 use dunlin_sim::scenario::{number_zones, parse, quoted, service_text};
 use serde::Serialize;
@@ -29,7 +29,7 @@ struct Row {
 }
 
 pub(in crate::command) fn run(client: &Client, args: &SimFromCluster) -> CommandResult {
-    let cluster: Flock = client.get("flock")?;
+    let cluster: ClusterExport = client.get("flock")?;
     let draft = Draft::new(cluster, client.get("round-trips"))?;
     let text = draft.text(args)?;
     let file = args.out.clone();
@@ -54,8 +54,8 @@ pub(in crate::command) fn run(client: &Client, args: &SimFromCluster) -> Command
 
 /// The cluster state from which the scenario is generated.
 struct Draft {
-    nodes: Vec<FlockNode>,
-    services: Vec<(ServiceName, FlockService)>,
+    nodes: Vec<ExportedNode>,
+    services: Vec<(ServiceName, ExportedService)>,
     /// Zone numbers by zone name.
     zones: BTreeMap<String, u32>,
     times: Times,
@@ -67,7 +67,7 @@ struct Draft {
 type Times = BTreeMap<(u32, u32), Vec<u64>>;
 
 impl Draft {
-    fn new(cluster: Flock, trips: Result<Vec<RoundTripsRow>, Failure>) -> Result<Self, Failure> {
+    fn new(cluster: ClusterExport, trips: Result<Vec<RoundTripsRow>, Failure>) -> Result<Self, Failure> {
         let mut left_out = Vec::new();
         // An older agent does not have this endpoint. All latencies are guessed then.
         let trips = trips.unwrap_or_else(|failure| {
@@ -187,7 +187,7 @@ impl Draft {
         self.zones.iter().map(|(name, number)| (letter(*number), name.clone())).collect()
     }
 
-    fn node(&self, node: &FlockNode) -> String {
+    fn node(&self, node: &ExportedNode) -> String {
         let zone = self.zones.get(zone_name(node)).copied().unwrap_or(0);
         let mut parts = vec![
             format!("name: {}, zone: {}", quoted(&node.name), letter(zone)),
@@ -209,7 +209,7 @@ impl Draft {
 
     /// The hosts on which a service starts: those of its slots, up to the first slot that is not running; those of a
     /// global service; or the home of the data of a service that is not running now.
-    fn on(&self, service: &FlockService) -> Vec<u32> {
+    fn on(&self, service: &ExportedService) -> Vec<u32> {
         let number = |name: &String| self.nodes.iter().position(|node| node.name == *name);
         let numbered = (1..).map_while(|slot| service.on.get(&slot)).map_while(number);
         let data = service.data.iter().filter(|_| !service.on.contains_key(&1));
@@ -230,7 +230,7 @@ impl Draft {
 
 /// Finds a home node that the service is waiting for. A simulation would start such a service elsewhere, with other
 /// data.
-fn blocking_data_node<'a>(service: &'a FlockService, up: &[FlockNode]) -> Option<&'a String> {
+fn blocking_data_node<'a>(service: &'a ExportedService, up: &[ExportedNode]) -> Option<&'a String> {
     let is_up = |name: &String| up.iter().any(|node| node.name == *name);
     // Only a long-running service must be running on its home. A job may be idle.
     let is_long_running = matches!(service.service.mode, Mode::Replicated(1..));
@@ -238,7 +238,7 @@ fn blocking_data_node<'a>(service: &'a FlockService, up: &[FlockNode]) -> Option
 }
 
 /// Renames a service for the simulator's single stack, and updates its references to other services.
-fn rename_service(mut service: FlockService, is_one: bool) -> Result<(ServiceName, FlockService), Failure> {
+fn rename_service(mut service: ExportedService, is_one: bool) -> Result<(ServiceName, ExportedService), Failure> {
     let name = |stack: &StackName, name: &ServiceName| {
         let text = if is_one { name.to_string() } else { format!("{stack}-{name}") };
         ServiceName::new(&text)
@@ -254,12 +254,12 @@ fn rename_service(mut service: FlockService, is_one: bool) -> Result<(ServiceNam
     Ok((name(&service.stack, &service.name)?, service))
 }
 
-fn zone_name(node: &FlockNode) -> &str {
+fn zone_name(node: &ExportedNode) -> &str {
     node.labels.get("zone").map(String::as_str).unwrap_or_default()
 }
 
 /// Groups the measured latencies by the zones of both ends.
-fn group_latencies(trips: &[RoundTripsRow], nodes: &[FlockNode], zones: &BTreeMap<String, u32>) -> Times {
+fn group_latencies(trips: &[RoundTripsRow], nodes: &[ExportedNode], zones: &BTreeMap<String, u32>) -> Times {
     let zone_of: BTreeMap<&str, u32> =
         nodes.iter().filter_map(|node| Some((node.name.as_str(), *zones.get(zone_name(node))?))).collect();
     let mut times = Times::new();
@@ -313,8 +313,8 @@ mod tests {
         Cli::try_parse_from(["from-cluster"].iter().chain(words)).map(|cli| cli.args).expect("known options")
     }
 
-    fn node(name: &str, zone: Option<&str>) -> FlockNode {
-        FlockNode {
+    fn node(name: &str, zone: Option<&str>) -> ExportedNode {
+        ExportedNode {
             name: name.to_owned(),
             up: true,
             labels: zone.map(|zone| ("zone".to_owned(), zone.to_owned())).into_iter().collect(),
@@ -330,13 +330,13 @@ mod tests {
     }
 
     /// Builds a service from Compose keys, as the agent would report it.
-    fn service(stack: &str, more: &str) -> FlockService {
+    fn service(stack: &str, more: &str) -> ExportedService {
         let text = format!("services: {{web: {{image: x, {more}}}}}");
         let project = crate::command::project::parse("c", &text, &|_| None).expect("it can be read");
         let (name, service) = project.services.into_iter().next().expect("one");
         let stack = StackName::new(stack).expect("a name");
         let (on, nodes, data) = (BTreeMap::new(), Vec::new(), BTreeSet::new());
-        FlockService { stack, name, service, rollout: Default::default(), over: false, on, nodes, data }
+        ExportedService { stack, name, service, rollout: Default::default(), over: false, on, nodes, data }
     }
 
     fn trips(node: &str, rtt_us: &[(&str, u64)]) -> RoundTripsRow {
@@ -355,14 +355,14 @@ mod tests {
         let mut shop = service("shop", "deploy: {replicas: 2}");
         shop.on = [(1, "c2".to_owned()), (2, "x".to_owned())].into();
         let blog = service("blog", "x-dunlin: {affinity: [{service: shop/web, anti: true}]}");
-        let done = FlockService { over: true, ..service("done", "deploy: {mode: replicated-job}") };
-        let logs = FlockService { nodes: vec!["a1".to_owned()], ..service("logs", "deploy: {mode: global}") };
-        let with_data = |service, node: &str| FlockService { data: [node.to_owned()].into(), ..service };
+        let done = ExportedService { over: true, ..service("done", "deploy: {mode: replicated-job}") };
+        let logs = ExportedService { nodes: vec!["a1".to_owned()], ..service("logs", "deploy: {mode: global}") };
+        let with_data = |service, node: &str| ExportedService { data: [node.to_owned()].into(), ..service };
         // `lost` waits for a node that is down, `full` for room on its home node, and `report` is an idle job.
         let (lost, full) =
             (with_data(service("lost", "init: true"), "x"), with_data(service("full", "init: true"), "c1"));
         let report = with_data(service("report", "deploy: {mode: replicated-job}"), "c1");
-        let cluster = Flock { nodes, services: vec![blog, done, full, logs, lost, report, shop] };
+        let cluster = ClusterExport { nodes, services: vec![blog, done, full, logs, lost, report, shop] };
         let silent = RoundTripsRow { error: Some("no answer in time".to_owned()), ..trips("c2", &[]) };
         let all = [trips("c1", &[("a1", 9_000), ("c2", 400), ("x", 7)]), trips("a1", &[("c1", 11_000)]), silent];
         let draft = Draft::new(cluster, Ok(all.into())).expect("a cluster");
@@ -409,10 +409,10 @@ mod tests {
         let first = |name: &str| Dependency { service: named(name), until: StartCondition::Started, revision: None };
         let mut web = service("shop", "init: true");
         web.service.spec.depends_on = vec![first("db"), first("migrate")];
-        let db = FlockService { name: named("db"), ..service("shop", "init: true") };
-        let migrate = FlockService { over: true, name: named("migrate"), ..service("shop", "init: true") };
+        let db = ExportedService { name: named("db"), ..service("shop", "init: true") };
+        let migrate = ExportedService { over: true, name: named("migrate"), ..service("shop", "init: true") };
         let services = vec![web, db, migrate, service("blog", "init: true")];
-        let cluster = Flock { nodes: vec![node("n1", None)], services };
+        let cluster = ClusterExport { nodes: vec![node("n1", None)], services };
         let draft = Draft::new(cluster, Ok(Vec::new())).expect("a cluster");
         let text = draft.text(&parse_args(&[])).expect("a scenario");
         let after = "\"after\":[{\"revision\":null,\"service\":\"shop-db\",\"until\":\"Started\"}]";
@@ -422,7 +422,7 @@ mod tests {
 
     #[test]
     fn cluster_without_zones_or_latencies_gets_one_zone_and_guesses() {
-        let cluster = Flock { nodes: vec![node("n1", None)], services: Vec::new() };
+        let cluster = ClusterExport { nodes: vec![node("n1", None)], services: Vec::new() };
         let draft = Draft::new(cluster.clone(), Ok(vec![trips("n1", &[])])).expect("a cluster");
         let text = draft.text(&parse_args(&[])).expect("a scenario");
         assert!(
@@ -433,12 +433,12 @@ mod tests {
         let unasked = Draft::new(cluster, Err(Failure::failed("there is no such path"))).expect("a cluster");
         assert_eq!(unasked.left_out, ["round trips: there is no such path"]);
         assert_eq!(unasked.text(&parse_args(&[])).expect("a scenario"), text);
-        assert!(Draft::new(Flock { nodes: Vec::new(), services: Vec::new() }, Ok(Vec::new())).is_err());
+        assert!(Draft::new(ClusterExport { nodes: Vec::new(), services: Vec::new() }, Ok(Vec::new())).is_err());
     }
 
     #[test]
     fn zones_named_by_letters_keep_their_letters() {
-        let cluster = Flock { nodes: vec![node("n1", Some("b")), node("n2", Some("c"))], services: Vec::new() };
+        let cluster = ClusterExport { nodes: vec![node("n1", Some("b")), node("n2", Some("c"))], services: Vec::new() };
         let draft = Draft::new(cluster, Ok(Vec::new())).expect("a cluster");
         let text = draft.text(&parse_args(&["--kill-zone", "b"])).expect("there is such a zone");
         assert!(text.contains("crash-hosts: zone-b") && text.contains("\"n1\", zone: b"), "{text}");
