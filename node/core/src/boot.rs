@@ -73,8 +73,8 @@ impl Startup {
         self.adopted && now >= self.free_since()
     }
 
-    /// When the boot stopped delaying claims: gossip reported that the state is copied, or that no peer has it. Before
-    /// that, a replica may have an owner whose claim has not arrived yet.
+    /// When the boot stopped delaying claims, because gossip reported that the state is copied or that no peer has it.
+    /// Before then, a replica may have an owner whose claim has not arrived yet.
     ///
     /// Ladder delays count from this moment. Otherwise nodes that boot together would all be past their delays and
     /// claim everything at once. A late copy restarts the count.
@@ -117,16 +117,16 @@ pub struct Base {
     pub(crate) view: View,
     pub(crate) names: Names,
     name_changes: Arc<[NameChange]>,
-    /// True if its members are running: a node that boots from it joins a cluster that already holds this state.
-    /// Otherwise each node boots as from its own disk.
+    /// True if the base's members are running, so a node that boots from it joins a cluster that holds this state.
+    /// Otherwise each node boots as if it had read the state from its own disk.
     pub(crate) runs: bool,
     /// Replicas that have no owner.
     pub(crate) untaken: Vec<ReplicaKey>,
 }
 
 impl Base {
-    /// Builds a base from any node's state and the members that all nodes consider alive. With no live members, the
-    /// base stands for identical disks, and booting from it equals [`Node::new`].
+    /// Builds a base from any node's state and the members that all nodes consider alive. If `alive` is empty, booting
+    /// from the base equals calling [`Node::new`] with this state on the disk.
     #[must_use]
     pub fn new(state: State, alive: &[(NodeId, Generation)], wall: Wall) -> Self {
         // The view belongs to no member, so it includes the records of every node.
@@ -332,7 +332,7 @@ impl Node {
         own.attempt = found.as_ref().map_or(own.record.restarts + 1, |f| f.attempt);
         let runs = found.as_ref().is_some_and(|f| f.exit.is_none());
         if stopping && !runs {
-            // It exited while no agent ran. The boot's first batch omits it, which voids its record.
+            // The workload exited while no agent ran. The boot's first batch omits its record, which voids it.
             out.push(Output::Driver(DriverCommand::Forget { alloc: id }));
             return;
         }
@@ -371,7 +371,7 @@ impl Node {
             self.stage_own(id);
         }
         match found {
-            // Clear it even if the driver does not know the exit status yet, because nothing asks again later.
+            // Clear the run even if the driver does not know its exit status yet: no later step would clear it.
             Some(_) if ended => out.push(Output::Driver(DriverCommand::Clear { alloc: id })),
             Some(Adopted { attempt, exit: Some(exit), .. }) => self.on_exited(id, attempt, exit, now, wall, out),
             Some(_) if stopping => self.resume_stop(id, now, out),

@@ -139,12 +139,12 @@ fn restart_time_ms(record: &Record) -> u64 {
 }
 
 /// A key that is equal for two records of a register if users would see no difference. Manifests compare by their
-/// service names, other records by value. `restarted` is when the value in force was last restarted.
+/// service names, other records by value. `restarted` is the last restart time in the value in force.
 fn comparison_key(record: &Record, restarted: u64) -> Option<Vec<u8>> {
     let payload = record.payload()?;
     match record.id().kind {
         // Kept revisions, failures and finishes are equivalent whichever node writes them. The newest voter list wins
-        // and must not be replaced by an older one. Either of two origins is fine.
+        // and must not be replaced by an older one. For an origin record, either value is acceptable.
         Kind::REVISION | Kind::FAILURE | Kind::FINISH | Kind::VOTERS | Kind::ORIGIN => return Some(Vec::new()),
         // Two deploys of a service conflict in the service's register. Only the rollout's settings count here.
         Kind::ROLLOUT => {

@@ -37,7 +37,7 @@ impl Counts {
         }
     }
 
-    /// The sum of both.
+    /// The sum of two sets of counters.
     #[must_use]
     pub const fn plus(&self, other: &Self) -> Self {
         Self {

@@ -34,7 +34,7 @@ pub(crate) struct Names {
     /// The places that have changed, in order of arrival.
     places: Vec<(ReplicaKey, NodeId)>,
     nodes: BTreeSet<NodeId>,
-    /// The nodes that were published with two addresses. An instance at the first address has the second too.
+    /// The nodes that were published with two addresses. An instance at the first address is also at the second.
     second: BTreeMap<NodeId, (IpAddr, IpAddr)>,
     /// When a large service may be published in full again.
     not_before: BTreeMap<ServiceKey, Instant>,
@@ -219,7 +219,7 @@ fn instance_on(known: &KnownNode, node: NodeId, alloc: &Allocation) -> Option<In
     })
 }
 
-/// True if a state change alters the node's own DNS entry. Suspicion affects only the instances on the node.
+/// True if a state change alters the node's own DNS entry. Becoming suspect affects only the node's instances.
 pub(crate) fn changes_node_entry(before: Option<MemberState>, now: MemberState) -> bool {
     let class = |state| match state {
         Some(MemberState::Down) => 1,

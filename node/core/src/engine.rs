@@ -61,7 +61,7 @@ pub struct Node {
     pub(crate) gossip: Gossip,
     pub(crate) view: View,
     pub(crate) scheduler: Scheduler,
-    /// How often peers had declared this boot down, as already counted in the header.
+    /// How many times peers declared this boot down, counting only the times already added to the header.
     pub(crate) flaps: u64,
     pub(crate) owned: OwnAllocations,
     pub(crate) startup: Startup,
@@ -327,8 +327,7 @@ impl Node {
                 out.push(Output::Gossip(output));
             }
         }
-        // Outputs that the events caused wait for the next call. Reuse the buffer unless a boot or a burst made it
-        // large.
+        // Outputs caused by the events wait for the next call. Reuse the buffer unless a boot or a burst made it large.
         if self.gossip_out.list.is_empty() && list.capacity() <= KEPT_OUTPUTS {
             self.gossip_out.list = list;
         }

@@ -21,7 +21,7 @@ use crate::storage::apply::renew_dependents;
 use crate::text::listed;
 use crate::view::View;
 
-/// The label of a pinned specification that holds its image as the file names it.
+/// The label in which a pinned specification keeps the image reference from the Compose file.
 pub const WRITTEN_LABEL: &str = "dunlin.image";
 
 /// An image reference, split into its parts.
@@ -81,7 +81,7 @@ pub enum PullPolicy {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LocalImage {
-    /// No local image does.
+    /// None: the registry is always queried.
     Ignored,
     /// An image that was built or imported. Docker Hub may have an unrelated image under the same short name.
     IfBuilt,
@@ -242,7 +242,7 @@ fn unpinned(spec: &ServiceSpec) -> Option<&str> {
     Some(image.image.as_str()).filter(|image| Reference::parse(image).digest.is_none())
 }
 
-/// The image of a container as its file names it.
+/// The image reference of a container, as written in the Compose file.
 #[must_use]
 pub fn as_written<'a>(spec: &'a ServiceSpec, image: &'a Image) -> &'a str {
     let stored_name = || Some(stored::split(&image.image)?.0);

@@ -1,4 +1,4 @@
-//! Notes for people who watch the cluster: recent crashes, since when nodes are absent, and which records changed.
+//! Keeps data for viewers of the cluster: recent crashes, since when nodes are absent, and which records changed.
 //!
 //! No decision reads the journal, and it is in memory only. A node keeps none unless its shell asks for it, so that
 //! thousands of simulated nodes do not pay for it.
@@ -93,7 +93,7 @@ pub(crate) struct Journal {
     is_kept: bool,
     crashes: BTreeMap<AllocId, Crashes>,
     absent_since: BTreeMap<NodeId, Wall>,
-    /// None while nobody follows the changes.
+    /// None while no viewer follows the changes.
     touched: Option<Box<Touched>>,
 }
 
@@ -203,7 +203,7 @@ impl Journal {
 }
 
 impl Node {
-    /// Starts to remember crashes and absences, from which the problems get their start times.
+    /// Starts to record crashes and absences. Problem reports take their start times from them.
     pub const fn keep_journal(&mut self) {
         self.journal.is_kept = true;
     }

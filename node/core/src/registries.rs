@@ -17,12 +17,12 @@ use crate::snapshot::Batch;
 pub const DOCKER_HUB: &str = "docker.io";
 /// The user's name that marks a password as an identity token, as in Docker's credential helpers.
 pub const TOKEN_USER: &str = "<token>";
-/// Bytes of a password. The keys of cloud service accounts have up to 4 KiB.
+/// The longest password, in bytes. The keys of cloud service accounts have up to 4 KiB.
 pub const MAX_PASSWORD: usize = 16 << 10;
-/// Bytes of a user's name or of a host.
+/// The longest user name or host, in bytes.
 pub const MAX_NAME: usize = 255;
 
-/// The host of a registry as logins are keyed, from a host or a URL.
+/// Extracts a registry's host, which is the key of its login, from a host or a URL.
 ///
 /// # Errors
 /// The text names no host that an image's name could begin with.
@@ -50,8 +50,8 @@ pub fn server_address(host: &str) -> &str {
     if host == DOCKER_HUB { "https://index.docker.io/v1/" } else { host }
 }
 
-/// The login in force at each registry, by host. Among concurrent writes the later login wins, so sealing an old one
-/// again never replaces a newer one.
+/// The login in force at each registry, by host. Among concurrent writes the later login wins, so re-encrypting an old
+/// login never replaces a newer one.
 pub fn logins(state: &State) -> impl Iterator<Item = (String, RegistryLogin)> {
     state.of_kind(Class::ManyWriters, Kind::REGISTRY_LOGIN).filter_map(|(id, _)| {
         let written = state.siblings(id).iter().filter_map(|record| record.read_as::<RegistryLogin>());

@@ -1,4 +1,4 @@
-//! Keeps published ports in step with the addresses of the host.
+//! Restarts or holds back replicas whose published ports do not match the host's addresses.
 //!
 //! A replica with a port for other nodes is not ready while its host lacks the node's address. It restarts if it
 //! listens at a former address of the node, or on all addresses of a host that has gained a public one. Such a restart
@@ -19,9 +19,9 @@ use crate::engine::Node;
 /// Why a run has to restart.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Stale {
-    /// It may not be listening at the node's address.
+    /// The run may not be listening at the node's address.
     Moved,
-    /// It listens on all addresses, which the node does not allow any more.
+    /// The run listens on all addresses, which the node no longer allows.
     TooOpen,
 }
 
@@ -30,7 +30,7 @@ impl OwnAllocation {
         self.record.ports.iter().filter(|port| port.reach == Reach::Cluster)
     }
 
-    /// Holds back the readiness of an adopted run that started under another address.
+    /// Marks an adopted run as not ready if it started while the node had another address.
     pub(crate) fn note_address_change(&mut self, header: &NodeHeader) {
         let has_moved = self.record.endpoint.as_ref().is_some_and(|endpoint| endpoint.node != header.service_address);
         if has_moved && self.cluster_ports().next().is_some() {

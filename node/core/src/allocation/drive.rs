@@ -241,8 +241,8 @@ impl Node {
         }
     }
 
-    /// Starts the claims that are durable up to this persist request, and lets the driver clear durable exits. If an
-    /// exit were cleared earlier, the next agent would start the workload again.
+    /// Starts the claims that this persist request has made durable, and lets the driver clear the exits that it has
+    /// made durable. If an exit were cleared earlier, the next agent would start the workload again.
     pub(crate) fn on_claims_durable(&mut self, upto: PersistSeq, now: Instant, out: &mut Outputs) {
         let mut durable = Vec::new();
         for (id, own) in &mut self.owned.map {

@@ -9,11 +9,11 @@ use super::OwnAllocation;
 use crate::contract::Exit;
 use crate::text::bytes;
 
-/// The words before an exit code.
+/// The text that precedes the exit code in the description of a run's end.
 const EXITED: &str = "exited with code ";
 
 impl OwnAllocation {
-    /// Why the current run ended. If this node stopped it for its health, the cause replaces the signal.
+    /// Why the current run ended. If this node stopped the run as unhealthy, the text says so instead of the signal.
     pub(super) fn describe_end(&self, exit: Exit) -> String {
         if self.killing && !self.overdue && self.record.phase == Phase::Unhealthy {
             return format!("stopped by dunlin: {}", self.record.detail);

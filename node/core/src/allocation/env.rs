@@ -6,8 +6,8 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::model::{AllocId, Allocation, NodeHeader, PortSpec, ServiceSpec, Workload};
 
-/// The complete environment. dunlin's variables override those of the specification, except for a container's port
-/// variables: those name its inner ports, and its image may expect other values in them.
+/// The complete environment. dunlin's variables override the specification's, except for a container's port variables:
+/// they hold the container's inner ports, and its image may expect other values under the same names.
 pub(crate) fn environment(
     id: AllocId,
     record: &Allocation,
@@ -45,7 +45,7 @@ pub(crate) fn environment(
         text.push_str(&alloc::format!("{comma}{number}"));
     }
     if spec.workload.has_engine_gpus() {
-        // The claim's GPUs only say that the node has some. The engine selects those of the container.
+        // The claim's GPUs only show that the node has GPUs. The engine selects which ones the container gets.
         numbers.remove("gpu");
     }
     for (kind, numbers) in numbers {

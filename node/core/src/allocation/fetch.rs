@@ -28,7 +28,7 @@ fn target(view: &View, service: &ServiceKey, force: &InForce) -> (RevisionId, Op
 }
 
 impl OwnAllocation {
-    /// Whether the image of the next revision is on this node. None if the driver has to be asked.
+    /// Whether the image of the next revision is on this node. None if this node must first query the driver.
     pub(crate) fn has_image(&self, view: &View, force: &InForce) -> Option<bool> {
         let fetch =
             self.fetch.as_ref().filter(|fetch| fetch.of == target(view, &self.record.replica.service, force))?;

@@ -62,8 +62,8 @@ impl Learning {
         true
     }
 
-    /// The reservation to aim for: the peak plus a quarter. It is lower than the current one (`now`) only if the
-    /// history is complete and three quarters of the current one are enough.
+    /// The reservation to aim for: the peak plus a quarter. It drops below the current reservation (`now`) only if the
+    /// history is complete and three quarters of the current reservation are enough.
     fn target(&self, now: Resources) -> Resources {
         let peak = self.spans.iter().fold(Resources::default(), |most, span| most.max_each(span));
         let is_long = self.spans.len() >= SPANS;

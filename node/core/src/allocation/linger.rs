@@ -14,8 +14,7 @@ const MAX_PROPAGATION: Duration = Duration::from_secs(2);
 const OVERDUE_LINGER: Duration = Duration::from_secs(1);
 
 impl Node {
-    /// How long a client can still hold an answer with an instance that leaves DNS now: the propagation delay plus the
-    /// TTL.
+    /// How long clients may still use an instance that is removed from DNS now: the propagation delay plus the TTL.
     ///
     /// If the TTL changed with the revision, the longer one counts: old answers are still cached, and new answers name
     /// instances of both revisions. If neither revision is known, the default TTL counts.
@@ -36,7 +35,7 @@ impl Node {
         self.gossip.spread_time().saturating_mul(2).min(MAX_PROPAGATION)
     }
 
-    /// Called when this node's drain deadline passes. Caps the wait of lingering allocations at that of a new stop.
+    /// Cuts the wait of lingering allocations to that of a new stop. Called when this node's drain deadline passes.
     pub(crate) fn shorten_lingering(&mut self, now: Instant) {
         let end = now + self.propagation_delay() + OVERDUE_LINGER;
         let waiting = self.owned.map.values_mut().filter(|own| own.lingers);
@@ -52,8 +51,8 @@ impl Node {
         (own.lingers, own.resend) = (true, Some(now + linger));
     }
 
-    /// Stops an allocation that an earlier agent had given up. No record stores why, how long it has lingered, or
-    /// whether the stop was sent, so it lingers again. A leased replica stops at once, because two must never run.
+    /// Stops an allocation that an earlier agent had given up. No record stores the reason, the time waited, or whether
+    /// the stop was sent, so the wait restarts. A leased replica stops at once, because it must never run twice.
     pub(crate) fn resume_stop(&mut self, id: AllocId, now: Instant, out: &mut Outputs) {
         let Some(own) = self.owned.map.get(&id) else { return };
         let waits = own.record.ready_once && !own.is_leased();

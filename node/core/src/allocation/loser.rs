@@ -1,4 +1,4 @@
-//! Stops a claim that lost against another node's.
+//! Stops an allocation whose claim lost against another node's claim.
 //!
 //! The first process of a container ignores signals for which it has no handler yet. A container that is stopped right
 //! after its start would therefore hold its ports for the whole grace period.

@@ -86,7 +86,7 @@ pub(crate) struct OwnAllocation {
     pub(crate) durability: Durability,
     /// The allocations that must be gone before this one starts: those that it replaces or preempts.
     pub(crate) after: BTreeSet<AllocId>,
-    /// The claim that it takes over. It does not yield to that claim before it has been ready.
+    /// The claim that this allocation takes over. It does not yield to that claim until it has been ready itself.
     pub(crate) relieves: Option<Relieves>,
     /// The number of runs started so far.
     pub(crate) attempt: u32,
@@ -97,18 +97,18 @@ pub(crate) struct OwnAllocation {
     pub(crate) well: bool,
     /// When this agent first saw it ready.
     pub(crate) ready_at: Option<Instant>,
-    /// True if its replica was ready at this revision before this agent had it, on any node.
+    /// True if the replica was ready at this revision, on any node, before this agent claimed or adopted it.
     pub(crate) was_ready: bool,
     pub(crate) restarts: Restarts,
     pub(crate) health: Option<Health>,
-    /// The scan for the node addresses at which it listens, if one is needed.
+    /// The scan that finds at which of the node's addresses the workload listens, if one is needed.
     pub(crate) port_scan: Option<Box<PortScan>>,
     /// Whether other nodes reach this run at its node's address.
     address: AddressState,
     pub(crate) unhealthy_since: Option<Instant>,
     /// True while it is being stopped for a restart: it stayed unhealthy, or listens at the wrong addresses.
     pub(crate) killing: bool,
-    /// When a start first found no container engine, since the last run began.
+    /// When a start first failed because the container engine was unavailable. Reset when a run begins.
     engine_lost_at: Option<Instant>,
     /// When to repeat an unanswered command.
     pub(crate) resend: Option<Instant>,
@@ -119,7 +119,7 @@ pub(crate) struct OwnAllocation {
     pub(crate) lingers: bool,
     /// True if another node holds its lease. It is then killed without a grace period.
     pub(crate) overtaken: bool,
-    /// It lost its claim right after its start, and gets [`SHORT_GRACE`] at most.
+    /// True if it lost its claim right after its start. Its grace period is then at most [`SHORT_GRACE`].
     has_short_grace: bool,
     pub(crate) publish: Option<Instant>,
     /// When the timeout of its job expires.
@@ -204,7 +204,7 @@ impl OwnAllocation {
         StopPolicy { signal: "SIGTERM".into(), grace: Duration::from_secs(10) }
     }
 
-    /// True while this allocation takes over that claim, and therefore does not yield to it.
+    /// True while this allocation takes over the claim `alloc` of `node`, and therefore does not yield to it.
     pub(crate) fn is_to_relieve(&self, node: NodeId, alloc: AllocId, now: Instant) -> bool {
         let relieved = self.relieves.filter(|relieves| (relieves.node, relieves.alloc) == (node, alloc));
         !self.record.ready_once && relieved.is_some_and(|relieves| now < relieves.until)
@@ -313,7 +313,7 @@ impl OwnAllocations {
         !running().any(|other| own.shares_a_port(other)) && !devices(own).iter().any(is_given)
     }
 
-    /// True if a claim on the same replica waits for the ports of this one.
+    /// True if another claim on the same replica waits for this allocation's ports.
     pub(crate) fn is_waited_for(&self, id: AllocId) -> bool {
         let Some(own) = self.map.get(&id) else { return false };
         let waiting = self.map.values().filter(|other| other.record.phase == Phase::Pending);
@@ -334,7 +334,7 @@ const SHORT_GRACE: Duration = Duration::from_secs(1);
 enum AddressState {
     /// No problem is known.
     Usable,
-    /// The run started while the node had another address. The next report decides.
+    /// The run started while the node had another address. The next address report decides whether it must restart.
     Changed,
     /// The host lacks the node's address.
     Missing,

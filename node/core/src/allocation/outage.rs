@@ -18,8 +18,8 @@ const ENGINE_PATIENCE: Duration = Duration::from_secs(30);
 const RETRY: Duration = Duration::from_secs(1);
 
 impl Node {
-    /// Schedules another start after one that found no engine. False if the node should give the replica up: it has
-    /// never run here, or it has waited long enough.
+    /// Schedules a retry of a start that failed because the engine was unavailable. Returns false if the node should
+    /// give the replica up: the replica has never run here, or has waited long enough.
     pub(super) fn wait_for_engine(&mut self, id: AllocId, now: Instant) -> bool {
         let Some(own) = self.owned.map.get_mut(&id).filter(|own| own.record.endpoint.is_some()) else { return false };
         let is_first = own.engine_lost_at.is_none();

@@ -1,8 +1,8 @@
 //! Allocations that use the namespaces or volumes of a peer: a container of another service on the same node.
 //!
-//! A required affinity brings such an allocation to its peer's node. It starts once the peer can be joined. When the
-//! peer goes, the node gives the claim up, and placement finds the peer again, on this node or on another. The restart
-//! policy does not apply, and no rollout counts a failure: the allocation itself did nothing wrong.
+//! A required affinity places such an allocation on its peer's node. It starts once the peer can be joined. When the
+//! peer is gone, the node gives the claim up, and placement puts the replica next to the peer again, on any node. The
+//! restart policy does not apply, and no rollout counts a failure: the allocation itself did nothing wrong.
 
 use alloc::collections::BTreeMap;
 
@@ -37,8 +37,8 @@ impl OwnAllocation {
         }
     }
 
-    /// True if a container that uses this part of the allocation can go on. A peer that is stopping still counts: the
-    /// ports that it publishes may be served by that container.
+    /// True if a container that uses this part of the allocation can keep running. That holds even while the allocation
+    /// is stopping, because the other container may serve the ports that the allocation publishes.
     fn still_offers(&self, shared: SharedPart) -> bool {
         match shared {
             SharedPart::Namespace => self.may_run() && self.record.phase != Phase::Starting,
@@ -96,7 +96,7 @@ impl OwnAllocations {
             .max_by_key(|other| (other.record.address == ours.address, other.record.replica.slot == ours.replica.slot))
     }
 
-    /// The first peer that a running allocation has lost, or that a pending one waits for although it is gone.
+    /// The first peer that is gone, among those that a running allocation has joined or a pending one waits for.
     pub(crate) fn lost_peer<'a>(&'a self, own: &'a OwnAllocation) -> Option<&'a ServiceName> {
         let is_there = |peer: &ServiceName, shared: SharedPart| {
             let mut others = self.of_peer(own, peer);

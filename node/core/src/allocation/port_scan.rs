@@ -55,7 +55,7 @@ struct PortProbe {
 pub(crate) struct PortScan {
     addresses: [IpAddr; 2],
     ports: Vec<PublishedPort>,
-    /// The probes that remain in the current scan, the next one last.
+    /// The probes that remain in the current scan, in reverse order.
     open: Vec<PortProbe>,
     accepted: Vec<PortProbe>,
     pending: Option<(u64, Instant)>,
@@ -127,7 +127,7 @@ impl PortScan {
         self.next = self.next.min(now);
     }
 
-    /// The only address to publish until a result is certain, or none for both. An earlier result stays valid.
+    /// The address to publish until a scan is certain, or None to publish both. An earlier result stays valid.
     fn assumed(&self, before: Option<Endpoint>) -> Option<IpAddr> {
         let [first, _] = self.addresses;
         let known = before.filter(|endpoint| endpoint.instance.is_none_or(|at| self.addresses.contains(&at)));

@@ -95,7 +95,7 @@ impl Health {
         if passed { self.pass(now + interval) } else { self.fail(check, interval, now) }
     }
 
-    /// True during the start period, until the first verdict.
+    /// True while the run is in its start period and has been judged neither healthy nor unhealthy.
     fn is_starting(&self, check: &HealthCheck, now: Instant) -> bool {
         self.well.is_none() && now.since(self.started) < check.start_period
     }

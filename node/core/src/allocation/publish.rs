@@ -70,7 +70,7 @@ impl Node {
         }
     }
 
-    /// Takes this node out of a replica's candidates for a while.
+    /// Refuses an allocation: this node is not a candidate for its replica for a while.
     pub(super) fn refuse(&mut self, id: AllocId, reason: RefusalReason, now: Instant, wall: Wall) {
         let Some(own) = self.owned.map.get(&id) else { return };
         let (replica, revision, why) = (own.record.replica.clone(), own.record.revision, revision_fault(&reason));
@@ -80,7 +80,7 @@ impl Node {
         }
     }
 
-    /// Refuses an allocation whose fixed port is taken. That is no fault of its revision.
+    /// Refuses an allocation whose fixed port is taken. The refusal does not blame the revision.
     pub(super) fn refuse_port(&mut self, id: AllocId, port: u16, holder: Option<PortHolder>, now: Instant, wall: Wall) {
         let Some(own) = self.owned.map.get(&id) else { return };
         let (replica, revision) = (own.record.replica.clone(), own.record.revision);
@@ -118,8 +118,8 @@ impl Node {
         rest
     }
 
-    /// Stops an allocation in favour of a replica with a higher priority. Publishes a refusal that explains why it
-    /// waits.
+    /// Stops an allocation in favour of a replica with a higher priority. Publishes a refusal that explains why the
+    /// preempted replica waits.
     pub(crate) fn preempt_allocation(
         &mut self,
         id: AllocId,
@@ -201,8 +201,8 @@ impl Node {
         }
     }
 
-    /// Schedules a check after an own record changed in the state. A peer that missed its deletion may have sent it
-    /// back.
+    /// Schedules a check after an own record changed in the state. A peer that missed the record's deletion may have
+    /// sent the record back.
     pub(crate) fn schedule_own_record_check(&mut self, now: Instant) {
         self.own_check_at = self.own_check_at.or(Some(now + OWN_CHECK_DELAY));
     }

@@ -9,9 +9,9 @@ use crate::placement::Room;
 use crate::view::{held, offered};
 
 impl Node {
-    /// Gives up allocations until the rest fits, which is needed only if the node has shrunk. The order is: lowest
-    /// priority, then those that can run elsewhere, then the youngest. Pending allocations count too, since they could
-    /// never start.
+    /// Gives up allocations until the rest fits, which is needed only if the node has shrunk. The lowest priority goes
+    /// first, then allocations that can run elsewhere, then the youngest. Pending allocations count too, because they
+    /// could never start otherwise.
     pub(crate) fn shed(&mut self, now: Instant, out: &mut Outputs) {
         let capacity = offered(&self.config.header);
         if self.view.nodes().get(&self.me).is_some_and(|known| !capacity.holds(&known.reserved)) {

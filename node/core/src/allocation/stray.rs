@@ -14,7 +14,7 @@ use crate::snapshot::snapshot;
 
 impl OwnAllocations {
     /// True if an allocation at an old revision should keep running, because strays block every start here. Once a
-    /// stray has survived a stop, that holds only for a replica that cannot run elsewhere.
+    /// stray has survived a stop, only replicas that cannot run elsewhere keep running.
     pub(crate) fn should_outlast_strays(&self, id: AllocId) -> bool {
         let is_bound = |own: &OwnAllocation| matches!(own.record.replica.slot, Slot::Node(_));
         let stays = self.strays.values().any(|stray| stray.stays);
@@ -38,8 +38,8 @@ impl Node {
         }
     }
 
-    /// Repeats the stop of overdue strays. They may never exit, so the claims that they block are given up for other
-    /// nodes to take.
+    /// Repeats the stop of overdue strays. A stray may never exit, so the node gives up the blocked claims, and other
+    /// nodes can take them.
     pub(super) fn run_stray_timers(&mut self, now: Instant, out: &mut Outputs) {
         let late = self.owned.strays.iter().filter(|(_, stray)| stray.again <= now);
         let late: Vec<AllocId> = late.map(|(id, _)| *id).collect();

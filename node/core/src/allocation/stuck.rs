@@ -34,7 +34,7 @@ impl Node {
         }
         if own.record.phase.is_live() && own.may_be_abandoned() {
             self.refuse(id, RefusalReason::NeverReady, now, wall);
-            // `stop` repeats the stop command too.
+            // `stop` also resends the stop command, so `send_stop` is not needed here.
             return self.stop(id, "it does not end though it was killed", now, out);
         }
         let waits = |own: &OwnAllocation| {

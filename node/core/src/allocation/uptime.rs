@@ -18,17 +18,17 @@ pub(super) struct Uptime {
     reached_at: Option<Instant>,
     /// True while readiness waits for `reached_at`.
     is_awaited: bool,
-    /// True if the last run ended sooner.
+    /// True if the last run ended before [`MIN_UPTIME`].
     was_short: bool,
 }
 
 impl Uptime {
-    /// When the current run becomes ready, if it waits for that.
+    /// When the current run becomes ready, if it is waiting to reach the minimum uptime.
     pub(super) fn due(&self) -> Option<Instant> {
         self.reached_at.filter(|_| self.is_awaited)
     }
 
-    /// True once, when the awaited time has come.
+    /// Returns true, only once, when the run has reached the minimum uptime that it waits for.
     pub(super) fn take_due(&mut self, now: Instant) -> bool {
         let is_due = self.due().is_some_and(|at| at <= now);
         self.is_awaited &= !is_due;

@@ -1,6 +1,6 @@
 //! Checks that a claim fits on this node, and chooses its ports, devices and epoch.
 //!
-//! A plan uses the replicated view. Admission decides finally, by what this node really holds.
+//! A plan uses the replicated view. Admission makes the final decision from this node's actual allocations.
 
 use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
@@ -26,7 +26,7 @@ use crate::view::{InForce, held, offered};
 pub(crate) struct NewClaim<'a> {
     pub(crate) replica: &'a ReplicaKey,
     pub(crate) force: &'a InForce,
-    /// Own allocations whose room, ports and devices it gets. It starts when they have ended.
+    /// Own allocations whose room, ports and devices the claim gets. It starts when they have ended.
     pub(crate) replaces: &'a [AllocId],
 }
 
@@ -35,7 +35,7 @@ pub(crate) struct Grant {
     pub(crate) epoch: Epoch,
     ports: Vec<PublishedPort>,
     devices: Vec<DeviceHold>,
-    /// The resources of this node that other claims leave.
+    /// The resources of this node that no other claim reserves.
     free: Resources,
 }
 
@@ -74,7 +74,7 @@ impl NewClaim<'_> {
             others.flat_map(|(_, own)| own.record.ports.iter().map(|port| (port.protocol, port.outer))).collect();
         let ports = ports::choose(spec, replica, me, &config.port_range, &taken, &BTreeSet::new());
         let ports = ports.map_err(|_| Rejection::NoPort)?;
-        // A job's claim counts only if it is younger than the deploy, whose node may have a clock that is ahead.
+        // A job's claim counts only if it is stamped after the deploy, and the deploying node's clock may be ahead.
         let deployed = force.service.mode.job().map_or(Hlc(0), |job| job.since.max(job.again));
         let hlc = cluster.gossip.state().clock().max(Hlc::from_wall(wall)).max(deployed);
         let epoch = rules::next_epoch(hlc, view.highest_epoch(replica));

@@ -4,9 +4,9 @@
 //! first, and twice as long after each further flap. It keeps its replicas, and still gets those that fit nowhere else.
 //!
 //! The flap count is in the node's header. So all nodes agree on it, the next boot continues it, and the node itself
-//! does not grab the replicas that the others are dividing up. The node counts a flap when a member that it had not
-//! lost itself reports it as lost (a partition looks the same from both sides), and at each boot after an unclean exit.
-//! Clock skew makes the hold longer or shorter, but the node moves down the claim ladder either way.
+//! does not claim the replicas that the others are dividing up. The node counts a flap at each boot after an unclean
+//! exit, and when a member reports it as lost, unless it had lost that member too (a partition looks the same from both
+//! sides). Clock skew changes the length of the hold, but the node moves down the claim ladder either way.
 //!
 //! If more than half of the nodes would be held down, none is: that was probably a power failure.
 
@@ -34,7 +34,7 @@ fn hold(flaps: Flaps) -> Duration {
     if flaps.count == 0 { Duration::ZERO } else { FIRST_HOLD.saturating_mul(1 << doublings).min(LONGEST_HOLD) }
 }
 
-/// The flaps that still count. The distance is absolute, so a clock that was set back holds no node forever.
+/// The flaps that still count. Age is an absolute difference, so a clock that was set back cannot hold a node forever.
 fn recent_flaps(flaps: Flaps, wall: Wall) -> Flaps {
     let hold = hold(flaps);
     if wall.distance(flaps.last) < hold + hold.max(QUIET_PERIOD) { flaps } else { Flaps::default() }

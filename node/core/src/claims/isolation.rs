@@ -38,7 +38,7 @@ pub(crate) struct Isolation {
 }
 
 impl Isolation {
-    /// Records a member's new state. Returns how long this node holds back, if that begins now.
+    /// Records a member's new state. If that starts a hold on takeovers, returns the length of the hold.
     pub(super) fn on_member(
         &mut self,
         gossip: &Gossip,

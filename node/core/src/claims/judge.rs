@@ -23,7 +23,7 @@ use crate::snapshot::Snapshot;
 use crate::text::node_name;
 use crate::view::{InForce, is_lone};
 
-/// Why an allocation stops whose node cannot claim the next revision.
+/// The reason for stopping an allocation whose node cannot claim the next revision.
 pub(crate) const CANNOT_REPLACE: &str = "the new revision cannot start here";
 
 /// The decision about an own allocation.
@@ -127,10 +127,10 @@ impl Scheduler {
         if !record.phase.is_live() || planted(Bug::DrainedAtOnce) {
             return Some(stop("its node is drained"));
         }
-        // A replica that must run alone, or that serves nobody, does not wait until its successor is ready.
+        // A replica that must never run twice, or that serves no clients, stops before its successor is ready.
         let goes_first = matches!(force.service.spec.prefer, Prefer::New | Prefer::Majority) || !record.ready;
         let (node, _) = drain::successors(cluster.view, &record.replica).find(|(_, other)| {
-            // An old revision does not succeed the current one.
+            // A claim at an old revision does not count as the successor of one at the current revision.
             (other.revision == force.revision || record.revision != force.revision) && (other.ready || goes_first)
         })?;
         Some(Judgement::Stop(format!("its node is drained, and {} has it", node_name(cluster.view, node))))
@@ -198,7 +198,7 @@ fn judge_job(cluster: Snapshot<'_>, record: &Allocation, force: &InForce) -> Opt
 /// Compares an own allocation with the other live claims on its replica.
 fn find_rivals(cluster: Snapshot<'_>, (id, own): (AllocId, &OwnAllocation), force: &InForce, now: Instant) -> Rivals {
     let (view, record) = (cluster.view, &own.record);
-    // A disk that is slightly older than what peers know can bring a second claim of this very node.
+    // This node itself can have a second claim, if it booted from a disk that was slightly behind its peers.
     let others = view.of_replica(&record.replica).filter(|(node, other_id, other)| {
         (*node, *other_id) != (cluster.me, id) && other.phase.is_live() && view.counts(*node, &record.replica, force)
     });
@@ -281,7 +281,7 @@ fn successor_may_be_pulling(cluster: Snapshot<'_>, replica: &ReplicaKey, force: 
     let mut successors = cluster.view.of_replica(replica).filter(|(node, _, alloc)| {
         alloc.revision == force.revision && alloc.phase.is_live() && cluster.view.counts(*node, replica, force)
     });
-    // The successor of a replica that must run alone waits for the end of this one.
+    // If the replica must never run twice, its successor is waiting for this allocation to end.
     !is_lone(&replica.service.stack, &force.service.spec)
         && successors
             .all(|(node, _, alloc)| node != cluster.me && matches!(alloc.phase, Phase::Pending | Phase::Starting))
@@ -333,9 +333,9 @@ fn cannot_stay(cluster: Snapshot<'_>, replica: &ReplicaKey, spec: &ServiceSpec) 
         .filter(|misfit| matches!(misfit, Misfit::NotThisNode | Misfit::Constraint(_)))
 }
 
-/// The specification whose constraints apply to an allocation. An old revision keeps its own until its turn, so that a
-/// typo in a new constraint cannot stop all replicas at once. A global service's slot gets no turn where the new
-/// revision cannot run, so the new constraints apply to it at once.
+/// The specification whose constraints apply to an allocation. An old revision keeps its own constraints until its turn
+/// in the rollout, so that a typo in a new constraint cannot stop all replicas at once. A global service's slot never
+/// gets a turn on a node where the new revision cannot run, so the new constraints apply to it at once.
 fn binding_spec<'a>(own: &'a OwnAllocation, force: &'a InForce) -> &'a ServiceSpec {
     let is_old = own.record.revision != force.revision && !matches!(own.record.replica.slot, Slot::Node(_));
     own.spec().filter(|_| is_old).unwrap_or(&force.service.spec)

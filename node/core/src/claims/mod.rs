@@ -6,7 +6,7 @@
 //! | module | question |
 //! |---|---|
 //! | `scheduler`, `schedule` | Which replicas need a check, and when? |
-//! | `judge`, `stand_in` | Does an own allocation stay? |
+//! | `judge`, `stand_in` | Does an own allocation keep running? |
 //! | `round`, `plan`, `preempt` | Is it this node's turn to claim a replica that has no owner? |
 //! | `admission`, [`ports`] | Does the claim fit here, and with which ports and devices? |
 //! | `holddown`, `isolation` | Is a node too unreliable to take over work? |

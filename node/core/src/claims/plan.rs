@@ -12,7 +12,7 @@ use crate::placement::{self, Candidate, Plan, PlanInput, WaitingReplica};
 use crate::snapshot::Snapshot;
 use crate::view::View;
 
-/// Returns this node's positions, and the prospects of preemption for replicas that fit nowhere.
+/// Returns this node's ladder positions, and its options to preempt for the replicas that fit nowhere.
 pub(super) fn plan(
     cluster: Snapshot<'_>,
     schedule: &Schedule,
@@ -30,7 +30,7 @@ pub(super) fn plan(
     }
     let candidates = cluster.view.candidates();
     let mut held = holddown::held(&candidates, wall);
-    // A node that is held down itself excludes nobody, and moves back on every ladder.
+    // If this node is held down itself, it excludes no node from the plan, and moves down on every ladder.
     let is_late = held.contains(&cluster.me);
     if is_late {
         held.clear();

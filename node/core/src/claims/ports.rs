@@ -13,7 +13,7 @@ use dunlin_gossip::model::{Protocol, PublishedPort, RefusalReason, ReplicaKey, S
 
 use crate::placement::rank;
 
-/// Chooses the ports of an allocation. The node's other allocations use `held`; other programs were found on `avoid`.
+/// Chooses the ports of an allocation. Skips `held` (used by other allocations) and `avoid` (used by other programs).
 ///
 /// # Errors
 /// A fixed port is held, or a range is exhausted.

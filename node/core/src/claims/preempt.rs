@@ -23,9 +23,9 @@ use crate::view::{View, held};
 
 /// The shortest wait before a preemption. A node with room may be suspect only for a moment.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// How often the patience doubles at most: to nine minutes.
+/// The most times that the wait before a preemption doubles. The longest wait is about nine minutes.
 const MAX_DOUBLINGS: usize = 8;
-/// An allocation that is still stopping this long after its grace period may never end. Its room is not counted on.
+/// An allocation still stopping this long after its grace period may never end, so plans treat its room as taken.
 const OVERDUE: Duration = Duration::from_secs(120);
 
 impl View {
@@ -65,12 +65,12 @@ pub(super) enum Prospect {
     Elsewhere,
     /// No preemption would free enough room on any node.
     Hopeless,
-    /// Preemption may be unnecessary: other replicas took the room only in this plan, or stopping ones leave enough.
-    /// No further change may trigger a new plan, so a timer does.
+    /// Preemption may be unnecessary: the room is taken only by this plan's assignments, or stopping replicas will free
+    /// enough. A timer triggers the next plan, because no further change may arrive to trigger it.
     Unsettled,
 }
 
-/// The allocations of a node. One that should have ended long ago is neither about to leave nor preemptible.
+/// The allocations of a node. One whose stop is long overdue counts neither as leaving nor as preemptible.
 fn tenants(cluster: Snapshot<'_>, node: NodeId, wall: Wall) -> Vec<Tenant<'_>> {
     let mut tenants = cluster.view.tenants(node);
     for tenant in tenants.iter_mut().filter(|tenant| tenant.is_stopping) {
@@ -81,7 +81,7 @@ fn tenants(cluster: Snapshot<'_>, node: NodeId, wall: Wall) -> Vec<Tenant<'_>> {
     tenants
 }
 
-/// True if an allocation has been stopping for too long. The stamp of its record tells since when.
+/// True if an allocation has been stopping for too long, counted from the stamp of its record.
 fn is_overdue(cluster: Snapshot<'_>, node: NodeId, id: AllocId, wall: Wall) -> bool {
     let is_stopping = |record: &&Record| record.allocation().is_some_and(|alloc| alloc.phase == Phase::Stopping);
     let Some(record) = cluster.gossip.state().value(&RecordId::allocation(node, id)).filter(is_stopping) else {
@@ -145,8 +145,8 @@ pub(super) fn prospects(
 
 /// Records a prospect, and returns when this node may preempt for the replica. None if it may not.
 ///
-/// The steps count from `free_since` at the earliest, and not while no node could preempt. Otherwise all nodes would
-/// preempt at once for a replica that has waited long.
+/// The ladder's steps count from `free_since` at the earliest, and pause while no node could preempt. Otherwise all
+/// nodes would preempt at once for a replica that has waited long.
 pub(super) fn record_prospect(
     schedule: &mut Schedule,
     replica: &ReplicaKey,
@@ -177,8 +177,8 @@ pub(super) fn patience(view: &View, replica: &ReplicaKey, revision: RevisionId) 
     PATIENCE.saturating_mul(1 << view.failed_on(replica, revision).min(MAX_DOUBLINGS))
 }
 
-/// Chooses the own allocations to preempt for a replica. Returns them, and all allocations whose room the replica gets.
-/// None if preempting here does not help.
+/// Chooses the own allocations to preempt for a replica. Returns these victims, and all allocations whose room the
+/// replica gets. None if preempting here does not help.
 pub(super) fn choose_victims(
     cluster: Snapshot<'_>,
     waiting: &WaitingReplica<'_>,

@@ -21,7 +21,7 @@ use crate::rollout::wave;
 use crate::snapshot::Snapshot;
 use crate::view::{ActiveRefusals, InForce, Ownership, is_lone};
 
-/// The most pairs of replica and node that one plan weighs. They take tens of milliseconds.
+/// The most pairs of replica and node that one plan evaluates. That many take tens of milliseconds.
 const PLAN_PAIRS: usize = 4_000_000;
 /// A plan takes at least this many replicas, however many nodes there are.
 const PLAN_LEAST: usize = 256;
@@ -31,7 +31,7 @@ const RETRY: Duration = Duration::from_secs(1);
 /// The input of a round from other subsystems.
 #[derive(Clone, Copy)]
 pub(crate) struct Conditions {
-    /// Since when this boot may claim. No ladder counts from earlier.
+    /// Since when this boot may claim. No ladder's steps count from an earlier time.
     pub(crate) free_since: Instant,
     /// True if enough voters are alive to grant a lease.
     pub(crate) has_majority: bool,
@@ -79,7 +79,7 @@ pub(crate) struct Attempt {
 }
 
 impl Scheduler {
-    /// Begins or ends the wait of a replica, by whether it needs an owner.
+    /// Begins a replica's wait if it needs an owner, and ends the wait otherwise.
     pub(crate) fn check_owner(&mut self, cluster: Snapshot<'_>, replica: &ReplicaKey, now: Instant) {
         if self.revision_to_claim(cluster, replica, now).is_some() {
             self.schedule.begin_wait(replica, now);
@@ -96,7 +96,7 @@ impl Scheduler {
         now: Instant,
         wall: Wall,
     ) -> Option<Round> {
-        // One plan covers everything that is due. Nodes that planned a deploy in pieces would each have seen different
+        // One plan covers everything that is due. If nodes planned a deploy in pieces, each would have seen different
         // claims by the second piece, and their plans would differ.
         if self.has_marked() {
             return None;
@@ -119,7 +119,7 @@ impl Scheduler {
         Some(Round { rest, nowhere, prospects, is_as_planned: true, step, free_since, isolated_until, now, wall, cost })
     }
 
-    /// Returns the next claim to make, and reschedules the replicas before it. [`Self::record_attempt`] must follow.
+    /// Returns the next claim to make, and reschedules the replicas that it skips. Call [`Self::record_attempt`] next.
     pub(crate) fn next_attempt(&mut self, cluster: Snapshot<'_>, round: &mut Round) -> Option<Attempt> {
         while let Some((index, (unowned, position))) = round.rest.next() {
             let Round { step, now, .. } = *round;
@@ -128,8 +128,8 @@ impl Scheduler {
             let is_held = round.isolated_until > round.free_since && cluster.view.highest_epoch(replica).is_some();
             let free_since = if is_held { round.isolated_until } else { round.free_since };
             let fits_nowhere = round.nowhere.binary_search(&index).is_ok();
-            // Each node restarts a ladder when it learns of free room. The others wait longer, in case the first learns
-            // late.
+            // Each node restarts a ladder when it learns of free room. Nodes after the first position wait longer, in
+            // case the first node learns of it late.
             let delay = if position == Some(0) { step } else { step * 2 };
             let since = self.schedule.record_placement(replica, fits_nowhere, delay, now).max(free_since);
             let next_look = match position.map(|position| since + rules::wait(position, step)) {
@@ -187,7 +187,7 @@ impl Scheduler {
         if is_claimed {
             self.schedule.finish_wait(&attempt.replica);
         } else {
-            // The plan does not count on a preemption.
+            // The plan includes no preemptions, so a failed preemption does not depart from it.
             round.is_as_planned &= !attempt.victims.is_empty();
             self.schedule.reschedule(&attempt.replica, Some(round.now + RETRY));
         }
@@ -216,7 +216,7 @@ impl Scheduler {
                 self.schedule.reschedule(&replica, Some(now + RETRY));
             } else {
                 let revision = force.revision;
-                // Replicas of one revision share one specification, because a plan caches by its address.
+                // Replicas of one revision share one specification: its memory address is a plan's cache key.
                 let (force, not_starting) = revisions
                     .entry((replica.service.clone(), revision))
                     .or_insert_with(|| (force, view.start_refusals(&replica.service, revision, now)));
@@ -283,7 +283,7 @@ fn awaits_cluster_clock(cluster: Snapshot<'_>, replica: &ReplicaKey) -> bool {
         && cluster.gossip.members().any(is_peer)
 }
 
-/// True if `max_skew` and required affinities allow a replica here, by the real claims instead of the planned ones.
+/// True if `max_skew` and required affinities allow a replica here, counting real claims instead of planned ones.
 fn fits_unplanned(cluster: Snapshot<'_>, replica: &ReplicaKey, spec: &ServiceSpec) -> bool {
     if spec.placing.skews.is_empty() && !placement::must_be_near(&spec.placing) {
         return true;

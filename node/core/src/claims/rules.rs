@@ -117,7 +117,7 @@ pub fn new_claim(
     (AllocId::of(replica, epoch, node), record)
 }
 
-/// How long a node is no candidate after its `count`th refusal in a row.
+/// How long a node stays off a replica's ladder after its `count`th consecutive refusal.
 #[must_use]
 pub fn refusal_backoff(count: u32) -> Duration {
     let doublings = count.saturating_sub(1).min(10);

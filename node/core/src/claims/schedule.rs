@@ -21,8 +21,8 @@ use crate::placement::{K, Plan, WaitingReplica};
 
 /// The shortest pause between two sweeps. One sweep handles all cluster changes that may improve this node's positions.
 const SWEEP_PAUSE: Duration = Duration::from_millis(250);
-/// The pause after a plan, per node that it examined. The next plan covers all that changed meanwhile, which matters
-/// when many nodes fail together and are detected one by one.
+/// The pause after a plan, per node that it examined. The next plan handles all changes from the pause together. That
+/// matters when many nodes fail together and are detected one by one.
 const PLAN_PAUSE: Duration = Duration::from_micros(100);
 
 /// The time from which the steps of a ladder count.
@@ -41,7 +41,7 @@ impl Ladder {
     }
 
     /// Records whether a plan found the ladder empty, and returns when its steps began to count. A ladder that has
-    /// nodes again restarts after the delay `later`, and then stays for one `round` of its first nodes.
+    /// nodes again restarts after the delay `later`. It then does not restart for `round`, while its first nodes try.
     fn update(&mut self, has_no_node: bool, later: Duration, round: Duration, now: Instant) -> Instant {
         let has_nodes_again = core::mem::replace(&mut self.has_no_node, has_no_node) && !has_no_node;
         if has_nodes_again && self.stays_until.is_none_or(|at| at <= now) {
@@ -77,8 +77,8 @@ pub(super) struct Schedule {
     dirty: BTreeSet<ReplicaKey>,
     waiting: BTreeMap<ReplicaKey, Wait>,
     due: BTreeSet<(Instant, ReplicaKey)>,
-    /// Waiting replicas that join every plan even if they are not due: those that fit nowhere, since room may have
-    /// become free, and those whose ladder is about to restart.
+    /// Waiting replicas that join every plan even if they are not due. They either fit nowhere (room may have become
+    /// free since), or have a ladder that is about to restart.
     always_planned: BTreeSet<ReplicaKey>,
     sweep_at: Option<Instant>,
     swept_at: Instant,
@@ -154,8 +154,8 @@ impl Schedule {
         Some(wait)
     }
 
-    /// Pauses planning after a plan, in proportion to the number of nodes. Due replicas that the plan left out do not
-    /// wait.
+    /// Pauses planning after a plan, in proportion to the number of nodes. The pause does not delay due replicas that
+    /// the plan left out.
     pub(super) fn pause_planning(&mut self, nodes: usize, now: Instant) {
         if self.due.first().is_some_and(|(at, _)| *at <= now) {
             return;
@@ -167,7 +167,7 @@ impl Schedule {
     /// Records a plan. By `known_at`, the claims that it gave to other nodes have arrived here.
     pub(super) fn record_plan(&mut self, planned: &[WaitingReplica<'_>], plan: &Plan, known_at: Instant) {
         for waiting in plan.here.iter().filter_map(|index| planned.get(*index)) {
-            // The flag stays if a later plan moves the replica: that plan does not revisit the replicas it kept out.
+            // The flag stays set if a later plan moves the replica: that plan does not revisit the displaced replicas.
             self.waiting.get_mut(waiting.replica).into_iter().for_each(|wait| wait.is_expected = true);
         }
         let mine = plan.places.iter().filter(|place| **place == Some(0)).count();
@@ -176,7 +176,7 @@ impl Schedule {
         }
     }
 
-    /// Takes at most `most` replicas to plan now. The caller must end or [`Schedule::reschedule`] the wait of each.
+    /// Takes at most `most` replicas to plan now. The caller must end each wait or call [`Schedule::reschedule`].
     pub(super) fn take_due(&mut self, now: Instant, most: usize) -> Vec<ReplicaKey> {
         let mut out = Vec::new();
         if self.paused_until > now {
@@ -216,8 +216,8 @@ impl Schedule {
         self.waiting.get(replica).map(|wait| wait.placement.from)
     }
 
-    /// Records whether a plan found a place for a replica, and returns when its ladder began. A ladder restarts one
-    /// `step` late: a node hears of its own free room first, and would otherwise take everything that waits.
+    /// Records whether a plan found a node for a replica, and returns when its ladder began. A ladder restarts one
+    /// `step` late: a node learns of its own free room first, and would otherwise claim every waiting replica.
     pub(super) fn record_placement(
         &mut self,
         replica: &ReplicaKey,
@@ -235,9 +235,9 @@ impl Schedule {
         from
     }
 
-    /// The rank of a waiting replica among those of equal priority; the lowest chooses first. A replica that once found
-    /// no place comes before newer ones, which could otherwise take every room that it waits for. Slots of a job keep
-    /// their order.
+    /// The rank of a waiting replica among those of equal priority; the lowest is placed first. A replica that once fit
+    /// nowhere comes before newer ones, which could otherwise always take the room that it waits for. Slots of a job
+    /// keep their order.
     pub(super) fn seniority(&self, replica: &ReplicaKey, is_job: bool) -> u32 {
         let has_waited = self.waiting.get(replica).is_some_and(|wait| wait.placement.was_ever_empty());
         match replica.slot {
@@ -282,8 +282,8 @@ impl Schedule {
         }
     }
 
-    /// Sweeps once the claims from the last plan have arrived. A node learns of its own claims first, and by those
-    /// alone it would look best for replicas that others are just claiming.
+    /// Sweeps once the claims from the last plan have arrived. A node learns of its own claims first. A plan with only
+    /// those would rank the node best for replicas that other nodes are just claiming.
     pub(super) fn sweep_after_claims(&mut self, now: Instant) {
         self.sweep(now.max(self.known_at));
     }
@@ -296,7 +296,7 @@ impl Schedule {
         (self.sweep_at, self.swept_at) = (None, now);
         self.due.clear();
         for (replica, wait) in &mut self.waiting {
-            // An overdue replica keeps its earlier time. Otherwise the same names would come first after every sweep.
+            // An overdue replica keeps its earlier time. Otherwise every sweep would put the same replicas first.
             let due = wait.due.map_or(now, |at| at.min(now));
             wait.due = Some(due);
             self.due.insert((due, replica.clone()));
@@ -360,7 +360,7 @@ mod tests {
         assert_eq!(placed(false, 60_000), at(1_000), "the ladder was never empty");
         placed(true, 60_000);
         assert_eq!(placed(false, 70_000), at(70_300), "the ladder restarts one step late");
-        // The first eight have had their turns by 72.7 s.
+        // The first eight nodes of the ladder have had their turns by 72.7 s.
         for now in (70_100..72_700).step_by(100) {
             placed(true, now);
             assert_eq!(placed(false, now), at(70_300), "no second restart within a round");

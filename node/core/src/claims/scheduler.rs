@@ -123,8 +123,8 @@ impl Scheduler {
         }
     }
 
-    /// Marks own replicas that are not wanted. They keep running while a deploy is incomplete here, and the record that
-    /// completes it may change nothing else.
+    /// Marks own replicas that are not wanted. They keep running while this node has only part of a deploy, and the
+    /// deploy's last record may cause no other change that would mark them.
     pub(crate) fn mark_unwanted(&mut self, cluster: Snapshot<'_>, changed: &RecordId) {
         if matches!(changed.kind, Kind::STACK | Kind::SERVICE | Kind::ROLLOUT) {
             self.mark_own(cluster.owned, |replica| cluster.view.wanted(replica).is_none());
@@ -146,12 +146,12 @@ impl Scheduler {
         self.schedule.sweep_after_claims(now);
     }
 
-    /// Tells the scheduler that the view has this node's own allocations from now on.
+    /// Records that adoption is complete, so the view includes this node's own allocations.
     pub(crate) const fn on_adopted(&mut self) {
         self.draining.start_tracking();
     }
 
-    /// Plans again if an allocation began or ended that affinities of waiting replicas refer to.
+    /// Plans again if an allocation began or ended, and the affinities of a waiting replica refer to its service.
     pub(crate) fn on_allocation(
         &mut self,
         view: &View,
@@ -169,7 +169,7 @@ impl Scheduler {
         }
     }
 
-    /// Records a member's new state. Returns how long this node holds back, if it begins to suspect that it is cut off.
+    /// Records a member's new state. If this node begins to suspect isolation, returns how long it delays takeovers.
     pub(crate) fn on_member(
         &mut self,
         cluster: Snapshot<'_>,

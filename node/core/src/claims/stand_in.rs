@@ -1,7 +1,7 @@
-//! Scaling down never trades a replica that serves for one that fails.
+//! Keeps a scale-down from stopping a ready replica while a remaining one fails.
 //!
-//! A service of `n` replicas has the slots 1 to `n`, in every build. So a ready replica of a higher slot stands in for
-//! each wanted slot that fails, and stops once that slot is ready. A stand-in is never moved, restarted or updated.
+//! In every version of dunlin, a service of `n` replicas has the slots 1 to `n`. So a ready replica of a higher slot
+//! stands in for each failing wanted slot until that slot is ready. A stand-in is never moved, restarted or updated.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -16,7 +16,7 @@ use crate::view::{View, is_lone};
 pub(crate) struct StandIns(BTreeSet<ReplicaKey>);
 
 impl StandIns {
-    /// Takes out the stand-ins whose service has a changed replica. They have to be judged again.
+    /// Removes and returns the stand-ins whose service has a changed replica. They have to be judged again.
     pub(crate) fn take_affected(&mut self, changed: &BTreeSet<ReplicaKey>) -> Vec<ReplicaKey> {
         let is_affected = |own: &&ReplicaKey| changed.iter().any(|replica| replica.service == own.service);
         let affected: Vec<ReplicaKey> = self.0.iter().filter(is_affected).cloned().collect();
@@ -24,13 +24,13 @@ impl StandIns {
         affected
     }
 
-    /// Notes a stand-in.
+    /// Records a stand-in.
     pub(crate) fn insert(&mut self, replica: ReplicaKey) {
         self.0.insert(replica);
     }
 }
 
-/// True if more wanted slots fail than ready surplus slots come before this one.
+/// True if the failing wanted slots outnumber the ready surplus slots that come before `surplus`.
 fn is_needed(view: &View, surplus: &Allocation, mode: Mode) -> bool {
     let (Mode::Replicated(_), Slot::Number(_)) = (mode, surplus.replica.slot) else { return false };
     let (mut ready, mut failing) = (BTreeSet::new(), BTreeSet::new());

@@ -41,7 +41,7 @@ impl Node {
             Change::Rollout { service, services } => self.on_rollout(&service, &services, now),
             Change::Allocation { node, before, after, begins } => {
                 self.on_allocation(node, before.as_deref(), after.as_deref(), now);
-                // The first claim of a service can arrive before the records that show its dependencies ready.
+                // A service's first claim can arrive before the records that show that its dependencies are ready.
                 if let Some(claim) = after.filter(|_| begins) {
                     self.scheduler.mark_service(snapshot!(self), &claim.replica.service);
                 }

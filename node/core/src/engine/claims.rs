@@ -108,7 +108,7 @@ impl Node {
         if self.rebalancer.next_deadline().is_none_or(|at| at > now) {
             return;
         }
-        // A hold that a crash caused does not count: the rebalancer has its own wait after a boot.
+        // A hold-down after a crash does not count here: the rebalancer has its own wait after a boot.
         let is_held = self.flaps > 0 && holddown::is_held(&self.config.header, wall);
         let is_idle = !self.scheduler.has_marked() && self.scheduler.isolated_until(self.snapshot(), now) <= now;
         let may_claim = self.may_claim(now) && is_idle && !is_held;
@@ -148,7 +148,7 @@ impl Node {
         self.log.replica(self.me, replica, ClaimEvent::Rebalanced { detail });
     }
 
-    /// Publishes in the header since which epoch this node is rebalancing, or that it is not.
+    /// Publishes in the header the epoch since which this node is rebalancing. None means that it is not rebalancing.
     pub(super) fn announce_rebalance(&mut self, epoch: Option<Epoch>) {
         if self.config.header.rebalancing_since != epoch {
             self.config.header.rebalancing_since = epoch;

@@ -27,7 +27,7 @@ impl Node {
         }
     }
 
-    /// True if there is no work without a deadline. Call it after the timers of own allocations have run.
+    /// True if all pending work has a deadline. Call it after the timers of own allocations have run.
     fn is_idle(&self) -> bool {
         // Some deadlines are ignored before adoption, and once the node has failed or is leaving.
         let is_ordinary = self.startup.is_adopted() && !self.failed && !self.left && self.leaving.is_none();

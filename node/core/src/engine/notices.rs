@@ -44,7 +44,7 @@ impl Node {
         );
     }
 
-    /// Logs a record that is skipped because this agent panicked over it.
+    /// Logs a record that is skipped because it made this agent panic.
     pub(super) fn log_poisoned(&mut self, id: &RecordId) {
         self.log.node(
             self.me,
@@ -97,10 +97,10 @@ impl Node {
     }
 }
 
-/// True if a requested change did not take effect.
+/// True if a conflict kept a requested change from taking effect.
 ///
-/// Concurrent orders for a node are merged. An order loses only if another value of the same label or taint wins, if a
-/// later drain replaces its deadline, or if it removed orders that remain in force.
+/// Concurrent orders for a node are merged. An order loses in three cases only: another value of the same label or
+/// taint wins, a later drain replaces its deadline, or it tried to remove orders that remain in force.
 fn has_loser(conflict: &ConflictRow) -> bool {
     let is_beaten = |field: &FieldRow| {
         let name = field.field.as_str();

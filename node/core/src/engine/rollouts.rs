@@ -16,7 +16,7 @@ use crate::snapshot::snapshot;
 use crate::view::ServiceChange;
 
 impl Node {
-    /// Handles a rollout that was ordered, paused or resumed.
+    /// Handles a rollout that was started, paused or resumed.
     pub(super) fn on_rollout(&mut self, service: &ServiceKey, changes: &[ServiceChange], now: Instant) {
         changes.iter().for_each(|change| self.on_service(change, now));
         self.release_dependents(None);
@@ -33,14 +33,14 @@ impl Node {
         }
     }
 
-    /// Unblocks the services that wait for `dependency`, or for any service if it is none.
+    /// Unblocks the services that wait for `dependency`. With None, unblocks all waiting services.
     pub(crate) fn release_dependents(&mut self, dependency: Option<&ServiceKey>) {
         for service in self.view.release(dependency) {
             self.scheduler.mark_service(snapshot!(self), &service);
         }
     }
 
-    /// Counts a crash, failed check or failed start against the allocation's revision, if that is still monitored.
+    /// Counts a crash, failed check or failed start against the revision, if the allocation is still monitored.
     pub(crate) fn count_rollout_failure(&mut self, id: AllocId, why: &str, now: Instant, wall: Wall) {
         let Some(own) = self.owned.map.get(&id) else { return };
         if failure::is_monitored(self.snapshot(), self.scheduler.turns(), own, now, wall) {
@@ -64,7 +64,7 @@ impl Node {
         let _refused = self.gossip.write_internal(now, wall, batch, &mut self.gossip_out);
     }
 
-    /// Logs a wave that has begun, or the bad verdict of the node `by`.
+    /// Logs that a wave has begun, or that the node `by` has reported it as failed.
     pub(super) fn on_wave(&mut self, stack: &StackName, by: Option<NodeId>) {
         let Some(wave) = self.view.wave(stack) else { return };
         let Some(node) = by else {

@@ -20,7 +20,7 @@ impl Node {
         volumes::home_of_unused(&self.view, volume)
     }
 
-    /// Records the first use of this node's vacant homes, and releases those that nothing needs.
+    /// Records the first use of this node's homes that had no data yet, and releases the unneeded ones among them.
     pub(super) fn update_homes(&mut self, now: Instant, wall: Wall) {
         if self.failed {
             return;

@@ -13,7 +13,7 @@ use super::{container, stored};
 use crate::placement::{Candidate, ConstraintSet, orders_misfit};
 use crate::view::View;
 
-/// How many nodes a node asks to pull an image before it pulls by itself.
+/// The most nodes that this node requests a pull from before it pulls the image itself.
 const MAX_PULLERS: usize = 3;
 
 /// The name and the digest of a registry's image, or of a store's copy of one. None if the reference has no digest, or
@@ -39,7 +39,7 @@ fn has_several_replicas<'a>(modes: impl Iterator<Item = &'a Mode>) -> bool {
     modes.map(replicas).fold(0, u32::saturating_add) > 1
 }
 
-/// Where a node gets an image of a registry from.
+/// From which nodes this node gets a registry's image.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct CachePlan {
     /// The nodes to ask for a pull, in order. If there are none, this node pulls by itself.
@@ -78,8 +78,8 @@ impl CachePlan {
         Self::among(view.me(), digest, eligible, receivers)
     }
 
-    /// A node asks only nodes that come before it in the image's order. So no two nodes wait for each other, even if
-    /// they disagree on which nodes are eligible.
+    /// A node sends requests only to nodes that come before it in the image's rendezvous order. So no two nodes wait
+    /// for each other, even if they disagree on which nodes are eligible.
     fn among(me: NodeId, digest: &str, eligible: BTreeSet<NodeId>, receivers: BTreeSet<NodeId>) -> Self {
         let in_order = |nodes: BTreeSet<NodeId>| {
             let mut nodes: Vec<NodeId> = nodes.into_iter().filter(|node| *node != me).collect();

@@ -141,7 +141,7 @@ pub struct Waiting {
     pub replica: String,
     /// The node that has claimed it.
     pub node: NodeId,
-    /// The image of the revision in force. A cached image has the name and the digest of its registry.
+    /// The image of the revision in force. A cached image has the name and the digest that it has in its registry.
     pub image: StoredImage,
 }
 
@@ -192,8 +192,8 @@ impl StoreFacts {
 
     /// The other live nodes in an order that depends on the image and is the same on all nodes (rendezvous hashing).
     ///
-    /// A node that has the image asks them in this order until one keeps a copy. So the first two nodes end up with
-    /// copies, and a node that needs the image asks those first.
+    /// A node that has the image offers it to these nodes in order, until one keeps a copy. So the first two nodes end
+    /// up with copies, and a node that needs the image tries them first.
     #[must_use]
     pub fn peers_in_order(&self, me: NodeId, digest: &str) -> Vec<NodeId> {
         let mut peers: Vec<NodeId> = self.members.keys().copied().filter(|node| *node != me).collect();
@@ -217,9 +217,9 @@ impl StoreFacts {
 
     /// True if a deploy should push an image that was built on the deploying host.
     ///
-    /// It should if the name was pushed before, or if an engine lacks the image. Images that were loaded on each host
-    /// are left alone if a push could break a node. That is a node that did not answer, since it may have no store, or
-    /// one that has its own image for another architecture.
+    /// True if the name was pushed before, or if an engine lacks the image. An image that users loaded on each host is
+    /// not pushed if that could break a node: one that did not reply (it may have no store), or one that has its own
+    /// image for another architecture.
     #[must_use]
     pub fn should_push(&self, architecture: &str, answers: &BTreeMap<NodeId, Presence>) -> bool {
         if answers.values().any(|answer| answer.in_store) {

@@ -1,9 +1,9 @@
 //! Jobs, which run to completion: records that an own slot has finished, and opens the next slots.
 //!
-//! The owner of a slot writes one [`SlotResult`] record for it. The record outlives the node, so finished work stays
-//! finished when the node dies. Until the record arrives, the claim's phase carries the same information. A slot
-//! therefore runs at least once, and never again once its finish is known. Two partitioned nodes may both run it, and
-//! then either finish counts.
+//! The owner of a slot writes one [`SlotResult`] record for it, the finish record. It outlives the node, so finished
+//! work stays finished when the node dies. Until the record arrives, the claim's phase carries the same information. A
+//! slot therefore runs at least once, and never again once its finish is known. Two partitioned nodes may both run it,
+//! and then either finish counts.
 //!
 //! This module never records a finish that no node observed, and never starts a slot out of turn.
 
@@ -32,11 +32,11 @@ use crate::snapshot::Batch;
 const SLICE: usize = 128;
 /// The delay before a refused write is retried, and between two batches of deletions.
 const RETRY: Duration = Duration::from_secs(1);
-/// The bounds of the pause between a finish and the next slot's turn. The pause lets the end of the claim spread. Until
-/// it has, nodes plan the next slot differently, and several would start it.
+/// The shortest and longest pause between a finish and the next slot's turn. The pause lets all nodes learn that the
+/// claim has ended. Before that, nodes would plan the next slot differently, and several would start it.
 const OPENING_PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
-/// The delay before a sweep for void finish records, and their minimum age for deletion. The record that voids them may
-/// reach other nodes later than this one.
+/// The delay before a sweep for obsolete (void) finish records, and their minimum age for deletion. The record that
+/// makes them obsolete may reach other nodes later than this one.
 const SWEEP_DELAY: Duration = Duration::from_secs(60);
 
 /// The pending work for jobs.

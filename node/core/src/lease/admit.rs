@@ -1,4 +1,4 @@
-//! Checks a deploy with `partition: majority`: refuses modes that cannot run at most once, and warns of the cost.
+//! Checks a deploy with `partition: majority`: refuses modes that cannot guarantee a single run, and warns of the cost.
 
 use alloc::collections::BTreeMap;
 use alloc::format;

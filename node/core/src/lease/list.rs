@@ -10,8 +10,8 @@
 //! promised that ballot, and no higher one since.
 //!
 //! **No proposer waits forever.** Two proposers may each hold promises that the other needs. One that makes no progress
-//! therefore backs off until its promises have expired, and the next one finds the voters free.
-//!
+//! **No proposer waits forever.** Two proposers may each hold promises that the other needs. A proposer that makes no
+//! progress therefore backs off until its promises have expired, so the next proposer finds the voters free.
 //! **Only two consecutive lists are in use.** A version adds or removes one node, so majorities of consecutive lists
 //! share a voter, which grants a replica only once. A third list may share no voter with the first. Before it is
 //! proposed, a majority of the second list's deciders must know the second list, and all earlier grants must have
@@ -42,8 +42,8 @@ pub(crate) enum Fitness {
 
 /// The node to add to a list or remove from it. None if the list needs no change.
 ///
-/// Gone voters are removed. Unfit voters are replaced by fit nodes; a sole voter only after its successor was added.
-/// The list grows to [`MAX_VOTERS`] but does not stay at an even size: four voters need three present, just as five do.
+/// `Gone` voters are removed. Fit nodes replace `Unfit` voters; a sole voter is removed only after its successor joins.
+/// The list grows to [`MAX_VOTERS`] but never stays at an even size: four voters need a majority of three, as five do.
 ///
 /// `fit` yields all fit nodes in order of preference. It is read only up to the second non-voter, so that a large
 /// cluster is not scanned.
@@ -70,15 +70,15 @@ pub(crate) fn next_change(
     least.filter(|_| size.is_multiple_of(2))
 }
 
-/// A promise on disk covers this many higher ballots. A proposer retries every 2 s, and replies that waited for a slow
-/// disk each time would all be too late. The value is a guess: a node with many leases uses hundreds of ballots a
-/// second.
+/// A promise on disk also covers this many higher ballots, so most replies need no write. A proposer retries every 2 s,
+/// so replies that each waited for a slow disk would all be too late. The value is a guess: a node with many leases
+/// uses hundreds of ballots a second.
 const BALLOTS_AHEAD: u64 = 1 << 16;
 
 /// The Paxos acceptor: what a node has promised and accepted.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Acceptor {
-    /// The highest ballot that it has answered, and until when it promises to no other node.
+    /// The highest ballot that the acceptor has answered, and until when it promises to no other node.
     promised: Option<(Ballot, Instant)>,
     /// The promise that is on disk.
     persisted: Promised,
@@ -146,8 +146,8 @@ impl Acceptor {
             if until > now && other.node != ballot.node {
                 return Err(RefuseReason::Held(other.node));
             }
-            // This applies even after the promise has expired. A minority may have accepted a list under it, and later
-            // proposers adopt the list with the highest ballot. That must be the list that is chosen now.
+            // Refuse lower ballots even after the promise has expired. A minority may have accepted a list under the
+            // promised ballot, and later proposers adopt the highest ballot's list, which must be the one chosen now.
             if ballot < other {
                 return Err(RefuseReason::Ballot(other.number));
             }
@@ -190,7 +190,7 @@ pub(crate) struct Proposer {
     stage: Stage,
     /// The version to change, and when all grants under the version before it have expired.
     settled: Option<(u64, Instant)>,
-    /// Since when it has made no progress.
+    /// Since when the proposer has made no progress.
     stuck: Option<Instant>,
 }
 
@@ -224,8 +224,8 @@ impl Proposer {
         }
     }
 
-    /// True if it has made no progress for long: too many voters have promised to others, are unreachable or do not
-    /// accept.
+    /// True if the proposer has long made no progress: too many voters have promised to others, are unreachable or do
+    /// not accept.
     pub(crate) fn is_stuck(&self, now: Instant) -> bool {
         self.stuck.is_some_and(|since| since + STUCK_AFTER <= now)
     }
@@ -255,11 +255,11 @@ impl Proposer {
         if !may_propose && versions.len() >= most {
             self.stuck = None;
         }
-        // A node that knows another version has promised nothing about this one.
+        // Count only the promises of nodes that know this version: the others have promised nothing about it.
         //
-        // The next list may share no voter with `previous`, so by then no node may get a lease under `previous`. A node
-        // that knows this list refuses the older one forever. A majority of the deciders shares a voter with every
-        // majority of `previous`, so it is enough that they know this list. No other old voter has to answer.
+        // The next list may share no voter with `previous`, so leases under `previous` must be impossible first. A node
+        // that knows this list refuses `previous` forever, and a majority of the deciders shares a voter with every
+        // majority of `previous`. So it is enough that this majority knows the list; no other old voter must answer.
         if versions.iter().filter(|known| **known == list.version).count() < most {
             return None;
         }
@@ -276,7 +276,7 @@ impl Proposer {
             let has_promised = |node: &&NodeId| promises.get(*node).is_some_and(|(known, _)| *known == list.version);
             next.voters.iter().filter(has_promised).count() >= VoterList::majority(next.voters.len())
         };
-        // Only a sole voter can publish the next list. Until it does, no node knows it as chosen, so it may drop it.
+        // A sole voter may drop a list that it accepted: only it can publish the list, so no node knows it as chosen.
         let begun = begun.filter(|begun| list.voters.len() > 1 || can_be_chosen(begun));
         let next = begun.or_else(next).filter(can_be_chosen)?;
         let (deciders, accepts) = (list.deciders().to_vec(), BTreeSet::new());
@@ -287,8 +287,8 @@ impl Proposer {
     /// Records that a node has the proposal on disk. Returns the next step once enough nodes have.
     pub(crate) fn on_accept(&mut self, from: NodeId, ballot: Ballot, version: u64, now: Instant) -> Option<Step> {
         let Stage::Proposing { ballot: mine, list, deciders, accepts, until } = &mut self.stage else { return None };
-        // Ignore replies that arrive after the promises have expired. Voters of earlier builds may have booted since,
-        // and agreed on another list under a lower ballot.
+        // Ignore replies that arrive after the promises have expired. Voters that run an earlier release may have
+        // rebooted since, and agreed on another list under a lower ballot.
         if *mine != ballot || version != list.version || now >= *until {
             return None;
         }
@@ -631,7 +631,7 @@ mod tests {
         }
     }
 
-    /// The list that node 1 proposes after these promises. It had begun to toggle node `begun`, and now wants `wanted`.
+    /// The list that node 1 proposes after these promises. Its earlier change was about `begun`, its new one `wanted`.
     fn proposed(base: &VoterList, (begun, wanted): (u8, u8), promises: &[u8]) -> Option<VoterList> {
         let ballot = |number| Ballot { number, node: node(1), generation: Generation(1) };
         let (mut proposer, now) = (Proposer::new(), Instant::from_millis(1_000));

@@ -21,15 +21,15 @@ pub(crate) struct Key(pub(crate) u64);
 /// Why a voter refuses a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum RefuseReason {
-    /// It booted less than a lease ago, and does not know what it granted before.
+    /// The voter booted less than one lease duration ago, and does not know what it granted before.
     Booted,
-    /// This node has an unexpired grant.
+    /// The given node holds an unexpired grant.
     Held(NodeId),
-    /// It has seen a higher ballot with this number.
+    /// The voter has seen a higher ballot, with this number.
     Ballot(u64),
-    /// Its list of voters has this version.
+    /// The voter's list has this version.
     List(u64),
-    /// It has reached its limit of grants.
+    /// The voter has reached its limit of grants.
     Full,
 }
 
@@ -54,11 +54,11 @@ pub(crate) enum Message {
     ListPrepare { version: u64, ballot: Ballot },
     /// To past, current and future voters: proposes the next list.
     ListPropose { ballot: Ballot, list: VoterList },
-    /// Promises. `known` is the version of the sender's list, and `accepted` a following list that it has accepted.
+    /// A promise. `known` is the version of the sender's list, and `accepted` a later list that it has accepted.
     ListPromise { ballot: Ballot, known: u64, accepted: Option<Accepted> },
     /// The sender has accepted the list of this version, and has it on disk.
     ListAccept { ballot: Ballot, version: u64 },
-    /// Refuses. `known` is the version of the sender's list.
+    /// A refusal. `known` is the version of the sender's list.
     ListRefuse { ballot: Ballot, known: u64, why: RefuseReason },
 }
 

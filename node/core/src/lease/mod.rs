@@ -72,7 +72,7 @@ pub(crate) struct LeaseState {
     voter: Voter,
     /// The newest list; version 0 while there is none.
     list: VoterList,
-    /// The version of the list on disk. This node grants under no other.
+    /// The version of the list on disk. This node grants leases only under this version.
     on_disk: u64,
     /// The version of the newest list, and the persist request after which it is on disk.
     barrier: Option<(u64, PersistSeq)>,
@@ -287,7 +287,7 @@ impl Node {
             Message::ListAccept { ballot, version } => self.on_list_accept(from, ballot, version, now, wall),
             Message::ListRefuse { ballot, known: _, why } => match why {
                 RefuseReason::Ballot(number) => self.raise_ballot(number),
-                // A voter that has just booted has promised nothing to another node either.
+                // A voter that has just booted has no unexpired promise to another node, so count it as promising.
                 RefuseReason::Booted => self.on_list_promise(from, ballot, 0, None, now, wall),
                 RefuseReason::Held(_) | RefuseReason::List(_) | RefuseReason::Full => {}
             },

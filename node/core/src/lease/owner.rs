@@ -1,5 +1,5 @@
-//! The leases of this node's replicas: it acquires one before a claim, renews it, and stops the replica before it
-//! expires.
+//! The leases of this node's replicas. The node acquires a lease before a claim, renews it, and stops the replica
+//! before the lease expires.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -25,7 +25,7 @@ use crate::view::View;
 const UNCLAIMED_TIMEOUT: core::time::Duration = core::time::Duration::from_secs(3);
 
 impl OwnAllocation {
-    /// True if it may run only under a lease.
+    /// True if the allocation may run only under a lease.
     pub(crate) fn is_leased(&self) -> bool {
         self.spec().is_some_and(|spec| spec.prefer == Prefer::Majority)
     }
@@ -48,8 +48,8 @@ impl Node {
         lease.until().is_some_and(|until| until >= now + MIN_TO_START)
     }
 
-    /// The epoch of a new claim. Under a lease it must exceed all earlier grants and lie within this node's; none if
-    /// not.
+    /// The epoch of a new claim. Under a lease, it must be above all epochs granted earlier and at most the bound
+    /// granted to this node. None if there is no such epoch.
     pub(crate) fn leased_epoch(&self, replica: &ReplicaKey, prefer: Prefer, epoch: Epoch) -> Option<Epoch> {
         if prefer != Prefer::Majority {
             return Some(epoch);
@@ -166,7 +166,7 @@ impl Node {
         }
     }
 
-    /// Handles another node's request for a replica. This node stops the replica if it is drained and the other is not.
+    /// Handles another node's request for a replica. Stops the replica if this node is drained and the sender is not.
     pub(super) fn on_yield(&mut self, from: NodeId, key: Key, now: Instant, out: &mut Outputs) {
         if !self.view.is_drained(self.me) || self.view.is_drained(from) {
             return;

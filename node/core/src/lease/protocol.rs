@@ -1,8 +1,8 @@
 //! The owner's side of a lease: which requests it sends, and until when it holds the grants.
 //!
-//! Each grant counts for [`HELD`] from the *sending* of its request. The lease lasts while the grants of a majority of
-//! one version of the list count, and never longer. A new version of the list starts without grants, but the lease from
-//! the previous version stays valid until it expires.
+//! Each grant is valid for [`HELD`] from the time its request was *sent*. The lease lasts only while valid grants come
+//! from a majority of one version of the list. A new version of the list starts without grants, but the lease from the
+//! previous version stays valid until it expires.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;

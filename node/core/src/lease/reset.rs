@@ -21,7 +21,7 @@ use crate::snapshot::Batch;
 use crate::text::{listed, node_name};
 
 impl Node {
-    /// Counts the nodes that are still on the roster, and so may vote again.
+    /// Counts those of `nodes`, other than `without`, that are still on the roster and so may vote again.
     pub(super) fn count_left(&self, nodes: &[NodeId], without: Option<NodeId>) -> usize {
         let roster = self.gossip.roster();
         nodes.iter().filter(|node| Some(**node) != without && roster.admits(**node)).count()

@@ -12,7 +12,7 @@ use dunlin_gossip::time::Duration;
 pub const LEASE: Duration = Duration::from_secs(10);
 /// The largest error of a clock's rate, in percent.
 pub const DRIFT: u64 = 1;
-/// The reserve for the drift of the other clock and for the kill.
+/// The safety margin for the drift of the voter's clock and for the time that the kill takes.
 pub const MARGIN: Duration = Duration::from_millis(600);
 /// How long an owner counts a grant: (1 - drift) x lease - margin.
 pub const HELD: Duration = Duration::from_millis(ms(LEASE) * (100 - DRIFT) / 100 - ms(MARGIN));
@@ -45,12 +45,12 @@ pub const BACKOFF: Duration = Duration::from_secs(12);
 /// An owner requests epochs this far ahead of its clock, so that a claim needs no further request.
 pub const EPOCHS_AHEAD: Duration = Duration::from_secs(60);
 
-/// Milliseconds.
+/// A duration in milliseconds.
 pub(super) const fn ms(time: Duration) -> u64 {
     time.as_secs() * 1_000 + time.subsec_millis() as u64
 }
 
-// The slowest owner's lease and the kill end before the fastest voter's grant.
+// With the slowest owner's clock, the lease and the kill still end before the grant on the fastest voter's clock.
 const _: () = assert!(
     ms(HELD) * 100 * (100 + DRIFT) + ms(KILL) * (100 - DRIFT) * (100 + DRIFT) < ms(LEASE) * 100 * (100 - DRIFT)
 );
@@ -66,5 +66,5 @@ const _: () = assert!(ms(STUCK_AFTER) >= 2 * ms(RENEW) && ms(BACKOFF) >= ms(LEAS
 // Voters that are added after a reset may not know of it. They form a majority on their own only after two changes of
 // the list, and those take longer than `RESET_QUIET`.
 const _: () = assert!(2 * ms(LIST_PAUSE) > ms(RESET_QUIET));
-// The fastest proposer's pause outlasts the slowest voter's grant.
+// The pause on the fastest proposer's clock outlasts a grant on the slowest voter's clock.
 const _: () = assert!(ms(LIST_PAUSE) * (100 - DRIFT) > ms(LEASE) * (100 + DRIFT));

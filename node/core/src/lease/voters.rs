@@ -83,7 +83,7 @@ impl Node {
     pub(super) fn on_list_prepare(&mut self, from: NodeId, version: u64, ballot: Ballot, now: Instant) {
         let known = self.majority.on_disk;
         let vote = match known {
-            // This node does not have that list on disk, so it promises nothing yet.
+            // This node does not have the list of `version` on disk, so it promises nothing yet.
             _ if known != version => Ok(None),
             _ if now < self.majority.voter.free_from() => Err(RefuseReason::Booted),
             _ => self.majority.acceptor.prepare(version, ballot, now).map(|accepted| accepted.cloned()),
@@ -112,7 +112,7 @@ impl Node {
         true
     }
 
-    /// Republishes the promise and the accepted list of the last boot, whose records become void with that boot.
+    /// Republishes the promise and the accepted list of the last boot, because a new boot voids its records.
     fn republish_votes(&mut self) {
         let acceptor = &self.majority.acceptor;
         let accepted = acceptor.accepted().map(|accepted| (RecordId::accepted(self.me), codec::encode(accepted)));
@@ -199,7 +199,7 @@ impl Node {
         let fit = self.gossip.members().filter(|(node, state)| self.fitness(*node, *state, now) == Fitness::Fit);
         let fit = fit.map(|(node, _)| node);
         let change = if let [lone] = list.deciders() {
-            // No other proposer could reach a node that does not answer, so try the next node after each backoff.
+            // A sole decider must not stay stuck on a node that does not answer, so try another after each backoff.
             let mut others: Vec<NodeId> = fit.filter(|node| node != lone).collect();
             let first = self.majority.backoffs % others.len().max(1);
             others.rotate_left(first);
@@ -215,7 +215,7 @@ impl Node {
         self.majority.list.version == 0 && self.gossip.roster().founder() == Some(self.me)
     }
 
-    /// Counts the live deciders before this node. None if this node is no decider.
+    /// Counts the live deciders with a lower id than this node. None if this node is not a decider.
     fn voters_before(&self) -> Option<u32> {
         let voters = self.majority.list.deciders();
         let at = voters.binary_search(&self.me).ok()?;
@@ -245,8 +245,8 @@ impl Node {
             return self.majority.schedule_check(now + TURN);
         }
         let long = self.majority.down_since.values().map(|since| *since + REPLACE_AFTER).filter(|at| *at > now).min();
-        // Only a decider computes the next list, which examines all members. Without a majority, promises are useless
-        // and would block other proposers once the partition heals.
+        // Only a decider computes the next list, because that examines all members. Without a majority, promises are
+        // useless and would block other proposers once the partition heals.
         let before = self.voters_before().filter(|_| self.can_change_voters() || planted(Bug::VotersUnasked));
         let next = before.and_then(|_| self.next_list(now));
         let (Some(next), Some(before)) = (next, before) else {
@@ -276,8 +276,8 @@ impl Node {
         self.run_list_step(step, now, wall);
     }
 
-    /// Backs off, because another proposer may need the promises that this node holds. It retries in its turn once they
-    /// have expired. Jitter separates proposers that would retry in lockstep.
+    /// Backs off, because another proposer may need the promises that this node holds. This node retries in its turn
+    /// once they have expired. Jitter separates proposers that would retry in lockstep.
     fn back_off(&mut self, now: Instant) {
         let jitter = mix(self.me.short(), self.majority.ballots) % ms(RENEW);
         let again = now + BACKOFF + Duration::from_millis(jitter);
@@ -340,7 +340,7 @@ mod tests {
             let node = single_node(Vec::from([list_record(&VoterList::reset(ME, version))]));
             node.check_may_vote(version, Instant::from_millis(ms)).is_ok()
         };
-        // It boots at 1 s.
+        // The node boots at 1 s.
         assert_eq!([20_999, 21_000].map(|ms| grants(WALL.0, ms)), [false, true]);
         assert_eq!([8_999, 9_000].map(|ms| grants(WALL.0 - 12_000, ms)), [false, true]);
         assert!(grants(WALL.0 - 60_000, 1_000), "the quiet period is long over");

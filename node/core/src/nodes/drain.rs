@@ -1,8 +1,8 @@
 //! Drains a node: each replica is claimed elsewhere, becomes ready there, and only then stops on the drained node.
 //!
 //! There is no coordinator. Every node sees the drain order and the replicas that only drained nodes claim. The first
-//! of these, up to the service's update parallelism, count as unowned, and their ladders pick the new owners. An
-//! undrained node never yields to a drained one, and the drained node yields once its successor is *ready*. So a
+//! of these replicas, up to the service's update parallelism, count as unowned, and their ladders pick the new owners.
+//! An undrained node never yields to a drained one, and the drained node yields once its successor is *ready*. So a
 //! replica that does not fit or start anywhere else stays until the deadline, which the drained node checks on its own
 //! wall clock.
 //!
@@ -162,7 +162,7 @@ fn leaving(view: &View, service: &ServiceKey) -> BTreeMap<Slot, Epoch> {
     view.drained_slots(service).into_iter().filter_map(epoch).collect()
 }
 
-/// True if an undrained node has claimed a replica of the service since the oldest drain that still affects it.
+/// True if an undrained node has claimed a replica of the service since the start of its oldest unfinished drain.
 fn has_begun(view: &View, service: &ServiceKey) -> bool {
     let claims = || view.of_service(service).filter(|claim| is_standing(view, claim));
     let since = claims().filter_map(|(node, ..)| view.orders_of(node).drain).map(|drain| drain.since).min();
@@ -187,8 +187,8 @@ pub(crate) fn max_parallel_moves(policy: &UpdatePolicy) -> usize {
     }
 }
 
-/// The slots of a service that may start to leave drained nodes now. They have no successor yet, and slots that have
-/// one count against the parallelism.
+/// The slots of a service that may start to leave drained nodes now. Only slots without a successor are returned. Slots
+/// that have a successor count against the parallelism.
 ///
 /// Slots at the revision in force go first, because the others may have to wait for a stalled rollout. Lower slots go
 /// before higher ones.

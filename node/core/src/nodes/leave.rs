@@ -31,7 +31,7 @@ pub(crate) struct Leaving {
 
 #[derive(Debug)]
 enum Cause {
-    /// A request asked for it and waits for the reply.
+    /// A user requested it. The request waits for its reply.
     Requested(RequestId),
     /// The node was removed from the roster.
     Removed(String),
@@ -82,7 +82,7 @@ impl Node {
         let removal = Removal { node, kind: RemovalKind::Revoked, by: self.me, at: wall, token };
         let (record, payload) = (RecordId::removal(node), codec::encode(&removal));
         let (hlc, seq) = self.gossip.write_fact(now, wall, record, payload, &mut self.gossip_out);
-        // The removed node does not count as a copy of the write.
+        // The removed node does not count towards the nodes that must store the write.
         let others = self.gossip.members().filter(|(other, state)| {
             ![self.me, node].contains(other) && matches!(state, MemberState::Alive | MemberState::Suspect)
         });
@@ -138,8 +138,8 @@ impl Node {
         self.scheduler.mark_all_own(&self.owned);
     }
 
-    /// Handles another node that was removed or forgotten. Membership may report it again later, which is not logged
-    /// twice.
+    /// Handles another node that was removed or forgotten. If membership reports that again later, it is not logged a
+    /// second time.
     pub(crate) fn on_gone(&mut self, node: NodeId, reason: MemberReason, now: Instant, out: &mut Outputs) {
         let is_known = |known: &KnownNode| known.state != Some(MemberState::Left) || known.header.is_some();
         if self.view.nodes().get(&node).is_some_and(is_known) {

@@ -24,8 +24,8 @@ use crate::text::{listed, token_text};
 const RETENTION: Duration = Duration::from_secs(24 * 3_600);
 /// The shortest pause between two checks for expired tokens.
 const CHECK_PAUSE: Duration = Duration::from_secs(3_600);
-/// The longest lifetime of a token with limited uses. After this time, a node that it admitted may have been forgotten,
-/// and that use with it.
+/// The longest lifetime of a token with limited uses. After this time, a node that the token admitted may have been
+/// forgotten, and its use of the token would no longer be counted.
 const MAX_LIMITED: Duration = Duration::from_secs(30 * 24 * 3_600);
 
 /// A node's local state about tokens.
@@ -33,7 +33,7 @@ const MAX_LIMITED: Duration = Duration::from_secs(30 * 24 * 3_600);
 pub(crate) struct Tokens {
     /// When to check for expired tokens.
     pub(crate) check_at: Option<Instant>,
-    /// Admissions by token that are not on disk yet, and therefore not in the state.
+    /// The admissions by join token that are not on disk yet, and therefore not in the state.
     admitting: Vec<(PersistSeq, TokenId, NodeId)>,
 }
 
@@ -162,8 +162,8 @@ impl Node {
         self.tokens.check_at = next.map(|after| now + Duration::from_millis(after).max(CHECK_PAUSE));
     }
 
-    /// True if this node does the chores of `node`: it is that node, or that node is down and this one has the lowest
-    /// live id.
+    /// True if this node does the cleanup for `node`: either `node` is this node, or `node` is down and this node has
+    /// the lowest id of all live members.
     fn does_chores_for(&self, node: NodeId) -> bool {
         let is_there = |state| matches!(state, MemberState::Alive | MemberState::Suspect);
         if node == self.me || self.gossip.member_state(node).is_some_and(is_there) {

@@ -67,11 +67,11 @@ pub(crate) fn must_be_near(placing: &PlacementRules) -> bool {
     placing.affinities.iter().any(|affinity| !affinity.anti && affinity.weight.is_none())
 }
 
-/// True if a replica chooses its node after the others.
+/// True if a replica is placed after the other replicas of its priority.
 ///
-/// A replica with a required affinity waits for its targets. With a required anti-affinity, the first replica chooses
-/// early and the rest late, since they can join the first. Otherwise one service could take every node and starve the
-/// other.
+/// A replica with a required affinity waits for its targets. With a required anti-affinity, the service's first replica
+/// is placed early and the rest late, since they can share its node. Otherwise one of the two services could take every
+/// node and starve the other.
 pub(super) fn chooses_late(own: &ServiceKey, slot: Slot, placing: &PlacementRules) -> bool {
     let is_first = matches!(slot, Slot::Number(1) | Slot::Run(_, 1));
     must_be_near(placing) || (!is_first && hard_anti_affinities(own, placing).any(|(service, _)| service != *own))
@@ -214,7 +214,7 @@ impl<'a> AffinityState<'a> {
         there.saturating_sub(ended(service))
     }
 
-    /// The misfit for a violated anti-affinity. It tells whether other nodes of the domain run the service.
+    /// The misfit for a violated anti-affinity. The variant shows whether other nodes of the domain run the service.
     fn anti_affinity_misfit(
         &self,
         (service, name): (&ServiceKey, Option<&String>),

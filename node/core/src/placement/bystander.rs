@@ -17,9 +17,9 @@ use super::{K, Plan, WaitingReplica};
 /// The initial capacity of the list of other nodes. About this many are examined, and growing in steps costs more.
 const EXPECTED_NODES: usize = 16 * K;
 
-/// The plan for replicas that are not `old` (see [`plan`](super::plan)), if this node is certainly not among the first
-/// [`K`] for any of them. None if it may be, or if more than room and eligibility matters. `others` yields all
-/// candidates in any order.
+/// The plan for new replicas (not `old` in [`plan`](super::plan)), if this node is certainly not among the first [`K`]
+/// for any of them. None if it may be among them, or if placement depends on more than room and eligibility. `others`
+/// yields all candidates in any order.
 pub(crate) fn bystander_plan<'a>(
     me: &Candidate<'_>,
     mut others: impl Iterator<Item = Candidate<'a>>,
@@ -41,7 +41,7 @@ pub(crate) fn bystander_plan<'a>(
             }
             let other = roomy.get(at)?;
             let hash = pair_hash(replica, other.hash);
-            // A node with no more weight and no higher hash ranks later. This settles most nodes without a rank.
+            // A node with no more weight and no higher hash ranks later, so most nodes need no rank computed.
             let may_precede = hash > mine || other.weight > me.weight;
             before += usize::from(may_precede && rank_of(hash, other.weight) < my_rank && other.accepts(w));
             at += 1;
@@ -51,8 +51,8 @@ pub(crate) fn bystander_plan<'a>(
     Some(plan)
 }
 
-/// A node with room for all waiting replicas, reduced to the fields that a plain replica needs. Many are kept at once,
-/// and a whole candidate is large.
+/// A node with room for all waiting replicas, reduced to the fields needed for replicas that pass `is_plain`. Many are
+/// kept at once, and a whole candidate is large.
 struct NodeWithRoom<'a> {
     node: NodeId,
     header: &'a NodeHeader,
@@ -67,7 +67,7 @@ impl<'a> NodeWithRoom<'a> {
         Self { node, header, orders, hash, weight }
     }
 
-    /// True if [`misfit`] would accept this node for a plain replica.
+    /// True if [`misfit`] would accept this node for a replica that passes `is_plain`.
     fn accepts(&self, waiting: &WaitingReplica<'_>) -> bool {
         self.header.drivers.contains(&driver_of(waiting.spec))
             && orders_misfit(waiting.spec, self.orders).is_none()

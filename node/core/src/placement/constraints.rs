@@ -1,7 +1,7 @@
 //! Compiles the constraints of a specification once, to check them against many nodes.
 //!
-//! Regular expressions run in linear time and have a size limit. No node meets an invalid one, and a deploy that
-//! contains one is refused before it is written.
+//! Regular expressions run in linear time and have a size limit. An invalid expression matches no node, and a deploy
+//! that contains one is refused before it is written.
 
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;

@@ -1,8 +1,8 @@
 //! Chooses the devices of a node for a replica.
 //!
 //! A fractional request takes the fullest device that still has enough, which keeps whole devices free for requests
-//! that need them. Requests with the fewest suitable devices are served first, so that more flexible ones do not take
-//! those.
+//! that need them. Requests with the fewest suitable devices are served first, so that more flexible requests do not
+//! take their devices.
 
 use alloc::vec::Vec;
 use core::cmp::Reverse;
@@ -12,7 +12,7 @@ use dunlin_gossip::model::{DeviceHold, DeviceRequest, ExtraCapacity, WHOLE_DEVIC
 /// The free share of each device of a node, in thousandths, by device number.
 pub type Units = [u32];
 
-/// The units of a node whose devices are all free.
+/// The free shares of a node whose devices are all unused.
 #[must_use]
 pub fn whole(supply: &ExtraCapacity) -> Vec<u32> {
     supply.units().map(|_| WHOLE_DEVICE).collect()

@@ -1,8 +1,8 @@
 //! Indexes the nodes that are eligible for a specification, to find a replica's top nodes by rendezvous rank quickly.
 //!
-//! A higher hash gives a better rank. Among nodes of similar weight, a hash below a floor therefore cannot be among the
-//! top nodes, and needs no logarithm. The index does not know free room, which changes with every assignment; its owner
-//! can filter out full nodes.
+//! A higher hash gives a better rank. So among nodes of similar weight, a node whose hash is below a floor cannot be a
+//! top node, and its rank (a logarithm) is never computed. The index does not know free room, which changes with every
+//! assignment; the caller can filter out full nodes.
 
 use alloc::vec::Vec;
 use core::cmp::Reverse;
@@ -14,8 +14,8 @@ use super::constraints::ConstraintSet;
 use super::filter::{Candidate, Misfit, driver_of, eligibility_misfit};
 use super::rank::{PREFIX_BITS, Rank, first_below, hash_prefix, pair_hash, prefix_parts, rank_of};
 
-/// How many of the highest hashes a search tries first. If most nodes can take the replica, that yields fewer than
-/// `most` nodes once in a thousand searches. Each additional hash costs time.
+/// How many of the highest hashes a search tries first. If most nodes can take the replica, this guess finds fewer than
+/// `most` nodes in one of a thousand searches. Each additional hash costs time.
 const fn first_guess(most: usize) -> usize {
     most.saturating_mul(2).saturating_add(4)
 }
@@ -65,7 +65,7 @@ pub(super) struct EligibleSet<'a> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Eligibility {
     Never,
-    /// A cordon or taint keeps new replicas off the node, but it updates those that it runs.
+    /// A cordon or taint keeps new replicas off the node, but the replicas that run there can be updated.
     UpdatesOnly,
     Always,
 }
@@ -85,7 +85,7 @@ struct WeightClass {
     strides: Vec<Stride>,
 }
 
-/// How many nodes are checked in one batch. Most batches have no high prefix.
+/// How many nodes are checked in one batch. In most batches, no hash prefix reaches the floor.
 const STRIDE: usize = 32;
 
 /// The hash parts of one batch of nodes, padded with zeroes.
@@ -290,7 +290,7 @@ impl RankIndex {
         nodes.map(move |(hash, weight, index)| (index as usize, rank_of(pair_hash(replica, hash), weight)))
     }
 
-    /// Up to `most` admitted nodes by rank, and whether the first guess held too few admitted nodes.
+    /// Up to `most` nodes that pass `admits`, by rank. Also returns whether the first guess found too few of them.
     pub(super) fn first(
         &self,
         replica: u64,
@@ -325,7 +325,7 @@ impl RankIndex {
         (first.best.into_iter().map(|found| (found.rank, found.index as usize)).collect(), is_sparse)
     }
 
-    /// Up to `most` admitted nodes by preference, then by rank. It scans all nodes: a preferred one may have any rank.
+    /// Up to `most` admitted nodes by preference, then by rank. Scans all nodes: a preferred one may have any rank.
     pub(super) fn top_by_preference<W: Ord + Copy>(
         &self,
         (replica, most): (u64, usize),

@@ -58,7 +58,7 @@ pub enum Misfit {
     Cordoned,
     /// The node has this taint, and the service does not tolerate it.
     Tainted(String),
-    /// The data of this volume is on that other node.
+    /// The data of this volume is on the given node, not on the candidate.
     DataElsewhere(VolumeName, NodeId),
     /// The node has refused the replica recently.
     Refused,
@@ -106,7 +106,7 @@ pub enum Misfit {
 }
 
 impl Candidate<'_> {
-    /// The candidate with its learnt reservations released, as they are for a replica that fits nowhere else.
+    /// The candidate with its learnt reservations released. Used for a replica that fits nowhere else.
     #[must_use]
     pub(crate) fn without_learnt(self) -> Self {
         let room = Room { base: self.room.base.plus(&self.learnt), ..self.room };

@@ -88,7 +88,7 @@ pub(super) fn score(
     }
 }
 
-/// The free share of two unused resources, in ten-thousandths.
+/// The sum of the free shares of CPU and memory on an empty node, in ten-thousandths.
 const FULL: u64 = 20_000;
 
 /// The growth of fragments, in steps of 1/[`DEVICE_PARTS`] of a device.
@@ -109,8 +109,8 @@ fn share(part: u64, whole: u64) -> u64 {
     )
 }
 
-/// The size class of a specification: its devices, then the log2 of its weight, so that small differences do not
-/// reorder.
+/// The size class of a specification: its devices, then the log2 of its weight. The logarithm keeps small differences
+/// from changing the order of replicas.
 pub(super) fn size_class(spec: &ServiceSpec) -> (u64, u32) {
     let devices = spec.placing.devices.iter().map(|d| u64::from(d.count) * u64::from(d.milli)).sum();
     (devices, 64 - super::rank::weight(&spec.reservation).leading_zeros())

@@ -28,7 +28,7 @@ pub(crate) fn elsewhere(
     required_volumes(replica, spec).find_map(other)
 }
 
-/// Why a peer cannot be on a node: the first of these volumes that has a home has it on another node.
+/// Why a peer cannot run on a node. Only the first of these volumes that has a home counts.
 pub(crate) fn first_home_elsewhere(
     volumes: &[VolumeName],
     node: NodeId,
@@ -44,7 +44,7 @@ pub struct Homes {
     at: BTreeMap<VolumeName, NodeId>,
     /// The groups of volumes that one service mounts together.
     tied: Vec<Vec<VolumeName>>,
-    /// For each peer without data of its own, the volumes of the services that use it.
+    /// For each peer (a service whose namespaces or volumes others use) without data, the volumes of its users.
     of_users: BTreeMap<ServiceKey, Vec<VolumeName>>,
 }
 
@@ -57,7 +57,7 @@ impl Homes {
         homes
     }
 
-    /// Also keeps each of these peers where the given volumes of its users are.
+    /// Adds the rule that each of these peers runs on the home node of its users' volumes.
     pub(crate) fn with_peers(self, of_users: BTreeMap<ServiceKey, Vec<VolumeName>>) -> Self {
         Self { of_users, ..self }
     }

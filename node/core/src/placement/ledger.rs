@@ -204,7 +204,7 @@ impl<'a> PlanLedger<'a> {
         }
     }
 
-    /// Counts one replica less of a service on a candidate. False if none was counted, as on a drained node.
+    /// Counts one replica less of a service on a candidate. False if none was counted there, as on a drained node.
     fn count_removed(&mut self, service: usize, index: usize, key: &ServiceKey) -> bool {
         let Some(candidate) = self.input.nodes.get(index) else { return false };
         if self.replicas_on(index, candidate, key, Some(service)) == 0 {
@@ -353,7 +353,7 @@ impl<'a> PlanLedger<'a> {
         with_room.or_else(|| self.eligible_sets.get(eligible).map(|set| &set.rows))
     }
 
-    /// Gives a replica's demand an index of only the nodes with room. It runs when most top nodes were rejected.
+    /// Builds an index of only the nodes with room for a replica's demand. Called when most top nodes were rejected.
     fn drop_full_nodes(&mut self, prepared: &PreparedReplica<'_>) {
         let Some(rows) = self.rows(prepared) else { return };
         let has_room = |index: usize| self.has_room(prepared, index);

@@ -16,7 +16,7 @@ use super::device::Units;
 use super::home::Homes;
 use super::room::Room;
 
-/// The most request classes; the rarest are dropped. In the GPU trace, 64 cover more than 95 % of all requests.
+/// The most request classes; the rarest are dropped. In a real GPU trace, 64 cover more than 95 % of all requests.
 const MAX_CLASSES: usize = 64;
 /// The sum of the weights of all classes.
 const UNIT: u64 = 1 << 16;

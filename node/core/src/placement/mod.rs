@@ -82,9 +82,9 @@ pub fn position(me: NodeId, waiting: &WaitingReplica<'_>, input: PlanInput<'_>) 
 ///
 /// Each replica is assumed to go to the first node of its ladder, so nodes spread a batch without exchanging messages.
 ///
-/// Positions from [`K`] on are exact only where `old(index)` is true; other replicas report [`K`]. Counting the nodes
-/// ahead costs as much as the rest of the plan, and for a new replica the node only has to know that its turn has not
-/// come.
+/// Positions from [`K`] on are exact only where `old(index)` is true; for other replicas they are reported as [`K`].
+/// Counting the nodes ahead costs as much as the rest of the plan, and for a new replica the node only has to know that
+/// its turn has not come.
 #[must_use]
 pub fn plan(
     me: NodeId,

@@ -4,8 +4,8 @@
 //! replicas never preempt each other, and preemptions cannot form a cycle. A victim may be in the way through its room,
 //! ports, devices or an anti-affinity.
 //!
-//! The first [`K`] nodes in rendezvous order on which preemption would help compete. The fewest victims win, then the
-//! least important, then the smallest. A node preempts only its own replicas.
+//! Only the first [`K`] nodes in rendezvous order on which preemption would help are compared. The node with the fewest
+//! victims wins; ties go to the least important victims, then the smallest. A node preempts only its own replicas.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -182,7 +182,7 @@ impl<'a> SearchBudget<'a> {
 
     /// Charges one search to the budget. False once the plan has used its [`MAX_AT_ONCE`] searches.
     pub fn try_spend(&mut self, waiting: &WaitingReplica<'_>) -> bool {
-        // The slot of a global service is free of charge: its search examines one node.
+        // A global service's slot does not count against the budget: its search examines only one node.
         let is_node = matches!(waiting.replica.slot, Slot::Node(_));
         self.spent += usize::from(!is_node);
         is_node || self.spent <= MAX_AT_ONCE
@@ -200,7 +200,7 @@ fn address(waiting: &WaitingReplica<'_>) -> usize {
     ptr::from_ref(waiting.spec).addr()
 }
 
-/// A node on which a replica would fit.
+/// A node on which a replica would fit after preemption: its index, its rank and the victims.
 type Offer = (usize, Rank, VictimSet);
 
 /// Plans the preemptions for several replicas in turn. It also tracks the plan's other assignments, whose room is not

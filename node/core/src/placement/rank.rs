@@ -75,8 +75,8 @@ pub(super) const fn prefix_parts(hash: u64) -> [u16; 3] {
     [u16::from_le_bytes([a, b]), u16::from_le_bytes([c, d]), u16::from_le_bytes([e, f])]
 }
 
-/// The top bits of a pair hash: the folded halves of a 16-bit product. That alone is biased, so a third part of each
-/// input is mixed in to make the result uniform.
+/// The top bits of a pair hash. The two halves of a 16-bit product are combined; that alone is biased, so a third part
+/// of each input is mixed in to make the result uniform.
 #[inline]
 pub(super) const fn hash_prefix(replica: [u16; 3], node: [u16; 3]) -> u16 {
     let ([a, b, c], [d, e, f]) = (replica, node);

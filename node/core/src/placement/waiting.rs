@@ -4,8 +4,8 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{ReplicaKey, ServiceSpec};
 
 /// How many nodes compete by score. With 8, a real GPU trace allocates 95.2 % of the GPUs, against 95.4 % for the best
-/// central policy. With 300 decisions on one stale view it still allocates 94.9 %, while scoring all nodes drops to 70
-/// %.
+/// central policy. If 300 decisions share one stale view, 8 still allocates 94.9 %, while scoring all nodes allocates
+/// only 70 %.
 pub const K: usize = 8;
 
 /// A replica that needs an owner.

@@ -101,7 +101,7 @@ pub(super) fn allocation_row(
         record.read_as::<Allocation>()
     });
     let end = view.finish(&alloc.replica).filter(|end| is_end_of(end, at, alloc));
-    // The end and the claim are two records, and the end may arrive first.
+    // The finish and the claim are two records, and the finish may arrive first.
     if let Some(end) = end.filter(|_| alloc.phase.is_live()) {
         return AllocationRow { restarts: record.map_or(0, |r| r.restarts), ..finished_row(node, end) };
     }
@@ -141,12 +141,12 @@ pub(super) fn allocation_row(
     }
 }
 
-/// True if this claim of node `at` produced the end. Two nodes can claim a slot with the same epoch.
+/// True if this claim of node `at` produced the finish record. Two nodes can claim a slot with the same epoch.
 fn is_end_of(end: &SlotResult, at: NodeId, alloc: &Allocation) -> bool {
     (end.node, end.epoch) == (at, alloc.epoch)
 }
 
-/// A finished slot of a job, from its end record alone.
+/// The row of a job's finished slot, built from its finish record alone.
 fn finished_row(node: &Node, end: &SlotResult) -> AllocationRow {
     let phase = if end.succeeded { Phase::Exited } else { Phase::Failed };
     AllocationRow {

@@ -163,7 +163,7 @@ pub fn explain(view: &View, text: &str) -> Result<Explained, Problem> {
     })
 }
 
-/// Runs [`explain`], and adds a missing majority of voters, which the view alone does not show.
+/// Runs [`explain`], and also reports if the voters lack a majority, which the view alone does not show.
 ///
 /// # Errors
 /// The name matches no replica, or several.

@@ -6,8 +6,8 @@ use crate::engine::Node;
 
 /// True if this node must keep the replica's working directory, although no process uses it at the moment.
 ///
-/// A service's directory outlasts the gap between two allocations, such as a failed update before its rollback. It goes
-/// when the replica is no longer wanted or is ready on another node. A job's directory goes when its slot ends.
+/// A service's directory outlasts the gap between two allocations, such as a failed update before its rollback. It is
+/// deleted when the replica is unwanted or is ready on another node. A job's directory is deleted when its slot ends.
 #[must_use]
 pub fn is_directory_needed(node: &Node, replica: &ReplicaKey) -> bool {
     let view = node.view();

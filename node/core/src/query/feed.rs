@@ -1,10 +1,10 @@
 //! Keeps the rows of the listings up to date change by change, for `GET /v1/changes`.
 //!
-//! The shell passes in what the node has touched, and calls [`Feed::step`] until nothing is left. A step rebuilds the
-//! rows of a few allocations, or of one node, service or stack. A changed allocation therefore costs its own row, and
-//! one count over its service.
+//! The shell passes in the parts of the cluster that changed, and calls [`Feed::step`] until no stale row is left. A
+//! step rebuilds the rows of a few allocations, or of one node, service or stack. A changed allocation therefore costs
+//! one rebuilt row, plus one count of its service's replicas.
 //!
-//! Some rows also depend on the time, or on free room anywhere in the cluster. [`Feed::mark_unsettled`] covers those.
+//! Some rows also depend on the time, or on free room anywhere in the cluster. [`Feed::mark_unsettled`] marks them.
 
 mod tables;
 
@@ -115,7 +115,7 @@ impl Feed {
         self.mark_unsettled(node);
     }
 
-    /// Marks an allocation and the others of its replica, which may wait for it.
+    /// Marks an allocation, and the other allocations of its replica, because they may be waiting for it.
     fn mark_allocation(&mut self, node: &Node, at: NodeId, id: AllocId) {
         let view = node.view();
         let known = || self.allocations.get(&id).map(|(_, replica)| replica);
@@ -205,8 +205,8 @@ impl Feed {
         entries
     }
 
-    /// Rebuilds the rows of a service's allocations whose detail depends on other replicas: those on drained nodes, and
-    /// all while the service waits for a dependency. Returns true if there are any.
+    /// Rebuilds the rows of a service's allocations whose detail depends on other replicas: the rows on drained nodes,
+    /// or all rows while the service waits for a dependency. Returns true if there are any.
     fn refresh_dependent_allocations(&mut self, node: &Node, key: &ServiceKey) -> bool {
         let view = node.view();
         let is_held_back = view.unmet_dependency(key).is_some();
@@ -244,7 +244,7 @@ impl Feed {
             keys.insert((topic, key));
         }
         for (topic, key) in self.keys.remove(&subject).unwrap_or_default().difference(&keys) {
-            // The row of a finished slot passes to its allocation if that record arrives later.
+            // If a finished slot's allocation record arrives later, the allocation takes over the slot's row.
             let has_passed = *topic == Topic::Allocations
                 && AllocId::parse(key).is_some_and(|id| self.allocations.contains_key(&id));
             if !has_passed {

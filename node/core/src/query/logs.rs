@@ -1,4 +1,4 @@
-//! Finds the allocation whose logs a user means by a replica's name.
+//! Finds the allocation whose logs to show when a user names a replica.
 
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;

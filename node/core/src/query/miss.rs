@@ -31,7 +31,7 @@ pub(super) struct Wait {
     pub(super) why: Vec<String>,
 }
 
-/// Those of the given services that have a waiting replica.
+/// The given services that have a waiting replica, each with the reasons.
 pub(super) fn waits<'a>(
     node: &Node,
     services: impl IntoIterator<Item = (&'a ServiceKey, &'a InForce)>,
@@ -86,7 +86,7 @@ pub(super) fn leaving(node: &Node, only: Option<&ServiceKey>) -> BTreeMap<(NodeI
     told
 }
 
-/// What keeps a replica on a drained node from looking for another node.
+/// Why a replica on a drained node cannot start to move.
 fn drain_obstacle(node: &Node, alloc: &Allocation, force: &InForce, has_turn: bool) -> Option<String> {
     // A job's slot that has started does not move.
     if force.service.mode.job().is_some() && alloc.phase != Phase::Pending {
@@ -102,7 +102,7 @@ fn drain_obstacle(node: &Node, alloc: &Allocation, force: &InForce, has_turn: bo
     rests.then(|| "moves after its service's update delay".to_string())
 }
 
-/// Why nodes do not take a replica, and how many for each reason; empty if some node could.
+/// Why nodes do not take a replica, with the number of nodes for each reason. Empty if some node could take it.
 pub(super) fn reasons(node: &Node, replica: &ReplicaKey, force: &InForce) -> Vec<String> {
     let open = BTreeMap::from([(replica.clone(), force.clone())]);
     lines(all_reasons(node, &open).pop().flatten())
@@ -136,7 +136,7 @@ pub(super) fn all_reasons(node: &Node, open: &BTreeMap<ReplicaKey, InForce>) -> 
     all
 }
 
-/// Caches the reasons of waiting replicas, so that thousands do not take much longer than dozens.
+/// Caches why replicas wait, so that explaining thousands of them takes little longer than dozens.
 #[derive(Default)]
 struct ReasonCache<'a> {
     /// The number of replicas whose reasons were computed.
@@ -146,9 +146,9 @@ struct ReasonCache<'a> {
 }
 
 impl<'a> ReasonCache<'a> {
-    /// The reasons of a replica. After `MAX_AT_ONCE` computations, it reuses those of another replica of the revision.
+    /// Why a replica waits. After `MAX_AT_ONCE` computations, reuses the reasons of another replica of the revision.
     fn of(&mut self, replica: &'a ReplicaKey, revision: RevisionId, look: impl FnOnce() -> Vec<String>) -> Vec<String> {
-        // A node slot has its own reasons, which are cheap to compute.
+        // The reasons of a global service's slot depend on its node, and are cheap to compute.
         if matches!(replica.slot, Slot::Node(_)) {
             return look();
         }
@@ -177,7 +177,7 @@ fn misfit_lines<'a>(
     }
     let (meant, refusals) = match waiting.replica.slot {
         Slot::Node(node) => {
-            // Only its own node has tried this slot.
+            // Only the slot's own node can have refused it.
             let own = view.refusals(waiting.replica).filter(|(_, refusal)| refusal.revision == revision);
             let own = own.map(|(node, refusal)| (node, refusal.to_string())).collect();
             (forecast::index_of(nodes, node).map_or(0..0, |index| index..index + 1), own)

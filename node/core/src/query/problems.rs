@@ -1,7 +1,7 @@
-//! What is wrong now: the rows of `GET /v1/problems`, worst first.
+//! Lists the cluster's current problems, worst first: the rows of `GET /v1/problems`.
 //!
-//! A service has one row for each kind of fault, however many replicas have it. The row names one of them as the
-//! example, with the allocation whose log tells more.
+//! A service has one row for each kind of fault, however many replicas have it. The row names one affected replica as
+//! an example, and the allocation whose log has the details.
 
 mod replicas;
 
@@ -210,7 +210,7 @@ pub(super) fn of_conflicts(node: &Node) -> Vec<ProblemRow> {
     conflicts(node).into_iter().map(row).collect()
 }
 
-/// `1 replica`, `2 replicas`.
+/// Formats a count with its noun: `1 replica`, `2 replicas`.
 fn count_of(count: usize, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }

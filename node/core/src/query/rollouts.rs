@@ -290,7 +290,7 @@ pub(super) fn first_unplaced(node: &Node, key: &ServiceKey, force: &InForce) -> 
     wanted(node, key, force).into_iter().find(seeks)
 }
 
-/// Describes why that replica finds no node; none without reasons. With `start-first`, the old one keeps running.
+/// Describes why the replica `first` finds no node, or no room beside its old run. None if `reasons` is empty.
 pub(super) fn describe_unplaced(
     node: &Node,
     first: &ReplicaKey,

@@ -1,8 +1,8 @@
 //! Tracks pending requests: writes that wait for their acknowledgement, and readers that wait for a write.
 //!
 //! The table is bounded, and every entry has a deadline. A write must be durable on this node before it is
-//! acknowledged; a peer's `Stored` may arrive earlier and is remembered. `Ack::All` waits for the nodes that were up at
-//! its start, for as long as they stay up. `Ack::Default` waits for one other node, for as long as any is up.
+//! acknowledged; a peer's `Stored` may arrive earlier and is remembered. `Ack::All` waits for the nodes that were up
+//! when the write began, for as long as they stay up. `Ack::Default` waits for one other node, while any is up.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;

@@ -1,4 +1,4 @@
-//! Finds the contradictions within a stack, which no cluster could ever run.
+//! Finds the contradictions within a stack: requirements that no cluster could ever meet.
 //!
 //! The checks depend only on the services and not on any node, so the Compose parser can call them and report the place
 //! in the file. A replica that merely has no node now is not a contradiction: it waits and shows why.
@@ -109,7 +109,7 @@ pub fn stack_name_error(name: &str) -> Option<&'static str> {
     if RESERVED.iter().any(|label| name.eq_ignore_ascii_case(label)) || name.bytes().all(|b| b.is_ascii_digit()) {
         return Some("is reserved: it has a special meaning in DNS");
     }
-    // `Shop` and `shop` would be two stacks with the same names.
+    // `Shop` and `shop` would be two stacks with the same DNS names.
     name.bytes().any(|b| b.is_ascii_uppercase()).then_some("has capitals, and DNS names are case-insensitive")
 }
 

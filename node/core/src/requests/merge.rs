@@ -1,11 +1,11 @@
 //! Merges a new version of a service with a concurrent scaling or restart that would undo it.
 //!
 //! `scale` and `restart` write the whole service. If such an edit has not seen a deploy and has the later stamp, it
-//! wins the register with the specification that the deploy replaced. The nodes that accepted the two writes then write
-//! the service once more, with the deploy's specification and the scaling's count.
+//! wins the register and brings back the old specification. The nodes that accepted the two writes then write the
+//! service once more, with the deploy's specification and the scaling's count.
 //!
-//! The merge is an ordinary write and no rule for reading, so nodes of older builds follow it. It never chooses between
-//! two deploys, or against a rollback or a removal: those stay in `dunlin conflicts`.
+//! The merge is an ordinary write, not a rule that readers apply, so it also works for nodes of older releases. It
+//! never chooses between two deploys, or against a rollback or a removal: such conflicts stay in `dunlin conflicts`.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -29,7 +29,7 @@ use crate::view::{View, manifests, service_key};
 pub(crate) struct Merges {
     /// Services whose register holds different specifications, one of them written by this node.
     contested: BTreeSet<ServiceKey>,
-    /// A record that decides about them has changed since the last attempt.
+    /// True if a record that affects these services has changed since the last merge attempt.
     is_due: bool,
 }
 
@@ -68,7 +68,7 @@ struct Race<'a> {
     edit: &'a Record,
     /// The write with the new specification.
     update: &'a Record,
-    /// The number of replicas that the edit sets; none if it leaves that to the update.
+    /// The number of replicas that the edit sets. None if the update's number applies.
     count: Option<u32>,
 }
 
@@ -86,23 +86,23 @@ impl<'a> Race<'a> {
         if is_later_restart || has_third_version || !is_edit(state, key, edit, update) {
             return None;
         }
-        // The update has kept the value that it replaced. The edit repeats that value without knowing of the update.
+        // Find the value that the update replaced (a kept revision) and that the edit repeats, unaware of the update.
         let revisions = view.kept(key).map(|(revision, _)| revision).chain([revision_of(edit)?]);
         let kept = revisions.flat_map(|revision| state.upcoming(&RecordId::revision(key, revision)));
         let replaced = kept.filter(|kept| has_seen(update, kept) && !has_seen(edit, kept));
         let mut replaced = replaced.filter_map(|kept| kept.read_as::<Service>());
         let base = replaced.find(|base| is_same_but_restarted(&base.spec, &edited.spec))?;
-        // A person may also scale to the count that the service has already.
+        // A user's scaling to the current count is a scaling too.
         let is_scaling = edited.mode.count() != base.mode.count() || (edited == base && !edit.requester().is_empty());
         Some(Self { edit, update, count: edited.mode.count().filter(|_| is_scaling) })
     }
 }
 
-/// True if `edit` does not choose a version on purpose, as a deploy, a rollback and the end of a first wave do.
+/// True if `edit` is only a scaling or restart. False for a deploy, a rollback or the activation of a wave.
 fn is_edit(state: &State, key: &ServiceKey, edit: &Record, update: &Record) -> bool {
     let records = state.upcoming(&RecordId::stack(&key.stack));
     let Some(manifests) = manifests(&records) else { return false };
-    // Each request writes the manifest, which tells a deploy from an edit. A merge has no asker and writes none.
+    // Each request writes the manifest, which shows if it is a deploy. A merge has no requester and no manifest.
     let own = || manifests.iter().filter(|(record, _)| has_seen(record, edit));
     let has_manifest = edit.requester().is_empty() || own().next().is_some();
     let is_deploy = own().any(|(_, manifest)| manifest.deployed >= edit.hlc());
@@ -155,7 +155,7 @@ impl Node {
         }
     }
 
-    /// Merges the services that a request builds on. Otherwise it would make the old specification permanent.
+    /// Merges the services that a request reads, so that the request cannot make an old specification permanent.
     pub(crate) fn merge_before(&mut self, request: &Request, now: Instant, wall: Wall) {
         let keys: Vec<ServiceKey> = match request {
             Request::Scale { service, .. } | Request::Rollout { service, .. } => Vec::from([service.clone()]),

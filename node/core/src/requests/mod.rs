@@ -47,7 +47,7 @@ const SHORT_TIMEOUT: Duration = Duration::from_secs(10);
 const DEFAULT_ACK: AckPolicy = AckPolicy { ack: Ack::Default, timeout: SHORT_TIMEOUT };
 /// The prefix of the warning about down nodes, which get a write later.
 const DOWN: &str = "down, and will get this write when they are back";
-/// A write this old that never arrived here has been superseded, if this node has synced since.
+/// A write that is this old and has not arrived counts as superseded, if this node has synced since.
 const SUPERSEDED_AFTER: Duration = Duration::from_secs(60);
 
 /// `Ok` if a request is pending and gets its reply later. `Err` has the immediate reply.
@@ -328,7 +328,7 @@ impl Node {
     pub(crate) fn removal(&self, stack: &StackName) -> Result<Batch, Reply> {
         let mut keys: BTreeSet<ServiceKey> = self.view.held(stack).map(|(key, ..)| key.clone()).collect();
         let staged = self.rollout_editor().unstage(stack);
-        // Its volumes stay when its last service goes.
+        // A stack's volumes remain after its last service is removed.
         let is_left = self.view.stacks().contains_key(stack)
             || self.view.volumes().values().any(|home| home.stack.as_ref() == Some(stack));
         if keys.is_empty() && staged.is_empty() && !is_left {
@@ -378,7 +378,7 @@ impl Node {
         Ok(())
     }
 
-    /// Passes the copies that pending writes need to the gossip layer.
+    /// Reports to the gossip layer on how many other nodes the pending writes must be stored.
     fn await_copies(&mut self, now: Instant) {
         let (others, oldest) = self.acks.others_wanted();
         self.gossip.await_copies(now, others, oldest);
@@ -412,8 +412,8 @@ impl Node {
     }
 }
 
-/// Warnings about the nodes that have not confirmed a write. They apply with `Ack::All`, with too few copies, and with
-/// `Ack::Default` if there is only one copy, since that mode promises a second disk.
+/// Warnings about the nodes that have not confirmed a write. They apply in three cases: with `Ack::All`, with too few
+/// copies, and with `Ack::Default` if there is only one copy, since that mode promises a second disk.
 fn missing_copy_warnings(view: &View, gossip: &Gossip, ack: Ack, written: &Written) -> Vec<String> {
     let kept = written.durable_on.len();
     let is_alone = ack == Ack::Default && kept == 1;
@@ -427,7 +427,7 @@ fn missing_copy_warnings(view: &View, gossip: &Gossip, ack: Ack, written: &Writt
         members.map(|(node, _)| node).filter(|node| !has.contains(node))
     };
     let down = named(view, DOWN, lack(false));
-    // This includes nodes that joined or came back while the write waited for all.
+    // This includes nodes that joined or came back while an `Ack::All` write was pending.
     let silent = named(view, "have not confirmed this write yet", lack(true));
     // A node removal has already warned of the nodes that were down at its start.
     down.into_iter().chain(silent).filter(|text| !written.warnings.contains(text)).collect()

@@ -49,7 +49,7 @@ impl Node {
         Ok((batch, warning.into_iter().collect()))
     }
 
-    /// The services of a deploy with the counts that it keeps, and a warning for each that stays switched off.
+    /// Applies the current replica counts that a deploy keeps. Warns of each service that stays at 0 replicas.
     pub(crate) fn keep_replicas(
         &self,
         stack: &StackName,

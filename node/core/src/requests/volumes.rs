@@ -27,8 +27,8 @@ fn home_of<'a>(view: &'a View, volume: &VolumeName) -> Result<&'a Home, Problem>
     view.volumes().get(volume).ok_or_else(|| VolumeProblem::NoSuchVolume { volume: volume.clone() }.into())
 }
 
-/// The batch that moves a volume's home to a node, or deletes it. Refused while a replica runs with the volume;
-/// waiting replicas do not count. A volume without a home gets its first, for `stack`.
+/// The batch that moves a volume's home to a node, or deletes the home. Refused while a replica runs with the volume;
+/// waiting replicas do not count. A volume without a home gets one, and then belongs to `stack`.
 pub(crate) fn set_home(
     cluster: Snapshot<'_>,
     volume: &VolumeName,

@@ -1,4 +1,4 @@
-//! Explains which service another one waits for. The [view](crate::view) makes the decision itself.
+//! Explains which dependency a service waits for. The [view](crate::view) decides whether it waits.
 
 use dunlin_gossip::model::{ReplicaKey, ServiceKey};
 

@@ -151,11 +151,11 @@ impl<'a> RolloutEditor<'a> {
         Some(self.resize(key, begun, count, stamp))
     }
 
-    /// Adapts a rollout to a new number of replicas. From or to zero replicas it has no previous revision, so that no
-    /// old program starts on data that the new one may have changed. Only pending canaries or too many failures keep
-    /// that revision.
+    /// Adapts a rollout to a new number of replicas. Scaling from or to zero drops the previous revision, so that no
+    /// old program starts on data that the new one may have changed. The previous revision stays only while canaries
+    /// are pending or the rollout has halted on failures.
     ///
-    /// The tolerated failures depend on the number of replicas, so scaling down ends a rollout that has tolerated some.
+    /// The failure limit depends on the number of replicas, so scaling down ends a rollout that has tolerated failures.
     fn resize(self, key: &ServiceKey, rollout: Rollout, count: Option<u32>, stamp: Hlc) -> Rollout {
         let (Some(had), Some(count)) = (self.last_count(key), count) else { return rollout };
         let is_idle = had == 0 || count == 0;
@@ -189,7 +189,7 @@ impl<'a> RolloutEditor<'a> {
         turns::is_halted(self.cluster.view, key, None, revision, policy)
     }
 
-    /// True if all replicas run a revision that some of them failed on the way.
+    /// True if all replicas run a revision although some of them failed during its rollout.
     fn has_tolerated_failures(self, key: &ServiceKey, revision: RevisionId) -> bool {
         let mut claims = self.cluster.view.of_service(key);
         self.cluster.view.failures(key, revision).next().is_some()
@@ -230,7 +230,7 @@ impl<'a> RolloutEditor<'a> {
         batch.extend(held.map(|(payload, id)| (id, Some(payload))));
         let aside = RecordId::revision(key, asked);
         let is_kept = state.upcoming_value(&aside).is_some();
-        // Also if it is kept already: a merge learns from this record which value the batch replaced.
+        // Write it even if it is kept already: a merge learns from this record which value the batch replaced.
         if asked != to {
             batch.extend(replaced.payload().map(|payload| (aside, Some(payload.to_vec()))));
         }
@@ -296,7 +296,7 @@ impl<'a> RolloutEditor<'a> {
         let unknown = || ServiceProblem::NoSuchService { name: key.to_string() };
         let (on_disk, service) = self.cluster.view.last_written(key).ok_or_else(unknown)?;
         self.refuse_during_wave(&key.stack, "deploy the old file again")?;
-        // The latest revision may not be on disk yet. The undo then returns to the one that is.
+        // The latest revision may not be on disk yet. The undo then returns to the revision that is on disk.
         let (asked, held) = self.latest_service(key).ok_or_else(unknown)?;
         let upcoming = held.read_as().unwrap_or_else(|| (**service).clone());
         let is_other = |revision: &RevisionId| !self.differs_only_by_restart(key, *revision, &upcoming.spec);

@@ -1,4 +1,4 @@
-//! Decides whether an own replica has failed its new revision. Its owner records that once, for all nodes.
+//! Decides whether an own replica has failed its new revision. The owner records each failure once, for all nodes.
 //!
 //! Only a rollout with a failure action has failures. These do not count:
 //!
@@ -6,7 +6,7 @@
 //! - a replica that never ran for lack of room;
 //! - a replica that was added after all others were updated: a finished rollout stays finished.
 //!
-//! A canary with promotion by health is monitored until another slot has followed it.
+//! A canary that is promoted by health is monitored until a later slot has started to update.
 
 use alloc::string::ToString;
 
@@ -20,8 +20,8 @@ use crate::allocation::OwnAllocation;
 use crate::snapshot::Snapshot;
 
 /// Only the agent that saw a replica become ready knows when that was. Any other agent monitors the replica until the
-/// rollout is this much older than the monitored time. So a program that exits soon after it is ready does not pass
-/// just because its first agent is gone. The value is a guess.
+/// rollout's age exceeds the monitored time by this margin. So a program that exits soon after it is ready does not
+/// pass just because its first agent is gone. The value is a guess.
 const MONITOR_MARGIN: Duration = Duration::from_secs(300);
 
 /// True if a crash, failed check or failed start of an allocation counts against its revision now.
@@ -82,7 +82,7 @@ pub(crate) fn was_ready_at(cluster: Snapshot<'_>, replica: &ReplicaKey, revision
     if claims().any(|alloc| alloc.ready_once && Some(alloc.epoch) > last_other) {
         return true;
     }
-    // A node that used up its restarts has no claim any more, but it has judged the replica in this attempt.
+    // A node that used up its restarts has no claim any more, but its refusal shows the result of this attempt.
     let attempt = cluster.view.rollout(&replica.service).map(|(_, rollout)| rollout.attempt);
     let refused_at = |node| cluster.gossip.state().value(&RecordId::refusal(node, replica)).map(Record::hlc);
     cluster.view.refusals(replica).any(|(node, refusal)| {

@@ -1,8 +1,8 @@
 //! Moves a service from one revision to the next.
 //!
-//! No node leads a rollout. Each derives its state from evidence that only grows, and so all reach the same result.
-//! Slots go in order, a slot's turn comes once those before it were *seen* ready at the new revision, and no later
-//! success takes a failure back. A rollout therefore survives the death of any node, including the one that took the
+//! No node leads a rollout. Each node derives the rollout's state from facts that are never retracted, so all reach the
+//! same result. Slots update in order, each once the earlier slots were *seen* ready at the new revision. No later
+//! success cancels a failure. A rollout therefore survives the loss of any node, including the one that accepted the
 //! deploy.
 //!
 //! Everything here reads a snapshot and returns decisions or records; `engine/rollouts.rs` carries them out.

@@ -108,8 +108,8 @@ impl RolloutEditor<'_> {
         Ok(batch)
     }
 
-    /// Lets an undo after a restart lead to the previous version, and never to one that failed. The revision that was
-    /// kept last counts as the previous one.
+    /// Makes an undo after a restart return to the previous version (`back`), and never to the `failed` one. An undo
+    /// picks the revision that was kept last, so this writes `back` again.
     fn keep_undo_target(
         self,
         key: &ServiceKey,
@@ -161,8 +161,8 @@ impl RolloutEditor<'_> {
         coming.map_or_else(|| self.cluster.view.restarted_ms(key), |service| service.spec.restarted_ms)
     }
 
-    /// True if a known revision equals a specification except for restarts: by an operator, or by a dependency's
-    /// update.
+    /// True if a known revision differs from a specification only by a restart, whether an operator or a dependency's
+    /// update caused it.
     pub(super) fn differs_only_by_restart(self, key: &ServiceKey, revision: RevisionId, spec: &ServiceSpec) -> bool {
         let plain = |spec: &ServiceSpec| {
             let mut spec = spec.clone();

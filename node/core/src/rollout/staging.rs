@@ -133,9 +133,9 @@ impl RolloutEditor<'_> {
         Some((Requester::new(asker), batch))
     }
 
-    /// The author of a deploy that is later than `deployed`, and the batch that puts it in force again. This node
-    /// activated `deployed` at `written`, and neither write knew of the other. None if there is no such deploy, or it
-    /// is incomplete here.
+    /// Finds a deploy that is later than `deployed` but concurrent with its activation, which this node wrote with the
+    /// stamp `written`. Returns that deploy's author and the batch that puts it in force again. None if there is no
+    /// such deploy, or it is incomplete here.
     pub(super) fn later_deploy(
         self,
         stack: &StackName,
@@ -159,7 +159,7 @@ impl RolloutEditor<'_> {
         };
         let last = manifests.into_iter().max_by_key(|(_, manifest)| manifest.deployed);
         let (last, _) = last.filter(|(record, last)| is_held && last.deployed > deployed && !knew(record))?;
-        // Another node may have activated the wave too, so take the earliest value from the manifest's stamp on.
+        // Another node may have activated the wave too, so take the earliest value at or after the manifest's stamp.
         let named = |register: &RecordId, at: Hlc| {
             let held = state.upcoming(register);
             let others = held.iter().filter(|record| record.hlc() >= at && !is_ours(record));

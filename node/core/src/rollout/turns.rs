@@ -5,8 +5,8 @@
 //! out, because an agent that cannot read the new revision keeps the old one. With a failure action, a failed slot is
 //! done too. A done slot stays done; a later crash only delays the rollout (`relapse`).
 //!
-//! The *open* slots are a growing prefix, from slot 1 up to the last of `parallelism` slots that are not done. Canaries
-//! with promotion by health must still be ready, not only have been.
+//! The *open* slots may update. They are a growing prefix that starts at slot 1 and holds `parallelism` slots that are
+//! not done. Canaries that are promoted by health must be ready now; having been ready once is not enough.
 
 mod gate;
 mod relapse;
@@ -74,8 +74,8 @@ impl Turns {
         self.known.clear();
     }
 
-    /// True if a numbered slot may leave its old revision now. A check can cost as much as the service has claims, so
-    /// one check serves all its slots in a pass. The next pass sees what this one changes.
+    /// True if a numbered slot may leave its old revision now. A check is linear in the service's claims, so its result
+    /// is cached for all slots during a pass. Changes made in this pass take effect in the next.
     pub(crate) fn is_open(&mut self, view: &View, service: &ServiceKey, slot: u32, now: Instant) -> bool {
         if let Some(last) = self.known.get(service) {
             return slot <= *last;
@@ -115,8 +115,8 @@ impl Turns {
         progress.lower_slots_allow(view, replica, &policy, now)
     }
 
-    /// The last open slot, as a node without history finds it after the delay between slots. Equal views give equal
-    /// results.
+    /// The last open slot, computed from the view alone, as if the delay between slots had passed. Equal views give
+    /// equal results.
     pub(crate) fn last_open_slot(view: &View, service: &ServiceKey) -> u32 {
         if view.unmet_dependency(service).is_some() {
             return 0;
@@ -241,11 +241,11 @@ impl Progress {
         }
     }
 
-    /// Opens all slots once no old replica is left: the remaining slots were added later. They still wait for canaries,
-    /// and after too many failures. An operator's pause does not hold them.
+    /// Opens all slots once no old replica is left, because the remaining slots were added later. These slots still
+    /// wait for canaries and stay closed after too many failures, but an operator's pause does not hold them.
     fn open_added_slots(&mut self, view: &View, service: &ServiceKey, policy: &UpdatePolicy, all: u32, now: Instant) {
         let next = ReplicaKey { service: service.clone(), slot: Slot::Number(self.open + 1) };
-        // Checking the next slot is cheap, and nearly always settles it.
+        // Checking only the next slot is cheap, and nearly always decides the question.
         if self.open >= all
             || view.of_replica(&next).any(|(node, _, alloc)| is_older(view, node, alloc, self.revision))
             || is_halted(view, service, None, self.revision, policy)
@@ -270,7 +270,7 @@ impl Progress {
         }
     }
 
-    /// When a slot of a global service last became done. These slots are not numbered, so it counts them.
+    /// When a slot of a global service last became done. These slots have no numbers, so done slots are counted.
     fn last_done_at(&mut self, view: &View, service: &ServiceKey, now: Instant) -> Option<Instant> {
         let is_done =
             |(node, alloc): (NodeId, &Allocation)| alloc.revision == self.revision && alloc.ready && view.is_up(node);
@@ -394,10 +394,10 @@ pub(super) fn awaits_canaries(view: &View, service: &ServiceKey, order: &Rollout
     unpromoted(order).is_some_and(|canary| is_followed(view, service, order.of, canary.count) != Some(true))
 }
 
-/// True once a later slot has followed the canaries, false while the later slots wait. None if there are none.
+/// True once a slot after the canaries has begun to update, false while all such slots wait. None if there are none.
 ///
-/// A following slot writes a new claim. That record tells all nodes that the canaries have passed, even agents that did
-/// not watch them, and whatever happens to the canaries later.
+/// A slot that updates writes a new claim. That record shows all nodes that the canaries have passed, including agents
+/// that did not watch them, whatever happens to the canaries later.
 fn is_followed(view: &View, service: &ServiceKey, revision: RevisionId, canaries: u32) -> Option<bool> {
     let (_, order) = view.rollout(service)?;
     let followed = view.of_service(service).filter_map(|(_, _, alloc)| {
@@ -409,7 +409,7 @@ fn is_followed(view: &View, service: &ServiceKey, revision: RevisionId, canaries
     followed.max()
 }
 
-/// For a canary with promotion by health: true while others wait for it, false once it has passed. Otherwise none.
+/// True while other slots wait for this canary, false once it has passed. None unless it is promoted by health.
 pub(super) fn is_on_trial(view: &View, replica: &ReplicaKey, revision: RevisionId) -> Option<bool> {
     let Canary { count, promotion } = canary(view, &replica.service, revision)?;
     let is_one = matches!((replica.slot, promotion), (Slot::Number(slot), Promotion::ByHealth(_)) if slot <= count);
@@ -429,8 +429,8 @@ fn ready_runs(view: &View, service: &ServiceKey, revision: RevisionId, count: u3
     (1..=count).map(run).collect()
 }
 
-/// The slots that failed a revision and block no other. Too many failures halt or roll back the whole rollout. Without
-/// a failure action the set is empty: the rollout waits until each slot is ready.
+/// The slots that failed a revision and do not block later slots. (Too many failures halt or roll back the whole
+/// rollout.) Without a failure action the set is empty: the rollout waits until each slot is ready.
 fn skipped_slots(view: &View, service: &ServiceKey, revision: RevisionId, policy: &UpdatePolicy) -> BTreeSet<Slot> {
     match policy.on_failure {
         FailureAction::Retry => BTreeSet::new(),
@@ -453,8 +453,8 @@ pub(crate) fn is_halted(
     is_paused || (stops && view.has_failed(service, revision, policy))
 }
 
-/// The last open slot during a first wave. Only slots on the wave's nodes update, each once the lower ones there are
-/// ready.
+/// The last open slot during a first wave. Only slots on the wave's nodes update, each once the lower slots on those
+/// nodes are ready.
 fn open_in_wave(view: &View, service: &ServiceKey, wave: &Wave) -> u32 {
     let revision = view.services().get(service).map(|force| force.revision);
     let in_progress = view.of_service(service).find(|(node, _, alloc)| {

@@ -1,10 +1,10 @@
 //! Watches a deploy in waves: a few nodes act on it first, and the others follow once it has stayed healthy there.
 //!
 //! Such a deploy is staged in registers of its own, and nothing that is in force changes. Each node of the first wave
-//! acts on it and publishes a verdict. The verdict is *well* once its replicas of the stack have been ready at the new
-//! revision for the requested time. An agent restart, a panic over the deploy, or a replica that does not start gives a
-//! bad verdict, and the wave halts until somebody deploys again. When all verdicts are well, the first of these nodes
-//! writes the deploy for all.
+//! runs it and publishes a verdict. The verdict is *well* (healthy) once the node's replicas of the stack have been
+//! ready at the new revision for the requested time. An agent restart, a panic caused by the deploy, or a replica that
+//! does not start gives a bad verdict, and the wave halts until the next deploy. When all verdicts are well, the wave's
+//! first node activates the deploy: it writes it for all nodes.
 //!
 //! Nodes outside the first wave decide nothing here. They act on what is in force.
 
@@ -26,11 +26,11 @@ use crate::placement::{self, WaitingReplica};
 use crate::snapshot::{Batch, Snapshot};
 use crate::view::{InForce, View};
 
-/// Each node of the first wave waits this much longer than the one before it, before it activates the deploy.
+/// The delay between the turns of two consecutive nodes of the first wave to activate the deploy.
 const STEP: Duration = Duration::from_secs(2);
-/// The pause before a write is repeated that was refused or had no effect.
+/// The pause before retrying a write that was refused or had no effect.
 const RETRY: Duration = Duration::from_secs(10);
-/// The most stacks whose last activation is remembered. A later deploy may have been made behind a partition.
+/// The most stacks whose last activation is remembered, in case a later deploy arrives after a partition heals.
 const MAX_ACTIVATIONS: usize = 64;
 
 /// This node's part in one first wave.
@@ -61,7 +61,7 @@ struct Activation {
     deployed: Hlc,
     /// The stamp of its records.
     written: Hlc,
-    /// A later deploy is not restored before this.
+    /// A later deploy is not restored before this time.
     retry_at: Instant,
 }
 
@@ -153,8 +153,8 @@ impl Waves {
         None
     }
 
-    /// Returns the deploy to write for all, once all verdicts are well and the nodes before this one have not written
-    /// it.
+    /// Returns the deploy to write for all nodes, once all verdicts are well and no earlier node of the wave has
+    /// written it.
     pub(crate) fn activate(
         &mut self,
         cluster: Snapshot<'_>,
@@ -199,8 +199,8 @@ impl Waves {
         self.activations.keys().filter(is_contested).cloned().collect()
     }
 
-    /// Returns a later deploy from the other side of a partition that must be written again. This node's activation
-    /// has newer stamps, and would otherwise win service by service.
+    /// Returns a later deploy from the other side of a partition that must be written again. This node's activation has
+    /// newer stamps, so it would otherwise override each service of that deploy.
     pub(crate) fn restore_later(
         &mut self,
         cluster: Snapshot<'_>,
@@ -214,7 +214,7 @@ impl Waves {
             return None;
         }
         let (asker, batch) = RolloutEditor::new(cluster).later_deploy(stack, (last.deployed, last.written), wall)?;
-        // Operators resolve a deploy that has fields unknown to this version.
+        // If the deploy has fields that this version does not know, leave the conflict to operators.
         cluster.may_edit(&batch).ok()?;
         Some(DeployWrite { asker, batch, deployed: cluster.manifest(stack).deployed })
     }
@@ -234,8 +234,8 @@ pub(crate) fn own_waves(cluster: Snapshot<'_>) -> Vec<(StackName, Wave)> {
     own.map(|(stack, wave)| (stack.clone(), wave.clone())).collect()
 }
 
-/// Adjusts this node's position on a replica's ladder during a first wave. It lets other nodes go first for replicas
-/// that they want too. Of a new service it tries only the first replica.
+/// Adjusts this node's position on a replica's ladder during a first wave. Other nodes go first for replicas that the
+/// deploy in force wants too. Among the numbered replicas that only the staged deploy wants, only slot 1 starts.
 pub(crate) fn ladder_position(
     cluster: Snapshot<'_>,
     replica: &ReplicaKey,
@@ -263,7 +263,7 @@ pub(crate) fn ladder_position(
     }
 }
 
-/// True if this node skips a record of a stack's wave because it panicked over it.
+/// True if this node skips a record of a stack's wave because the record made it panic.
 fn is_poisoned(view: &View, stack: &StackName) -> bool {
     view.left_out().any(|id| {
         *id == RecordId::wave(stack)

@@ -120,7 +120,7 @@ impl View {
             (Class::ManyWriters, Kind::RESTING_SUBNET),
             (Class::OneWriter, Kind::ALLOCATION),
             (Class::OneWriter, Kind::REFUSAL),
-            // Only for its stamp.
+            // Removals are loaded only to record their stamps.
             (Class::GrowOnly, Kind::REMOVAL),
         ];
         let of_kind = |(class, kind)| state.of_kind(class, kind).map(|(id, _)| id.clone());
@@ -150,7 +150,7 @@ impl View {
         };
         match (id.class, id.kind) {
             (Class::OneWriter, _) => {}
-            // The services may arrive later, and `holds` can check that only for the newest record.
+            // Record only the newest stamp: services may arrive later, and `holds` checks that only for the newest.
             (Class::ManyWriters, Kind::STACK | Kind::WAVE) => self.stamp(siblings.iter().map(Record::hlc).max()),
             (Class::ManyWriters | Class::GrowOnly, _) => {
                 siblings.iter().for_each(|record| self.stamp(Some(record.hlc())));
@@ -235,8 +235,8 @@ impl View {
         self.settle_named(state, &name)
     }
 
-    /// Rechecks incomplete stacks, since missing records of settled hours will never arrive. A joining node may learn
-    /// which hours are settled after everything else.
+    /// Rechecks incomplete stacks, since missing records of settled hours will never arrive. A joining node may receive
+    /// the list of settled hours after all other records.
     fn apply_settled(&mut self, state: &State) -> Change {
         let waiting: Vec<StackName> = self.stacks.keys().filter(|stack| !self.is_whole(stack)).cloned().collect();
         let mut changes = Vec::new();

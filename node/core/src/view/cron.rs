@@ -56,8 +56,8 @@ pub(super) struct EndedRun {
 }
 
 impl EndedRun {
-    /// False for a future run that a node with a fast clock ran early: it must not close the runs before it. A run that
-    /// ended after it was due counts even if our clock is behind. Otherwise we would repeat runs whose history is gone.
+    /// False for a future run that a node with a fast clock ran early: it must not close the runs before it. True for a
+    /// run that ended after it was due, even if this node's clock is behind, or runs without history would repeat.
     const fn is_due(&self, now: u64) -> bool {
         self.due <= now || self.due.saturating_mul(1_000) <= self.at.0
     }

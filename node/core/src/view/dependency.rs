@@ -4,9 +4,9 @@
 //! Once any node has claimed a replica at the revision in force, the service stops waiting permanently. A later
 //! failover, power cut or exit of a dependency blocks nothing.
 //!
-//! Each node remembers that it saw such a claim or saw the dependencies met, since their state may change many times
-//! before the claim. A node that boots in between sees only the current claims, and at worst waits longer than the
-//! others.
+//! Each node remembers that it saw such a claim, or saw the dependencies met, because the dependencies may change state
+//! many times before the claim. A node that boots in between sees only the current claims, and at worst waits longer
+//! than the others.
 
 use alloc::vec::Vec;
 
@@ -48,7 +48,7 @@ impl View {
         old.max_by_key(|alloc| alloc.epoch).map(|alloc| alloc.revision)
     }
 
-    /// True if a service ignores its dependencies, which has three causes:
+    /// True if a service ignores its dependencies, which happens in three cases:
     /// - A refusal shows that some node has already started this revision.
     /// - It is rolled back manually, and must not wait for services that the new version has broken.
     /// - This node is in a first wave. The dependencies may run on nodes that follow later.
@@ -65,8 +65,8 @@ impl View {
         self.previous_version(replica).filter(|before| before.service.mode.job().is_none())
     }
 
-    /// Marks and returns the waiting services whose dependencies are met. With `first`, it checks only the services
-    /// that depend on that one.
+    /// Marks and returns the waiting services whose dependencies are met. If `first` is set, checks only the services
+    /// that depend on `first`.
     pub(crate) fn release(&mut self, first: Option<&ServiceKey>) -> Vec<ServiceKey> {
         let waiting = self.dependents.iter().filter(|(_, may_begin)| !**may_begin).map(|(service, _)| service);
         let meant = waiting.filter(|service| first.is_none_or(|first| self.depends_on(service, first)));
@@ -98,9 +98,9 @@ impl View {
             _ if alloc.phase == Phase::Exited => true,
             StartCondition::Started => {
                 let runs = matches!(alloc.phase, Phase::Running | Phase::Healthy | Phase::Unhealthy);
-                // Without a health check readiness is a second away, and only then does the service's name resolve.
+                // Without a health check, wait for readiness: it takes a second, and the name resolves only then.
                 let is_about_to_be_ready = force.service.spec.health.is_none() && !alloc.ready && alloc.restarts == 0;
-                // An allocation that failed permanently had started.
+                // An allocation that failed permanently counts as started.
                 (runs && !is_about_to_be_ready && self.is_up(node)) || alloc.phase == Phase::Failed
             }
             StartCondition::Healthy | StartCondition::Finished => alloc.ready && self.is_up(node),
@@ -108,7 +108,7 @@ impl View {
         let is_there = |(node, _, alloc): Claim<'_>| {
             alloc.revision == force.revision && self.is_current_run(alloc) && is_far(node, alloc)
         };
-        // No other node can start a node slot that its node refuses, for example for lack of the image.
+        // If a node refuses its slot of a global service, such as for a missing image, no other node can start it.
         let is_refused = |replica: &ReplicaKey| {
             let mut refusals = self.refusals(replica);
             matches!(replica.slot, Slot::Node(_)) && refusals.any(|(_, refusal)| refusal.revision == force.revision)

@@ -1,7 +1,7 @@
 //! Tracks jobs: which slots are finished, and which may start.
 //!
-//! Both follow from finish records, which only grow. A slot is finished once any node has recorded that, and slots
-//! start in order, `parallelism` at a time. A node with less information never opens a later slot than the others.
+//! Both are derived from finish records, which only accumulate. A slot is finished once any node has recorded that.
+//! Slots start in order, `parallelism` at a time. A node with less information never opens a later slot than others do.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -248,8 +248,8 @@ impl View {
     }
 
     /// The finish registers that can be garbage collected, with their stamps: invalid ones, and those of services that
-    /// are not jobs any more. A cron run's records expire only through later runs that all nodes know. A node that saw
-    /// the removal first would otherwise repeat the run.
+    /// are not jobs any more. A cron run's records expire only once all nodes know enough later runs. Otherwise a node
+    /// that received the deletion before those runs would repeat the run.
     pub(crate) fn stale_finishes(
         &self,
         is_gone: impl Fn(Slot) -> bool,

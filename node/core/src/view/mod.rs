@@ -147,7 +147,7 @@ impl View {
         }
     }
 
-    /// Adds the poisoned and damaged records to skip, and the marker that shows the shell the current record.
+    /// Sets the poisoned and damaged records to skip, and the marker from which the shell reads the current record.
     pub(crate) fn with_config(self, config: &NodeConfig) -> Self {
         Self {
             skip: Skip::new(config.skip.clone()),

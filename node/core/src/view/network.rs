@@ -28,7 +28,7 @@ pub(crate) struct Addressing {
     pub(crate) pools: Option<Pools>,
     pub(crate) subnets: SubnetTable,
     pub(crate) addresses: AddressTable,
-    /// The subnets of removed nodes, with the time of the removal.
+    /// The subnets of removed nodes, with the time of the removal. They are not reused for a while.
     pub(crate) resting: BTreeMap<Ipv4Net, Wall>,
     /// Subnets of removed nodes that have no resting-subnet record yet.
     pub(crate) released: BTreeSet<Ipv4Net>,
@@ -46,7 +46,7 @@ impl Addressing {
         self.pools.is_some_and(|pools| pools.has_subnet(subnet)) && self.subnets.owner(subnet) == Some(node)
     }
 
-    /// True if nobody claims a subnet and it does not rest.
+    /// True if no node claims a subnet and it is not in `resting`.
     pub(crate) fn is_free(&self, subnet: Ipv4Net) -> bool {
         self.subnets.owner(subnet).is_none() && !self.resting.contains_key(&subnet) && !self.released.contains(&subnet)
     }
@@ -96,7 +96,7 @@ impl View {
         &self.addressing
     }
 
-    /// Sets both counters to their first values, so that a new node does not depend on the order in which it read its disk.
+    /// Resets both version counters, so that they do not depend on the order in which a node read its disk.
     pub(crate) const fn restart_network_versions(&mut self) {
         self.addressing.map_version = 1;
         self.addressing.claims_version = 1;

@@ -16,7 +16,7 @@ use crate::placement::Room;
 
 /// Merges the concurrent records of a node's orders, given in canonical order. None if one is unreadable.
 ///
-/// Their authors did not see each other's writes, so no record cancels an order in another.
+/// The authors did not see each other's writes, so no record cancels an order in another record.
 pub(crate) fn merged_orders(siblings: &[Record]) -> Option<NodeOrders> {
     let live = siblings.iter().filter(|record| record.payload().is_some());
     let all: Option<Vec<NodeOrders>> = live.map(Record::read_as).collect();
@@ -176,7 +176,7 @@ pub(crate) enum Ownership {
     Unowned,
     /// Only drained nodes own it.
     Draining,
-    /// A node that may keep it owns it.
+    /// Its owner is a node that may keep it.
     Owned,
 }
 

@@ -1,4 +1,4 @@
-//! Keeps a peer on the node where the services that use it have their data.
+//! Keeps a peer (a service whose namespaces or volumes others use) on the node that has the data of those others.
 //!
 //! A service follows its peer by affinity and cannot leave its data. A peer that moved to another node would leave the
 //! service without any node to run on.
@@ -44,7 +44,7 @@ impl View {
         found
     }
 
-    /// Why a peer without data of its own cannot stay on a node: a service that uses it has its data on another.
+    /// Why a peer without data of its own cannot stay on a node: a service that uses it has its data on another node.
     pub(crate) fn user_data_elsewhere(&self, peer: &ServiceKey, node: NodeId) -> Option<Misfit> {
         let spec = &self.services.get(peer)?.service.spec;
         if self.with_peers.is_empty() || spec.data(&peer.stack).next().is_some() {

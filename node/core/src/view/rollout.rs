@@ -136,8 +136,8 @@ impl View {
     }
 
     /// True if more slots failed at a revision than the policy tolerates, or if an unpromoted canary failed. A failed
-    /// canary blocks all other slots, so the limit could never be reached. A canary's later failure is not recorded or
-    /// counts like any other.
+    /// canary blocks all other slots, so the limit could never be reached. If a canary fails after its promotion, that
+    /// failure is either not recorded or counts like any other.
     ///
     /// Only the rollout's own records are used, so the revision in force never depends on what is running.
     #[must_use]
@@ -149,7 +149,7 @@ impl View {
         let all = match self.last_written(service).map(|(_, service)| service.mode) {
             Some(mode) if mode.count().is_some() => mode.count().map_or(0, u64::from),
             Some(_) => {
-                // Each failure records the node count of its time, so later joins and removals change nothing.
+                // Each failure records the number of nodes at that time, so later joins and removals change nothing.
                 let told = self.failures(service, revision).map(|failure| failure.among).max();
                 // Records of older builds have no count. Use the known nodes plus the failed nodes that were removed.
                 let is_unknown = |node: &NodeId| self.nodes.get(node).is_none_or(|known| known.header.is_none());
@@ -193,9 +193,9 @@ impl View {
         self.previous_by_claims(&replica.service, last.into_iter())
     }
 
-    /// The revision that a rollout starts from. A service with the default policy may have no register that names it.
-    /// Then the newest claim at another revision does, unless it predates the attempt: the service was removed in
-    /// between.
+    /// The revision that a rollout starts from. For a service with the default policy, no register may name it. Then it
+    /// is the revision of the newest claim at another revision. A claim from before the attempt does not count: the
+    /// service was removed in between.
     fn previous_by_claims<'a>(
         &self,
         key: &ServiceKey,
@@ -204,7 +204,7 @@ impl View {
         let force = self.services.get(key)?;
         let order = self.rollout(key).map(|(_, order)| order);
         let is_silent = order.is_none_or(|order| order.policy == RolloutPolicy::default());
-        // A pause of a service with the default policy may not have seen its last deploy.
+        // With the default policy, a pause may have been written without knowledge of the last deploy.
         let is_about = |order: &Rollout| order.of == force.revision || (is_silent && order.from.is_none());
         if order.is_some_and(|order| !is_about(order)) {
             return None;

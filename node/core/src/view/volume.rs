@@ -88,7 +88,7 @@ impl View {
         let Some(homes) = homes else { return Change::Unreadable };
         let (volume, home) = (VolumeName(name.to_string()), homes.into_iter().min());
         let before = self.volumes.get(&volume).filter(|before| !before.vacant);
-        // Only operators change a home that has data. Report that even if the node stays the same.
+        // Only operators change a home that has data. Report such a change even if the node stays the same.
         let had_data = before.is_some() && before != home.as_ref();
         let has_moved = self.set_home(&volume, home);
         if has_moved || had_data { Change::Volume { volume, had_data } } else { Change::Nothing }

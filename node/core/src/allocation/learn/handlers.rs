@@ -25,8 +25,8 @@ impl Node {
         }
     }
 
-    /// Shrinks learnt reservations to the stated ones, so that no replica stops or waits because of them. Amounts that
-    /// are still in use are learnt again.
+    /// Shrinks learnt reservations to the amounts in the specifications, so that learning never makes a replica stop or
+    /// wait. Amounts that are still in use are learnt again.
     pub(crate) fn release_learnt(&mut self, now: Instant) {
         let mut given = alloc::vec::Vec::new();
         for (id, own) in &mut self.owned.map {

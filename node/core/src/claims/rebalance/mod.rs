@@ -1,12 +1,12 @@
 //! Gives a new node its share of the running replicas.
 //!
-//! A node rebalances after a boot by which it lost replicas, and after operators let it take work again. It takes one
-//! replica at a time from a fuller node, within its budget, until it is as full as the suitable nodes are on average.
-//! It takes only claims that are older than its arrival: later placements had it among their candidates.
+//! A node rebalances after a boot in which it lost replicas, and after its cordon or drain ends. It takes one replica
+//! at a time from a fuller node, within its budget, until it is as full as the suitable nodes are on average. It takes
+//! only claims that are older than its arrival, because later placements already considered it as a candidate.
 //!
-//! No other node takes part. The new node claims a replica that another runs, and does not yield until its own instance
-//! has been ready. Then the other node yields by the ordinary rule for two claims. So the old instance serves until the
-//! new one does, and a node that dies on the way changes nothing.
+//! No other node takes part. The new node claims a replica that another node runs, and does not yield until its own
+//! instance has been ready. Then the other node yields by the ordinary rule for two claims. So the old instance serves
+//! until the new one does, and nothing is lost if the new node dies during the move.
 //!
 //! The header says that a node is rebalancing, and a claim names the one it replaces, so a restarted agent continues.
 //! Nothing moves while membership is unstable, or to a node that restarts often.
@@ -54,7 +54,7 @@ const TRIES: usize = 4;
 /// When and why this node began to rebalance.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Arrival {
-    /// Claims of earlier epochs did not have this node among their candidates.
+    /// Claims of earlier epochs were placed without this node as a candidate.
     epoch: Epoch,
     not_before: Instant,
     cause: Cause,
@@ -62,9 +62,9 @@ struct Arrival {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Cause {
-    /// The node has booted, and may have kept all of its replicas. The last boot was rebalancing since `resumed`.
+    /// The node has booted, and may have kept all of its replicas. `resumed` is set if the last boot was rebalancing.
     Boot { resumed: Option<Epoch> },
-    /// The node is known to be due a share.
+    /// The node is known to need rebalancing.
     Confirmed,
 }
 
@@ -73,9 +73,9 @@ pub(crate) enum Check {
     Wait,
     /// Stop this allocation: it did not become ready here in time.
     Abandon(AllocId),
-    /// The node is due no share. Remove the announcement from the header.
+    /// The node needs no rebalancing. Remove the announcement from the header.
     Cancel,
-    /// Announce this epoch in the header, or none, and then advance.
+    /// Write this epoch to the header (None clears it), and then call `advance`.
     Announce(Option<Epoch>),
     Advance,
 }
@@ -105,7 +105,7 @@ pub(crate) struct Rebalancer {
     replicas_before: usize,
     /// True while this node is cordoned or drained.
     is_barred: bool,
-    /// When members changed lately; bounded.
+    /// The times of the most recent membership changes. The length is bounded.
     changes: VecDeque<Instant>,
     /// The last service that the search has covered.
     searched: Option<ServiceKey>,
@@ -128,7 +128,7 @@ impl Rebalancer {
         Self::after_boot(budget, now, this, last.filter(|last| *last < this), resumed)
     }
 
-    /// Generations are boot times, so the distance of two tells how long the last boot lasted.
+    /// Generations are boot times, so the difference between two of them is how long the last boot lasted.
     fn after_boot(
         budget: u32,
         now: Instant,
@@ -200,7 +200,7 @@ impl Rebalancer {
         })
     }
 
-    /// Checks whether the next step may be taken, once the deadline has come. `may_claim` is the scheduler's consent.
+    /// Checks at the deadline whether the next step may be taken. `may_claim` is true if the scheduler allows claims.
     pub(crate) fn check(&mut self, cluster: Snapshot<'_>, may_claim: bool, now: Instant) -> Check {
         let Some(arrival) = self.arrival else {
             self.end();
@@ -222,7 +222,7 @@ impl Rebalancer {
             return Check::Advance;
         }
         let has_kept_all = self.replicas_before > 0 && count_replicas(cluster, arrival.epoch) >= self.replicas_before;
-        // A node that lost replicas starts from this boot: it is also due a share of what was placed in its absence.
+        // A node that lost replicas uses this boot's epoch, so that it also gets replicas placed in its absence.
         let resumed = self.resumed_epoch().filter(|_| has_kept_all);
         if has_kept_all && resumed.is_none() {
             self.end();
@@ -348,7 +348,7 @@ fn is_moving(cluster: Snapshot<'_>, own: &OwnAllocation) -> bool {
     })
 }
 
-/// True if a moved replica became late or outdated before it was ready, and its old node can keep it.
+/// True if a moved replica timed out or became outdated before it was ready, and its old node can keep it.
 fn has_missed_move(cluster: Snapshot<'_>, own: &OwnAllocation, now: Instant) -> bool {
     let is_outdated =
         || cluster.view.wanted(&own.record.replica).is_none_or(|force| force.revision != own.record.revision);

@@ -24,7 +24,7 @@ const MAX_RESULTS: usize = 256;
 /// Whether rebalancing may move the replicas of a service.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Mobility {
-    /// Its specification, or an affinity to it, forbids that.
+    /// The service's specification, or an affinity to the service, forbids moves.
     Never,
     /// A rollout or another move is in progress.
     NotNow,
@@ -36,7 +36,7 @@ enum Mobility {
 pub(crate) struct SearchResult {
     /// The best replicas by rank, at most [`MAX_RESULTS`].
     pub(crate) best: BTreeSet<(Rank, ReplicaKey)>,
-    /// True if there were more, or if some may move later.
+    /// True if more replicas qualified than `best` holds, or if some may become movable later.
     pub(crate) has_more: bool,
 }
 

@@ -15,7 +15,7 @@ use crate::claims::{Scheduler, rules};
 use crate::test_node::{WALL, single_node};
 use crate::view::InForce;
 
-/// A plan caches its facts about a specification by address, so copies would repeat that work.
+/// A plan caches facts about a specification by its memory address, so each copy would repeat that work.
 #[test]
 fn replicas_waiting_at_an_old_revision_share_one_specification() {
     let (stack, name) = (StackName::new("shop").expect("a name"), ServiceName::new("web").expect("a name"));

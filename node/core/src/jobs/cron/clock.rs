@@ -6,7 +6,7 @@ use dunlin_gossip::time::{Duration, Instant, Wall};
 const TOLERANCE_MS: u64 = 5_000;
 /// Computing the median sorts all members, so an idle node reads it only this often.
 const REFRESH: Duration = Duration::from_secs(1);
-/// The time to measure the peers' offsets again after a step of the host's clock. That takes a few rounds of probes.
+/// How long it takes to measure the peers' offsets again after the host's clock jumps: a few rounds of probes.
 const REMEASURE: Duration = Duration::from_secs(5);
 
 /// The host's clock with a correction.
@@ -18,7 +18,7 @@ pub(super) struct ClusterClock {
     last: Option<(Instant, Wall)>,
     /// When the median was read last.
     read_at: Option<Instant>,
-    /// The median is not read before this.
+    /// The median is not read before this time.
     held_until: Instant,
 }
 
@@ -40,7 +40,7 @@ impl ClusterClock {
             let expected = shown.0.saturating_add(now.as_millis().saturating_sub(then.as_millis()));
             let step = wall.0.cast_signed().saturating_sub(expected.cast_signed());
             if step.unsigned_abs() > TOLERANCE_MS {
-                // Cancel the step until the peers' offsets have been measured again.
+                // Compensate for the clock's jump until the peers' offsets have been measured again.
                 self.correction = self.correction.saturating_sub(step);
                 self.held_until = now + REMEASURE;
             }

@@ -1,4 +1,4 @@
-//! Computes when a calendar is due: its days by integer arithmetic, its times by the rules of its time zone.
+//! Computes when a cron calendar is due. Days use integer arithmetic; times use the rules of the time zone.
 //!
 //! Daylight saving changes are handled in two ways:
 //!

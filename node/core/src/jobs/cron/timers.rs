@@ -15,7 +15,7 @@ use crate::engine::Node;
 /// The cron services to evaluate, and when.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Crons {
-    /// The services with a change other than the passing of time.
+    /// The services that need an evaluation because of a change, not because a time is due.
     changed: BTreeSet<ServiceKey>,
     /// When each service's next run is due, or becomes too late to start.
     due: BTreeSet<(Wall, ServiceKey)>,
@@ -66,7 +66,7 @@ impl Node {
             return;
         }
         let is_urgent = is_busy || self.crons.is_due(wall);
-        // The due times catch a jump forward. After a jump back, runs may be open that are not due yet.
+        // A jump forward needs no handling: runs simply become due. After a jump back, open runs may not be due yet.
         if self.crons.clock.follow((now, wall), is_urgent, || self.gossip.clock_offset()) {
             self.mark_all_crons();
         }

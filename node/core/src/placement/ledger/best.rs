@@ -1,8 +1,8 @@
 //! Finds the nodes that compete for a replica by score.
 //!
-//! Learnt reservations count as used room while a replica fits somewhere else, which spares busy nodes. If it fits only
-//! without them, the ledger releases them on all nodes for the rest of the plan. A replica that would not fit even then
-//! releases nothing.
+//! Learnt reservations count as used room as long as a replica fits on some node, which keeps it off busy nodes. If it
+//! fits only without them, the ledger releases them on all nodes for the rest of the plan. A replica that would not fit
+//! even then releases nothing.
 
 use alloc::vec::Vec;
 
@@ -23,7 +23,7 @@ impl PlanLedger<'_> {
         }
         let mut best: Vec<ScoredCandidate> =
             first.into_iter().filter_map(|(rank, i)| self.score(prepared, i, rank)).collect();
-        // Node ids break ties. They are read only then, because they lie elsewhere in memory.
+        // Node ids break ties. They are read only for a tie, because reading them can miss the cache.
         let key = |scored: &ScoredCandidate| (scored.score, scored.rank);
         best.sort_unstable_by(|a, b| key(a).cmp(&key(b)).then_with(|| self.node(a.index).cmp(&self.node(b.index))));
         best

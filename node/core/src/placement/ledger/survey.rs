@@ -18,9 +18,9 @@ use super::super::rank::Rank;
 use super::{PlanLedger, PreparedReplica};
 
 impl<'a> PlanLedger<'a> {
-    /// True if a replica fits on `to` and is placed there at least as well as on `from`: its preferences are met as
-    /// well, it has no more replicas of its service beside it, and it does not newly sit beside devices that it does
-    /// not use.
+    /// True if a replica fits on `to` and is placed there at least as well as on `from`. That means: its preferences
+    /// are met equally well, it shares the node with no more replicas of its service, and it does not move from a node
+    /// without devices to one with devices that it does not use.
     pub(crate) fn is_no_worse(&mut self, waiting: &WaitingReplica<'a>, from: usize, to: usize) -> bool {
         let (prepared, service) = (self.prepare(waiting), &waiting.replica.service);
         let (Some(old), Some(new)) = (self.input.nodes.get(from), self.input.nodes.get(to)) else { return false };
@@ -42,7 +42,7 @@ impl<'a> PlanLedger<'a> {
         is_no_worse
     }
 
-    /// Removes a tenant from a candidate, and frees its room, ports and devices.
+    /// Removes a replica from a candidate, and frees its room, ports and devices.
     pub(crate) fn remove_tenant(&mut self, index: usize, tenant: &Tenant<'_>) {
         let (Some(summary), Some(candidate)) = (self.summaries.get_mut(index), self.input.nodes.get(index)) else {
             return;
@@ -127,7 +127,7 @@ impl<'a> PlanLedger<'a> {
         .collect()
     }
 
-    /// The key that sorts the candidates behind those that compete by score.
+    /// The sort key for the candidates that follow the scored ones on the ladder.
     pub(super) fn ladder_key(
         &self,
         prepared: &PreparedReplica<'_>,

@@ -43,8 +43,8 @@ impl World {
         fits
     }
 
-    /// The victims that make a replica fit on a node: none, one or two if that is enough. Otherwise it starts from all
-    /// and spares as many as possible, the most important first, then the smallest.
+    /// The victims that make a replica fit on a node: none, one or two if that is enough. Otherwise starts from all
+    /// possible victims and spares as many as possible: the most important first, then the smallest.
     fn find_victims(&mut self, waiting: &WaitingReplica<'_>, node: NodeId) -> Option<Vec<Victim>> {
         let possible_victims = self.possible_victims(waiting, node);
         let mut all: Vec<&Victim> = possible_victims.iter().collect();

@@ -48,10 +48,10 @@ impl Topic {
     }
 }
 
-/// Rows as JSON text by key. In a set of changes, none stands for a deleted row.
+/// Rows as JSON text by key. In a set of changes, `None` means that the row was deleted.
 pub type Rows = BTreeMap<Arc<str>, Option<Arc<str>>>;
 
-/// Rows by topic. A clone shares them.
+/// Rows by topic. Clones share the rows.
 pub type RowsByTopic = BTreeMap<Topic, Arc<Rows>>;
 
 /// The current rows of all topics.

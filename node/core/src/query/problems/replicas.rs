@@ -18,12 +18,12 @@ use crate::query::allocations::Waiting;
 use crate::text::{node_name, replica_text};
 use crate::view::InForce;
 
-/// A crash stays a problem this long after it, so that a replica that runs for some seconds each time does not flicker.
+/// A crash is listed for this long, so that the row does not flicker if the replica runs a few seconds between crashes.
 const CRASH_SHOWN: Duration = Duration::from_secs(60);
 /// A replica that has never been ready counts as slow after this long (a guess).
 const SLOW_START: Duration = Duration::from_secs(300);
 
-/// The allocation whose log tells about a fault.
+/// The allocation whose log explains a fault.
 #[derive(Clone, Copy)]
 pub(super) struct Log {
     pub(super) id: AllocId,
@@ -40,7 +40,7 @@ struct Case<'a> {
 
 /// The record that shows a fault.
 enum Source<'a> {
-    /// An allocation, and the text that says why.
+    /// An allocation, and the text that describes its fault.
     Allocation(NodeId, AllocId, &'a Allocation, &'a str),
     End(&'a SlotResult),
     Waiting(&'a Waiting),
@@ -110,7 +110,7 @@ fn of_allocation<'a>(
     Some(Case { fault, replica: &alloc.replica, since, source: Source::Allocation(at, id, alloc, why) })
 }
 
-/// The failed slots of a job. Of a cron service only the last run with results counts: a later success heals it.
+/// The failed slots of a job. For a cron service only the last run with results counts, so a success clears them.
 fn failed_slots<'a>(node: &'a Node, key: &ServiceKey, force: &InForce) -> Vec<&'a SlotResult> {
     let view = node.view();
     if view.tally(key).failed == 0 {

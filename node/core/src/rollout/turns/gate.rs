@@ -9,8 +9,8 @@ use super::Turns;
 use crate::view::{InForce, View};
 
 impl Turns {
-    /// The revision that a replica without an owner runs. Until its turn that is the previous one, so that a replica
-    /// that lost its node does not go first. None if the replica must not run now.
+    /// The revision at which a replica without an owner starts. Before its turn that is the previous revision, so that
+    /// a replica that lost its node does not update out of order. None if the replica must not run now.
     pub(crate) fn due_revision(&mut self, view: &View, replica: &ReplicaKey, now: Instant) -> Option<InForce> {
         let force = view.wanted(replica)?.clone();
         if view.unmet_dependency(&replica.service).is_some() {

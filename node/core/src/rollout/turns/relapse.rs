@@ -1,8 +1,8 @@
 //! Handles replicas that crash after their slot was done.
 //!
-//! Such a relapse is too late to delay the next slot, which may start as soon as this one is ready. It delays the later
-//! ones, or a version that crashes soon after its start would replace all replicas. This applies only without a failure
-//! action; with one, `failure` judges the crash.
+//! Such a crash is a *relapse*. It comes too late to delay the next slot, which may start as soon as this one is ready.
+//! But it delays the slots after that; otherwise a version that crashes soon after its start would replace all
+//! replicas. This applies only without a failure action; with one, `failure` judges the crash.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 
@@ -16,8 +16,8 @@ use super::{Progress, Run};
 use crate::allocation::earliest;
 use crate::view::View;
 
-/// How many recent slots are checked, in addition to `parallelism`. A version that crashes early shows it there. Among
-/// thousands of replicas some are always restarting, which must not block a rollout forever. The value is a guess.
+/// How many recently done slots are checked, beyond `parallelism`. Early crashes show in these. Checking all slots
+/// could block a rollout forever: among thousands of replicas some are always restarting. The value is a guess.
 const RECENT_SLOTS: u32 = 8;
 
 /// A replica that was given up after too many crashes is claimed again within this time after the last refusal expires,
@@ -71,7 +71,7 @@ impl Progress {
     }
 
     /// True if an allocation of a global service makes higher slots wait. A node that cannot pull the new image keeps
-    /// the old revision and blocks no other: if the others cannot pull it either, they stop nothing.
+    /// the old revision and blocks no slot. That is safe: other nodes that cannot pull it keep their old replicas too.
     pub(super) fn is_waited_for(&self, view: &View, node: NodeId, alloc: &Allocation, policy: &UpdatePolicy) -> bool {
         let runs_on = || {
             let mut refusals = view.refusals(&alloc.replica);
@@ -85,7 +85,7 @@ impl Progress {
     }
 
     /// True if an allocation of the new revision has failed and is not restarted (`restart: "no"`). It blocks the
-    /// rollout until the next revision, or a crashing program would replace all replicas and leave none running.
+    /// rollout until the next revision. Otherwise a crashing program would replace all replicas and leave none running.
     fn is_failed_for_good(&self, alloc: &Allocation, policy: &UpdatePolicy) -> bool {
         waits_for_all(policy) && alloc.phase == Phase::Failed && alloc.revision == self.revision
     }
