@@ -174,7 +174,7 @@ fn write_start_record(here: &Path, pid: u32) -> io::Result<Identity> {
 /// started the agent would keep that shell waiting.
 pub(super) fn close_inherited_fds() {
     // SAFETY: this process has just started and has opened nothing yet, so nothing owns a descriptor above 2.
-    let _not_on_old_kernels = unsafe { libc::close_range(3, libc::c_uint::MAX, 0) };
+    let _not_on_old_kernels = unsafe { libc::syscall(libc::SYS_close_range, 3, libc::c_uint::MAX, 0) };
 }
 
 pub(super) fn block_signals() -> io::Result<SignalFd> {
