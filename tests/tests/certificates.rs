@@ -84,14 +84,16 @@ fn ca_rotation_reaches_node_that_was_down() {
         let down = rows.as_array().into_iter().flatten().any(|r| r["state"] == "down");
         if down { Ok(()) } else { Err(rows.to_string()) }
     });
+    // A node that is slow to start may count as down once, which has nothing to do with the rotation.
+    let earlier = [0, 1].map(|n| events(&cluster, n).expect("events").len());
     let rotation = cluster.nodes[1].json(&["ca", "rotate"]).expect("a rotation");
     assert_eq!(rotation["from"], old);
     assert!(rotation["tokens_revoked"].as_array().expect("ids").contains(&outdated["id"]), "{rotation}");
     assert_eq!(wait_for_new_authority(&cluster, &[0, 1], &old), rotation["to"]);
     for n in [0, 1] {
         let seen = events(&cluster, n).expect("events");
-        let doubt = |e: &&Value| e["kind"] == "member" && e["node"] != "n3" && e["text"] != "alive (joined)";
-        assert_eq!(seen.iter().find(doubt), None, "the running nodes never suspected each other");
+        let doubt = |e: &&Value| e["kind"] == "member" && e["node"] != "n3";
+        assert_eq!(seen.iter().skip(earlier[n]).find(doubt), None, "the running nodes never suspected each other");
         let keys = cluster.nodes[n].dir.join("keys/cluster");
         let mode = std::fs::metadata(&keys).expect("keys").permissions().mode();
         assert_eq!(mode & 0o777, 0o600, "only its owner reads the authority's key");

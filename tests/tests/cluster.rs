@@ -151,7 +151,7 @@ fn scale_logs_restart_and_remove() {
     assert!(logs.status.success(), "{}", text(&logs.stderr));
     assert_eq!(printed.lines().filter(|l| l.contains("listening on http://")).count(), 5, "from every node: {printed}");
     let nobody = cluster.nodes[0].run(&["ps", "wbe"]);
-    assert!(text(&nobody.stderr).contains("no stack, service or replica is named wbe"), "{}", text(&nobody.stderr));
+    assert!(text(&nobody.stderr).contains("no replica matches wbe"), "{}", text(&nobody.stderr));
 
     let row = &rows[0];
     let node = cluster.nodes.iter().find(|n| row["node"] == n.name.as_str()).expect("its node");

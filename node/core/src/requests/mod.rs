@@ -81,8 +81,7 @@ impl Node {
     /// Dispatches a request by its kind.
     fn request(&mut self, id: RequestId, asker: &Requester, request: Request, now: Instant, wall: Wall) -> Started {
         let asked = |warnings| WriteRequest { id, asker, warnings };
-        let quiet = asked(Vec::new());
-        let policy = |ack, timeout| AckPolicy { ack, timeout };
+        let (quiet, policy) = (asked(Vec::new()), |ack, timeout| AckPolicy { ack, timeout });
         match request {
             Request::Deploy { stack, services, policies, waves, options, ack, timeout } => {
                 let (batch, warnings) = self.plan_deploy(&stack, services, &policies, waves, &options, wall)?;
