@@ -6,10 +6,6 @@
 ARG BASE=debian:12-slim
 FROM $BASE
 
-# The service network runs these programs to set up the host's firewall.
-RUN apt-get update \
- && apt-get install -y --no-install-recommends nftables iptables \
- && rm -rf /var/lib/apt/lists/*
 COPY dunlin /usr/local/bin/dunlin
 
 ENTRYPOINT ["dunlin"]
