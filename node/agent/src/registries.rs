@@ -16,8 +16,8 @@ use crate::api::types::registry::{LoginBody, Password, RegistryRow};
 use crate::host::clock;
 use crate::run::Agent;
 
-/// How long other nodes leave the resealing to the node that created the CA. A node that was offline also learns of
-/// logouts in this time. Resealing would otherwise undo them.
+/// How long a node waits before it reseals logins that the creator of the new CA has not resealed. A node that was
+/// offline learns of logouts in this time; resealing earlier would undo them.
 const RESEAL_DELAY: Duration = Duration::from_secs(60);
 
 /// The keys of this node, and the logins that it has seen.
@@ -123,7 +123,7 @@ impl Agent {
         requests.into_iter().for_each(|request| self.request_unattended(request));
     }
 
-    /// Reseals the logins that the node that created the CA has missed, because it had not seen them or has failed.
+    /// Reseals the logins that the CA's creator has missed, because that node had not seen them or has failed.
     pub(crate) fn reseal_overdue_logins(&mut self) {
         if clock::now().since(self.keyring.since) >= RESEAL_DELAY && self.node.gossip().is_synced() {
             self.reseal_logins();

@@ -193,7 +193,7 @@ async fn agent(
         Ok(up) => up,
         Err(ended) => return Ok(ended),
     };
-    // Restore the peers' last known addresses. So far only first dials went out, possibly to stale addresses.
+    // Restore the peers' last known addresses. The dials so far may have gone to stale addresses.
     peer_addresses.missing_in(agent.node.gossip().state()).iter().for_each(|peer| agent.net.update_peer(peer));
     log_startup_events(&mut agent, stuck, skipped);
     // The core needs the host's routes before it hears what the drivers have adopted.

@@ -123,7 +123,7 @@ fn restart(program: &Path, what: &str, [events, calls]: [usize; 2]) -> ! {
     command.args(std::env::args_os().skip(1)).env(REASON_VARIABLE, &why);
     #[cfg(feature = "test-faults")]
     command.env_remove(STICK);
-    // The next agent hands the limit that it starts with to its workloads.
+    // Restore the limit, because the next agent passes its initial limit on to workloads.
     let _best_effort = crate::host::open_files::restore(crate::host::open_files::original());
     let error = command.exec();
     tracing::error!(%error, "the agent cannot restart itself and exits");

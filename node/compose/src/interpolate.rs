@@ -188,7 +188,7 @@ impl Expander<'_, '_, '_> {
                 let why = if word.is_empty() { String::new() } else { format!(": {word}") };
                 fault(format!("the required variable {name} is not set{why}"), format!("set {name} and try again"))
             }
-            // The result is the expanded word for '-' with an unset variable and '+' with a set one, and else empty.
+            // `word` is the expansion for `-` with an unset variable, or for `+` with a set one. Otherwise it is empty.
             (_, _) => Ok(word),
         }
     }

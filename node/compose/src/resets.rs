@@ -16,7 +16,7 @@ pub(crate) enum MergeTag {
     Override,
 }
 
-/// The kind of a node. A position alone is ambiguous, because a mapping and its first value can start at the same one.
+/// The kind of a node. It tells a mapping from its first value, which can start at the same position.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Shape {
     Scalar,

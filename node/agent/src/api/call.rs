@@ -99,7 +99,7 @@ pub(crate) struct StartedRotation {
 pub(crate) enum SharedName {
     /// Choose the live node.
     PreferLive,
-    /// Choose none: the request cannot be undone, so it needs an id.
+    /// Choose no node: the request cannot be undone, so it must name the node by its id.
     Refuse,
 }
 
@@ -153,7 +153,7 @@ pub(crate) enum Call {
     Resolve(String, oneshot::Sender<Vec<u8>>),
     /// Returns the DNS zone.
     Zone(oneshot::Sender<Arc<Zone>>),
-    /// Returns the number of live members and the given addresses that none of them uses. None if all are alive.
+    /// Counts live members and returns the given addresses that no live member uses. None if no member is lost.
     SeedSearch(Vec<SocketAddr>, oneshot::Sender<Option<SeedSearch>>),
     /// Returns the facts that a deploy of this stack needs to pin its images.
     Pinning(StackName, oneshot::Sender<Pinning>),
@@ -175,7 +175,7 @@ pub(crate) enum Call {
     Rotate(oneshot::Sender<Result<StartedRotation, Problem>>),
     /// Subscribes to the stream of changes.
     Changes(Newcomer),
-    /// Returns this node's measured usage and the other nodes to ask, among these or else among all.
+    /// Returns this node's usage, and the other nodes to query: from the given set, or from all nodes.
     Usage(Option<BTreeSet<NodeId>>, oneshot::Sender<UsageSources>),
     /// Subscribes to events.
     Events(oneshot::Sender<EventSubscription>),

@@ -28,7 +28,7 @@ use hub::{Start, Subscription};
 /// A stream repeats its `synced` event after this much silence.
 const HEARTBEAT: Duration = Duration::from_secs(10);
 
-/// The text that a new viewer of this node's state gets, without events. It lets a simulated node stand in for an agent.
+/// The stream text that a new viewer gets for this node's state, without event rows. Simulated nodes serve it.
 #[must_use]
 pub fn snapshot_text(node: &Node, wall: Wall) -> String {
     let mut feed = Feed::default();
@@ -68,11 +68,11 @@ struct Viewer {
     /// The name of this node.
     node: String,
     topics: Vec<Topic>,
-    /// The id of the state that the client has once `unsent` is empty.
+    /// The id of the state that the client will have once all of `unsent` is sent.
     id: String,
     batches: broadcast::Receiver<Arc<Batch>>,
     unsent: Box<dyn Iterator<Item = String> + Send>,
-    /// False while the client lacks the `synced` event after its last rows.
+    /// False until the `synced` event that follows the latest rows has been sent.
     is_synced: bool,
 }
 

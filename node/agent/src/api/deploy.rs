@@ -15,7 +15,7 @@ use super::types::DeployBody;
 use crate::images;
 use crate::storage::{disk, survey};
 
-/// How long all nodes get to learn of a home. A slower node learns of it before or soon after the services.
+/// How long a deploy waits for all nodes to store a volume's home. A slower node may get the services first.
 const SPREAD_MS: u64 = 3_000;
 /// How many homes are written concurrently.
 const CONCURRENCY: usize = 64;
@@ -59,7 +59,7 @@ pub(super) async fn deploy(context: &Arc<Context>, by: &Requester, body: DeployB
 /// Decides how the deploy's folders and files are mounted. Writes nothing.
 async fn decide(context: &Context, mut deploy: Deploy, options: &DeployOptions) -> Result<Decided, Problem> {
     let mut cluster = context.handle.storage(Some(deploy.stack.clone())).await?;
-    // The rules take the paths of the deploying node for the user's own. Over SSH, the user's are on no node.
+    // The storage rules assume that the client's paths are on this node. Over SSH, they are on no node.
     if deploy.paths.values().filter_map(|local| local.found.as_ref()).any(disk::is_from_other_machine) {
         cluster.me = Cluster::empty().me;
     }

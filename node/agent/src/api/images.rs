@@ -181,7 +181,7 @@ async fn remove(context: &Context, store: &ImageStore, body: RemoveImageBody) ->
     let has_name = |entry: &Entry| store_name(identify(entry).0).is_ok_and(|other| other == name);
     for (node, inventory) in store.inventories(facts.members.keys().copied().collect()).await {
         for entry in inventory.images.into_iter().filter(has_name) {
-            // A cached image never counts as in use here: its registry has it.
+            // A cached image never counts as in use here, because it can be pulled from its registry again.
             if is_in_use(&facts, &entry) {
                 kept.insert(entry.digest.to_string());
             } else {

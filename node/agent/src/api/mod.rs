@@ -189,7 +189,7 @@ async fn accept(listener: UnixListener, context: Arc<Context>) {
                 let answer = routes::answer(Arc::clone(&context), by.clone(), request);
                 async move {
                     let answer = answer.await;
-                    // A streaming response has its own permit, so this one is released for the next client.
+                    // A streaming response holds a reader permit, so its client permit is released for the next client.
                     if answer.as_ref().is_ok_and(|answer| answer.size_hint().exact().is_none()) {
                         permit.lock().unwrap_or_else(PoisonError::into_inner).take();
                     }

@@ -14,7 +14,7 @@ use super::call::{Call, QUEUE};
 
 /// Shorter pauses accumulate until they reach this, because timers have millisecond resolution.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(5);
-/// The network needs no longer than this to catch up after one long call.
+/// The upper limit of a pause. This is enough for the network to catch up after one long call.
 const LONGEST_PAUSE: Duration = Duration::from_millis(250);
 
 /// A closure that holds a snapshot of a listing's rows and serializes it.

@@ -386,7 +386,7 @@ pub(crate) fn serve(
     wanted
 }
 
-/// The answer to a request that reads the loop's state. Empty for other requests.
+/// The response to `RoundTrips` or `Usage`, which need the loop's state. Empty for other requests.
 fn answer_at_once(request: &Request, net: &Net, samples: &Samples) -> Vec<u8> {
     match request {
         Request::RoundTrips => write_trips(&own_trips(net)),
@@ -400,7 +400,7 @@ async fn refuse(send: &mut SendHalf, why: &str) -> io::Result<()> {
     send.write_all(why.as_bytes()).await
 }
 
-/// Copies output until it ends or the requester disconnects. A silent followed log must not outlive its follower.
+/// Copies output until it ends or the requester disconnects. A disconnect is noticed even while the log is silent.
 async fn copy(mut from: mpsc::Receiver<Bytes>, to: &mut SendHalf, requester: &mut RecvHalf) -> io::Result<()> {
     let mut nothing = [0; 1];
     loop {

@@ -94,7 +94,7 @@ where
             Route::OpenApi => json(StatusCode::OK, &openapi::document()),
             Route::Events => events(&context, query.flag("follow")?).await,
             Route::Changes => {
-                // A browser sends the header when it reconnects, and keeps the outdated query.
+                // A browser that reconnects sends `Last-Event-ID` but repeats its stale query, so the header wins.
                 let last = head.headers.get("last-event-id").and_then(|id| id.to_str().ok());
                 changes::follow(&context, query.text("topics"), last.or_else(|| query.text("since"))).await
             }
@@ -308,7 +308,7 @@ pub(super) async fn with_node_name(context: &Context, node: NodeId, problem: Pro
 
 async fn round_trips(context: &Arc<Context>) -> Result<Answer, Problem> {
     let found = relay::round_trips(context.me, &context.net).await;
-    // Every measured peer was queried too, so these ids cover all names.
+    // Every peer in a result was also queried itself, so these ids are all the nodes that need a name.
     let ids: Vec<NodeId> = found.iter().map(|(node, _)| *node).collect();
     let names: BTreeMap<NodeId, String> = ids.iter().copied().zip(context.handle.names(ids.clone()).await?).collect();
     let name = |node: &NodeId| names.get(node).cloned().unwrap_or_else(|| node.to_string());

@@ -124,7 +124,7 @@ async fn upload(context: &Context, body: impl Body<Data = Bytes>) -> Result<Stri
             let Some(frame) = body.frame().await.map(|frame| frame.map_err(drop)) else { return Ok(()) };
             let piece = frame.map_err(|()| failed("the upload broke off"))?.into_data().unwrap_or_default();
             if writer.write_all(&piece).await.is_err() {
-                // The file has failed, and its error says why.
+                // Writing the file has failed, and `files::receive` returns that error.
                 return Ok(());
             }
         }

@@ -22,7 +22,7 @@ use super::{Context, relay};
 
 /// The most nodes that one request asks: about the rows of one screen.
 const MAX_NODES: usize = 64;
-/// A node that takes longer is left out.
+/// Timeout for one node's reply. A slower node is left out of the result.
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// The largest answer of one node, enough for 10,000 allocations.
 const MAX_ANSWER: u64 = 2 << 20;
@@ -61,7 +61,7 @@ impl Samples {
 /// This node's own rows, and the other nodes to ask.
 pub(crate) type UsageSources = (Vec<UsageRow>, Vec<NodeId>);
 
-/// Selects the nodes that are alive and have allocations, among the wanted ones or else among all.
+/// Selects the live nodes that have allocations: from the requested nodes, or from all if none were named.
 pub(crate) fn select(node: &Node, samples: &Samples, wanted: Option<&BTreeSet<NodeId>>, wall: Wall) -> UsageSources {
     let view = node.view();
     let busy = view.nodes().iter().filter(|(_, known)| known.state == Some(MemberState::Alive));

@@ -7,10 +7,10 @@ use std::path::Path;
 /// The file format that the redb of this build reads and writes.
 pub(super) const READABLE: u8 = 3;
 const MAGIC: &[u8] = b"redb\x1A\x0A\xA9\x0D\x0A";
-/// Each of the header's two commit slots begins with the number.
+/// The offsets of the format number: it is the first byte of each of the header's two commit slots.
 pub(super) const OFFSETS: [usize; 2] = [64, 192];
 
-/// None if the file is no redb file, or its two copies of the number differ or are wiped.
+/// Reads the format number. None if this is not a redb file, or the two copies of the number differ or are wiped.
 pub(super) fn file_format(path: &Path) -> Option<u8> {
     let mut header = [0; 256];
     File::open(path).ok()?.read_exact(&mut header).ok()?;

@@ -50,7 +50,7 @@ pub(crate) struct NameServer {
     cluster: String,
     /// The upstream resolvers that the operator configured.
     forward: Vec<Upstream>,
-    /// The host's resolvers as last read, if the server forwards to them for zones without a configured upstream.
+    /// The host's resolvers as last read. Set only if the server forwards zones without a configured upstream to them.
     follows: Option<Vec<Upstream>>,
     pending: PendingChanges,
     /// The earliest time for the next snapshot.
@@ -178,7 +178,7 @@ impl NameServer {
         self.resolvers.expect_network();
     }
 
-    /// Answers the members of the service network by this map, and listens for them at the host's pool address.
+    /// Makes the server answer service network clients from this map, and listen at the host's pool address.
     pub(crate) fn set_network(&mut self, map: Arc<NetworkMap>) {
         let address = map.hosts.get(&self.me).and_then(Host::pool_address).map(IpAddr::V4);
         let here = address.filter(|ip| self.workloads != WorkloadDns::Off && self.listen_in_pool(*ip));

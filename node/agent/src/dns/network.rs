@@ -16,12 +16,12 @@ pub(super) struct PoolServers {
     pub(super) elsewhere: Option<IpAddr>,
     /// This node's containers that have an address in the pool.
     pub(super) attached: BTreeSet<AllocId>,
-    /// This node's containers that have none.
+    /// This node's containers that have no address in the pool.
     outside: BTreeSet<AllocId>,
 }
 
 impl PoolServers {
-    /// The servers for a new map. The second server stays as long as its host is up, or no other host is.
+    /// Chooses the servers for a new map. The second server changes only if its host is down and another is up.
     pub(super) fn next(&self, map: &NetworkMap, me: NodeId, here: Option<IpAddr>) -> Self {
         // Each node starts the search after its own id, which spreads the load.
         let ring = map.hosts.range(me..).chain(map.hosts.range(..me)).filter(|(node, _)| **node != me);
@@ -39,7 +39,7 @@ impl PoolServers {
         next
     }
 
-    /// True if the `resolv.conf` of a running container may differ between `before` and this.
+    /// True if the change from `before` to `self` may alter the `resolv.conf` of a running container.
     pub(super) fn changes_files(&self, before: &Self) -> bool {
         (self.here, self.elsewhere) != (before.here, before.elsewhere) || !self.attached.is_disjoint(&before.outside)
     }

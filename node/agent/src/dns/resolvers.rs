@@ -90,8 +90,8 @@ struct Found {
     for_processes: Option<IpAddr>,
     /// Where this node listens.
     listens: Vec<SocketAddr>,
-    /// The host's search path, if the host's first resolver knows the cluster's zone: it is this node, or forwards the
-    /// zone.
+    /// The host's search path. Set only if the host's first resolver knows the cluster's zone, because that resolver is
+    /// this node or forwards the zone.
     host: Option<Vec<String>>,
     /// The addresses of other nodes that answered a probe on port 53.
     answering: BTreeSet<IpAddr>,
@@ -399,8 +399,8 @@ type Chosen = Option<(IpAddr, Serves)>;
 
 /// Selects the nodes for a round of probes: those that answered before, then the others in rotation.
 ///
-/// One place stays free for the rotation until the chosen server serves all names. Otherwise nodes that answer only on
-/// their second address, which workloads cannot use, could fill all places.
+/// One probe per round is reserved for the rotation until the chosen server serves all names. Otherwise nodes that
+/// answer only on their second address, which workloads cannot use, could take up all probes.
 fn select_probe_targets(
     mut others: Vec<(IpAddr, Option<IpAddr>)>,
     answering: &BTreeSet<IpAddr>,

@@ -119,7 +119,7 @@ impl Cgroups {
         };
         match self {
             Self::V2(base) => {
-                // Enable them again: systemd disables a controller when the last unit that needs it stops.
+                // Enable the controllers again: systemd disables one when the last unit that needs it stops.
                 enable(base).map_err(with_path(base))?;
                 let dir = base.join(&leaf);
                 make_dir(&dir).map_err(with_path(&dir))?;
@@ -231,7 +231,7 @@ pub(crate) fn remove(groups: &[PathBuf]) {
         if fs::remove_dir(group).is_err_and(|error| error.kind() != io::ErrorKind::NotFound) {
             continue;
         }
-        // `<node>`, `<cluster>`, `dunlin`: each only if it is empty, which the kernel checks.
+        // Remove the parents `<node>`, `<cluster>` and `dunlin`. The kernel refuses if one is not empty.
         for above in group.ancestors().skip(1).take(3) {
             if fs::remove_dir(above).is_err() {
                 break;

@@ -74,7 +74,7 @@ impl Cursor {
         let new = open(&self.path)?;
         let mut old = open(&rotated_path(&self.path))?;
         if same(new.as_ref(), old.as_ref())? {
-            // Rotated between the two calls: it is the same file.
+            // The log was rotated between the two opens, so both refer to the same file.
             old = None;
         }
         let (mut new, mut old) = (new, old);

@@ -199,7 +199,7 @@ pub(super) fn command_in_context(
     Ok(command)
 }
 
-/// The failure message of a probe command. It names "the command", or it would read as the workload's exit.
+/// The failure message of a probe command. It starts with "the command" to tell it from the workload's exit.
 pub(super) fn failure_message(how: &str, output: &[u8]) -> String {
     with_last_line(&format!("the command {how}"), output)
 }

@@ -240,7 +240,7 @@ fn set_up_child(command: &mut Command, joiner: CgroupJoiner, user: Option<&RunAs
             // Do not pass on inherited descriptors. Old kernels lack this call, and glibc 2.31 its wrapper.
             let _closed = libc::syscall(libc::SYS_close_range, 3, libc::c_uint::MAX, libc::CLOSE_RANGE_CLOEXEC);
             switch_user.as_ref().map_or(Ok(()), |switch| switch())?;
-            // Last, because switching users clears it. It tracks the parent thread, which lives as long as the agent.
+            // Set this last: switching users clears it. It tracks the parent thread, which lasts until the agent exits.
             Ok(set_pdeathsig(Signal::SIGKILL)?)
         });
     }

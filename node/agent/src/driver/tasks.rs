@@ -88,7 +88,7 @@ impl TaskTable {
     }
 
     /// Marks an allocation as ended for good, and returns the allocation to forget, if any. A process is forgotten at
-    /// once, since its log stays. A container's output goes with it, so the latest containers are kept.
+    /// once, since its log stays. Removing a container deletes its output, so the latest containers are kept.
     pub(super) fn clear(&mut self, alloc: AllocId) -> Option<AllocId> {
         if self.kind(alloc) != Some(DriverKind::Docker) {
             return Some(alloc);

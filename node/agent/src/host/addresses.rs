@@ -90,7 +90,7 @@ pub(crate) async fn watch(settings: &Settings, drivers: Arc<Drivers>, bound: Soc
         let addresses: BTreeSet<IpAddr> = interfaces.iter().map(|(_, ip)| *ip).collect();
         interface = interfaces.iter().find(|(_, ip)| *ip == at).map(|(name, _)| name.clone()).or(interface);
         let listens_at = listen_address(at, settings.bind.ip());
-        // An address that this host never had may belong to a router in front of it.
+        // An address that this host never had is not missing: it may belong to a NAT router in front of the host.
         let is_missing = !host::has_address(at) && (interface.is_some() || listens_at == at);
         let before = successor.take();
         if is_missing {

@@ -64,8 +64,8 @@ pub(crate) fn own_addresses(
     all.into_iter().collect()
 }
 
-/// Returns the addresses at which the node last ran, or else those of its admission. With both, a node that has moved
-/// would wait a second for a dead address at each start, and peers leave its work alone for only that long.
+/// Returns the addresses at which the node last ran, or else those of its admission. Dialling both would delay each
+/// start of a moved node by a second, which is as long as peers wait before they take over its work.
 fn last_addresses(admitted: &[SocketAddr], ran: Option<Vec<SocketAddr>>) -> Vec<SocketAddr> {
     ran.unwrap_or_else(|| admitted.to_vec())
 }
@@ -129,7 +129,7 @@ pub(crate) fn stop_workloads(settings: &Settings, other_host: IpAddr) {
         let resolvers = Arc::new(Resolvers::new(&settings.domain));
         let ended = async {
             quit::stop_workloads(data, credentials.cluster, keys.id(), resolvers, other_host).await;
-            // Two tunnels with one key take each other's packets. On one host there is only one, the other agent's.
+            // Two tunnels with one key take each other's packets. A shared host has only the other agent's tunnel.
             if !crate::host::has_address(other_host) {
                 crate::network::remove_for_good(data).await;
             }

@@ -274,7 +274,7 @@ pub(crate) async fn still_reached_at(
 ) -> SocketAddr {
     let seed = async {
         let found = timeout(RESOLVE, seed).await.ok().flatten();
-        // A node without seeds that was tried out on loopback must become reachable for others.
+        // A node without seeds does not keep a loopback address, so that other nodes can reach it later.
         let may_stay = |ip: &IpAddr| !settings.join.is_empty() || !ip.is_loopback();
         let before = before.filter(|ip| may_stay(ip) && host::addresses().contains(ip));
         // The route to an address of this host has that address as its source.

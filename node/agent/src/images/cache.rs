@@ -33,7 +33,7 @@ const PULLER_STALL: Duration = Duration::from_secs(120);
 /// How long a copy stays. The engine of the node that pulled the image can export it again.
 const KEEP_COPIES: Duration = Duration::from_secs(24 * 3_600);
 const EXPIRE_EVERY: Duration = Duration::from_secs(60);
-/// The cache leaves this much free beyond the store's reserve, so that it never takes the room of a pushed image.
+/// Disk space that the cache leaves free beyond the store's reserve, so that it never crowds out a pushed image.
 const HEADROOM: u64 = 1 << 30;
 /// The room that a received image needs, in multiples of its compressed size. A guess: the engine unpacks it, often on
 /// the same disk.

@@ -24,7 +24,7 @@ const SWEEP_EVERY: Duration = Duration::from_secs(3_600);
 
 /// The last attempt to have an image copied.
 struct Copied {
-    /// The peers tried, up to the one that took the copy. If the current order starts differently, the copy is retried.
+    /// The peers tried, ending with the one that took the copy. The copy is retried if other peers rank first.
     asked: Vec<NodeId>,
     has_copy: bool,
     next: Instant,

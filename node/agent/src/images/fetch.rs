@@ -257,7 +257,7 @@ impl Fetch<'_> {
             for peer in self.peers.clone() {
                 match self.ask_for(peer, digest, max_size, began.elapsed() >= OVERDUE, &mut broken).await? {
                     Outcome::Stored => {
-                        // It probably has the image's other blobs too.
+                        // Ask this peer first from now on: it probably has the image's other blobs too.
                         self.peers.sort_by_key(|other| *other != peer);
                         return Ok(());
                     }
@@ -298,7 +298,7 @@ impl Fetch<'_> {
         }
         let name = self.store.handle.names(vec![peer]).await.unwrap_or_default().concat();
         self.store.handle.log_event(NodeEvent::WrongDigest { peer: name, digest: digest.to_string() }).await;
-        // The peer goes on checking its disk when this stops waiting.
+        // The peer continues to verify its copy even after this timeout.
         let _dropped =
             timeout(SURVEY, self.store.ask::<bool>(peer, Request::Verify { digest: self.image.clone() })).await;
         Ok(Outcome::Unusable)
@@ -322,7 +322,7 @@ impl Fetch<'_> {
             let Ok(Ok(_)) = timeout(STALL, from.read_exact(&mut piece)).await else { return Ok(None) };
             writer = append(writer, piece).await?;
             lock(&self.progress).done_bytes = self.done_bytes + writer.size();
-            // Peers get the last piece only once the digest is checked, so a wrong blob reaches none of them whole.
+            // Hold back the last piece until the digest is checked, so that no peer gets all of a corrupt blob.
             if writer.size() < size {
                 announce.send_replace(writer.size());
             }

@@ -27,7 +27,7 @@ use crate::driver::Drivers;
 const MAX_LINE: u64 = 4 << 20;
 /// Nodes that are asked at a time.
 const AT_A_TIME: usize = 32;
-/// How long all nodes together get for a question. A deploy asks one, so a node that has just died delays it by this.
+/// Timeout for querying all nodes. Each deploy does that, so a node that has just died delays a deploy this long.
 pub(crate) const SURVEY: Duration = Duration::from_secs(3);
 
 /// A request of one store to another.
@@ -41,7 +41,7 @@ pub(crate) enum Request {
     /// Answered with an [`Offer`](super::fetch::Offer).
     Blob {
         digest: Digest,
-        /// True if busy peers have turned the asking node away for long.
+        /// True if the requesting node has been turned away by busy peers for a long time.
         #[serde(default)]
         is_overdue: bool,
     },

@@ -42,7 +42,7 @@ pub(super) fn launch(spec: &mut KeepSpec) -> Result<(u32, PipeReader), String> {
         });
     }
     let child = command.spawn().map_err(|error| {
-        // The link beside the log leads to the replica's own directory.
+        // The `work` link beside the log leads to the replica's own directory.
         let real = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
         explain(&error, program, &real(&spec.working_dir), &real(&spec.log.with_file_name("work")))
     })?;

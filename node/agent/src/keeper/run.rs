@@ -326,7 +326,7 @@ impl Keeper {
             return self.kill_rest(exit);
         }
         self.stage = Stage::Lingering { exit, kill_at };
-        // A supervisor stops its children in other process groups in its own order. It has exited, so signal them here.
+        // The main process may stop other process groups in its own order. It has exited, so signal the remaining ones.
         signal_outside_group(self.main.pid, self.stop_signal);
     }
 

@@ -33,7 +33,7 @@ const CLOCK_FAIL_MS: u64 = 300_000;
 const SLOW_COMMIT_US: u64 = 500_000;
 /// The longest normal silence of all peers. Together, live peers send several packets a second.
 const SILENCE_MS: u64 = 10_000;
-/// The expected silence of one member, per member of the cluster. Probes take 500 ms each; doubled for packet loss.
+/// Times the cluster's size, the longest normal silence of one member. A probe takes 500 ms; doubled for packet loss.
 const TURN_MS: u64 = 1_000;
 /// How long the doctor warns after peers declared this node dead.
 const DOUBTED_MS: u64 = 600_000;
@@ -182,7 +182,7 @@ fn heard(ages: &[Option<u64>]) -> (usize, u64) {
     (ages.iter().flatten().filter(|age| **age < within).count(), within)
 }
 
-/// Checks the certificate. It is renewed in the last third of its lifetime, so in the last sixth renewal has failed.
+/// Checks the certificate. Renewal starts in the last third of its lifetime, so by the last sixth renewal has failed.
 fn certificate(until_ms: u64, lifetime: Duration) -> CheckRow {
     let left = Duration::from_millis(until_ms.saturating_sub(clock::wall().0));
     let verdict = if left.is_zero() {

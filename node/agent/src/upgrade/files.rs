@@ -212,7 +212,7 @@ pub fn digest(path: &Path) -> Result<Digest, UpgradeError> {
     Digest::of_file(path).map_err(UpgradeError::during(format!("read {}", path.display())))
 }
 
-/// Checks that a file runs as dunlin, and has `dunlin upgrade`: without that, no command could make the node go back.
+/// Checks that a file runs as dunlin and has `dunlin upgrade`, without which the node could not be reverted.
 fn check_program(path: &Path) -> Result<(), UpgradeError> {
     let version = run(path, &["--version"]).map_err(UpgradeError::NotDunlin)?;
     if !version.starts_with("dunlin ") {

@@ -1,4 +1,4 @@
-//! Decides whether an agent has come back well after a restart.
+//! Decides whether an agent is healthy ("well") after a restart.
 //!
 //! The decision compares `GET /v1/status` and `GET /v1/allocations` before and after. It uses only fields that every
 //! release has, because the two sides are different builds.
@@ -85,7 +85,7 @@ pub enum Symptom {
     Restarted(String),
 }
 
-/// How the replicas that were ready came through a restart.
+/// What happened during an agent restart to the replicas that were ready before it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Adoption {
     /// Replicas that run on undisturbed.

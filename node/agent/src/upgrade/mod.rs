@@ -32,7 +32,7 @@ use lock::RunLock;
 use peers::Order;
 use trial::Trial;
 
-/// The time between an accepted switch and the agent's shutdown, in which the answer leaves. A lost answer is harmless.
+/// The delay between accepting a switch and shutting down, so that the reply can be sent. A lost reply is harmless.
 const ANSWER_TIME: Duration = Duration::from_millis(100);
 /// The longest trial that an order can ask for.
 const MAX_TRIAL: Duration = Duration::from_secs(3_600);
@@ -95,7 +95,7 @@ pub enum UpgradeError {
     /// `FILE --version` fails, or names another program.
     #[error("the file does not run as dunlin: {0}")]
     NotDunlin(String),
-    /// The file is a build that could not be replaced in the same way.
+    /// The file is an older build without `dunlin upgrade`.
     #[error("the file is an older dunlin without `dunlin upgrade`; install it by hand")]
     TooOld,
     /// A file or a stream failed.
@@ -127,7 +127,7 @@ pub(crate) struct Upgrader {
     policy: UpgradePolicy,
     /// The digest of the running binary. It is computed on first use, so that it does not delay the agent's start.
     digest: OnceCell<Digest>,
-    /// One permit, held during a step. A switch never returns it, and an agent on trial has none.
+    /// One permit, held during a step. A switch never releases it, and an agent on trial starts without it.
     idle: Semaphore,
     /// The digest of the staged file, once it has passed the checks.
     staged: Mutex<Option<Digest>>,

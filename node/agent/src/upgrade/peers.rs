@@ -115,7 +115,7 @@ impl Upgrader {
             if let Err(why) = self.answer(peer, request, &mut send).await {
                 tracing::debug!(%peer, %why, "the answer to an upgrade request ended early");
             }
-            // An unused connection closes. On a slow link, the end of the answer would be lost with it.
+            // Wait for the peer: an idle connection is closed, which on a slow link would cut off the answer.
             let _peer_has_finished = tokio::time::timeout(LINGER, recv.read_u8()).await;
         });
     }

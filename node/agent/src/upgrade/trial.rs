@@ -122,7 +122,7 @@ impl Trial {
         // SAFETY: the closure makes only system calls, without allocating or locking.
         unsafe {
             command.pre_exec(move || {
-                // An orphan would hold the data directory against the agent that the service manager starts next.
+                // An orphaned child would keep the data directory locked, and block the next agent.
                 nix::sys::prctl::set_pdeathsig(Signal::SIGKILL)?;
                 if getppid() != parent {
                     return Err(io::ErrorKind::Interrupted.into());
@@ -149,7 +149,7 @@ impl Trial {
     fn execute_installed(&self) -> UpgradeError {
         tracing::info!(binary = %self.files.installed.display(), "the new binary has passed its trial and is installed");
         let _absent = fs::remove_file(&self.files.staged);
-        // The next agent hands the limit that it starts with to its workloads.
+        // Restore the limit, because the next agent passes its initial limit on to workloads.
         let _best_effort = open_files::restore(open_files::original());
         let error = agent_command(&self.files.installed).exec();
         open_files::raise();

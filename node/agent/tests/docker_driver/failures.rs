@@ -11,7 +11,7 @@ use crate::proxy::EngineProxy;
 async fn container_over_its_memory_limit_ends_out_of_memory() {
     let Some(image) = image("container_over_its_memory_limit_ends_out_of_memory", &[]) else { return };
     let mut host = Host::new().await;
-    // The shell ends a little after its child: an engine may miss the kernel's event if both come at once.
+    // The shell exits shortly after its child: an engine may miss the out-of-memory event if both exit at once.
     let mut spec = host.spec(1, &image.name, "(x=0123456789abcdef; while :; do x=$x$x; done); c=$?; sleep 1; exit $c");
     spec.limits.memory_bytes = 16 << 20;
     host.run(spec).await;
@@ -30,7 +30,7 @@ async fn health_check_passes_when_the_engine_takes_longer_than_its_timeout() {
     let timeout = Duration::from_secs(2);
     proxy.hang(true);
     let slow_engine = async {
-        // The injected fault, not a wait for something.
+        // This sleep is the injected fault. It does not wait for a condition.
         tokio::time::sleep(timeout + Duration::from_secs(1)).await;
         proxy.hang(false);
     };

@@ -1,4 +1,4 @@
-//! Compose keys that need more of the driver than one field: DNS, hooks, peers, limits.
+//! Tests the Compose keys that need driver logic beyond one API field: DNS, hooks, peers and limits.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -21,7 +21,7 @@ fn with(mut spec: StartSpec, options: Vec<ContainerOption>) -> StartSpec {
     spec
 }
 
-/// The newest container of the host's own allocation.
+/// The newest container of the fixture's default allocation.
 fn newest(host: &Host) -> String {
     containers(&format!("dunlin.alloc={}", host.alloc())).remove(0)
 }
@@ -42,7 +42,7 @@ fn peer() -> Peer {
     Peer::Service(ServiceName::new("peer").unwrap())
 }
 
-/// A second allocation that has the host's own as its peer.
+/// A second allocation whose peer is the fixture's default allocation.
 fn user_of_peer(host: &Host, spec: StartSpec) -> StartSpec {
     let peers = [(ServiceName::new("peer").unwrap(), host.alloc())].into();
     StartSpec { alloc: AllocId(host.alloc().0 ^ 1), peers, ..spec }

@@ -12,7 +12,7 @@ use crate::host::{Host, TIMEOUT, free_port, get, http, image};
 
 const SERVE: &str = "echo run >> index.html; exec httpd -f -p 8080";
 
-/// A server on a node whose address is not a loopback one: the engine's bridge is on every host of these tests.
+/// The spec of a web server on a non-loopback node address. It uses the engine's bridge, which every test host has.
 async fn web(host: &Host, image: &str, port: u16) -> StartSpec {
     until_true("the engine's bridge", TIMEOUT, async || host.drivers.bridge().is_some()).await;
     let address = host.drivers.bridge().unwrap();
@@ -102,7 +102,7 @@ async fn replica_serves_on_after_docker_restart() {
     host.run(web.clone()).await;
     get(port);
     docker(&["restart", "--time", "0", &host.containers()[0]]).unwrap();
-    // The driver keeps the container. On a very slow host it reports the end, and the next attempt must get the port.
+    // The driver keeps the container. On a very slow host it reports an exit, and the next attempt must get the port.
     host.start(web.clone());
     if let DriverEvent::Exited { exit, .. } = host.event().await {
         assert_eq!((exit, host.exit(1).await), (Exit::Code(137), Exit::Code(137)));

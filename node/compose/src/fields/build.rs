@@ -71,7 +71,7 @@ pub(crate) fn builds(merged: &MergedProject, log: &mut Log<'_>) -> BTreeMap<Serv
             queue.extend(build.base_services().filter_map(|base| reader.buildable.get(base.as_str()).copied()));
             found.insert(name, build);
         } else if !merged.default_images.contains(&service.key) {
-            // The service can run without its build.
+            // The service names an `image`, so it can run without being built.
             log.soften_errors(before, "so 'build' is ignored, and nodes pull the 'image'");
         }
     }
@@ -184,7 +184,7 @@ impl Reader<'_> {
             item.error(log, what, "declare it under 'secrets' at the top level");
             return None;
         };
-        // A faulty declaration is empty, and has been reported.
+        // An invalid declaration is empty, and its error has already been reported.
         let origin = declared.entries().first()?;
         let text = origin.value.text().to_string();
         let secret = match origin.key.as_str() {

@@ -81,7 +81,7 @@ const KEYS: &[(&str, Reader)] = &[
     ("logging", |v, log| logging(v, log).map(ContainerOption::Logging)),
     ("network_mode", peers::network_mode),
     ("pull_policy", super::pulls::never_pull),
-    // `pulls::pull_policies` reads it.
+    // `pulls::pull_policies` reads this key.
     ("pull_refresh_after", |_, _| None),
     // `attach` has no effect, because a deploy never shows the output of containers.
     ("attach", |v, log| v.boolean(log).and(None)),
@@ -232,7 +232,7 @@ fn security(text: &str) -> Option<String> {
     is_known.then(|| if value.is_empty() { name.to_string() } else { format!("{name}={value}") })
 }
 
-/// Moves a seccomp profile, which replaced its path when the files were read, into an option of its own.
+/// Moves an inline seccomp profile from `security_opt` into its own option. The loader has put it in place of its path.
 fn separate_profile(options: &mut Vec<ContainerOption>) {
     let mut profile = None;
     options.retain_mut(|option| {
@@ -372,7 +372,7 @@ pub(super) fn hosts(value: &Value<'_>, log: &mut Log<'_>) -> Option<Vec<String>>
         Kind::List(items) => {
             for item in value.items(items) {
                 let Some(text) = item.text(log, HOSTS) else { continue };
-                // Addresses have colons too.
+                // Prefer `=` as the separator, because IPv6 addresses contain colons.
                 let (name, address) = text.split_once('=').or_else(|| text.split_once(':')).unwrap_or((text, ""));
                 add(name, address, &item, log);
             }

@@ -234,7 +234,7 @@ fn report_missing(
 fn sort_topologically<'t>(after: &BTreeMap<&'t str, Vec<DependencyEntry<'t>>>, log: &mut Log<'_>) -> Vec<&'t str> {
     let waits = |name: &str| after.get(name).map_or(&[][..], Vec::as_slice).iter();
     let mut sequence = Vec::new();
-    // The visited services, each with true once all its dependencies are done.
+    // The visited services. The value is true once all dependencies of the service are sorted.
     let mut seen: BTreeMap<&str, bool> = BTreeMap::new();
     for first in after.keys().copied() {
         if seen.contains_key(first) {

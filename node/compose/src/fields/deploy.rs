@@ -211,7 +211,7 @@ fn resources(
     let default = Resources::DEFAULT_REQUEST;
     let reservation =
         Resources { cpu_milli: cpu.unwrap_or(default.cpu_milli), memory_bytes: memory.unwrap_or(default.memory_bytes) };
-    // A node may adjust a default to the measured use. An explicit value is firm even if it equals the default.
+    // A node may adjust a default reservation to the measured use, but never an explicit one of the same value.
     let demand = ResourceSettings {
         pids_limit: pids_limit.map_or(0, |(most, _)| most.into()),
         firm_cpu: cpu == Some(default.cpu_milli),

@@ -18,7 +18,7 @@ pub(super) fn servers(value: &Value<'_>, log: &mut Log<'_>) -> Option<Vec<IpAddr
     let mut found = Vec::new();
     for (item, text) in items(value, SERVER, log) {
         match text.parse() {
-            // The node replaces Docker's embedded resolver.
+            // Skip Docker's embedded resolver: the node's DNS server replaces it.
             Ok(DOCKER_RESOLVER) => {}
             Ok(address) => found.push(address),
             Err(_) => item.error(log, format!("{} is not an IP address", quoted(text)), SERVER),

@@ -37,7 +37,7 @@ pub(crate) fn environment(
         if !check_name(name, at, mark, log) {
             return;
         }
-        // The last mention of a variable wins, also one without a value.
+        // The last entry for a variable wins, even if it has no value.
         found.remove(name);
         named.insert(name.to_string());
         if let Some(text) = text.map(ToString::to_string).or_else(|| given(name)) {

@@ -22,14 +22,14 @@ const GPU: &str = "gpu";
 /// The engine's count for all devices.
 const ALL: i32 = -1;
 
-/// One entry of either list.
+/// One entry of `gpus` or of `deploy.resources.reservations.devices`.
 enum Request {
     /// A number of whole GPUs, which the node selects.
     Reserved(u32),
     Engine(EngineDevices),
 }
 
-/// Reads both keys. Adds the requests for the engine to the workload, and returns those for placement.
+/// Reads `gpus` and the reserved devices. Adds engine requests to the workload, and returns placement requests.
 pub(super) fn gpus(service: &Fields<'_>, workload: Option<&mut Workload>, log: &mut Log<'_>) -> Vec<DeviceRequest> {
     let deploy = service.get("deploy").and_then(|value| Fields::read_quietly(&schema::DEPLOY, value));
     let resources = deploy.and_then(|fields| Fields::read_quietly(&schema::RESOURCES, fields.get("resources")?));

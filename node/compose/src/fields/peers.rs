@@ -210,7 +210,7 @@ fn check_peer(peer: &ServiceName, user: &str, written: &Value<'_>, at: &Value<'_
     }
 }
 
-/// Copies the mounts of a `volumes_from` source that runs to completion, because it leaves no container to share.
+/// Copies the mounts of each `volumes_from` source that is a job, because a job leaves no container to share.
 fn copy_mounts_of_jobs(user: &ServiceName, services: &mut Services, written: &Value<'_>, log: &mut Log<'_>) {
     let Some(mut service) = services.get(user).map(|(service, _)| service.clone()) else { return };
     let ends = |other: &&Service| other.mode.job().is_some() || other.spec.restart.condition == RestartCondition::None;

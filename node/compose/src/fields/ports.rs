@@ -18,7 +18,7 @@ const FORMS: &str = "write \"TARGET\", \"PUBLISHED:TARGET\", \"FIRST-LAST:TARGET
 const MAX_SPAN: u16 = 256;
 /// A port name becomes a DNS label with a leading underscore, and a label has at most 63 bytes.
 const MAX_PORT_NAME: usize = 62;
-/// The one application protocol that DNS advertises regardless of the port's name.
+/// The only `app_protocol` that DNS advertises even if the port has another name.
 const HTTPS: &str = "https";
 const APP_PROTOCOL: &str = "write one lower-case word, as in http, https or h2c";
 

@@ -151,8 +151,8 @@ fn ranges_and_local_ports(ports: &[Port]) -> (Vec<PortRange>, Vec<u32>) {
     (ranges, local)
 }
 
-/// True if the service has a key that implies an image, or a null `image`. That key gets its own error if it yields no
-/// image.
+/// True if the service has a key that implies an image, or a null `image`. If that yields no image, the error is
+/// reported at that key.
 fn has_refused_image(service: &Value<'_>) -> bool {
     let is_refused = |key: &str, value: &Node| IMAGE_SOURCES.contains(&key) || (key == "image" && value.is_null());
     service.node.entries().iter().any(|entry| is_refused(&entry.key, &entry.value))

@@ -48,7 +48,7 @@ const UNIQUE: [&str; 3] = ["configs", "ports", "secrets"];
 
 /// Removes empty strings, zero limits and duplicate items, so that the readers of the keys need not handle them.
 pub(super) fn canonicalize(service: &mut Node) {
-    // A process whose `user` came out empty must not run as the agent's user instead.
+    // Skip host processes: one whose `user` expands to nothing must not run as the agent's user.
     if service.get("image").or_else(|| service.get("build")).is_some() {
         EMPTY_IS_UNSET.iter().for_each(|path| remove_if(service, path, str::is_empty));
     }

@@ -145,7 +145,7 @@ impl Files<'_> {
             "file" | "external" => {
                 let (file, is_external) = (text.to_string(), origin.key == "external");
                 let found = self.load_counted(&file, Format::Plain);
-                // A plan or a simulation needs no value, so this is a warning. A deploy finds it by its key and fails.
+                // Only warn: a plan or simulation needs no value. A deploy fails on this warning's key.
                 if is_external && matches!(found, Ok(None)) {
                     let (kind, name) = (kind_of(key), file.rsplit('/').next().unwrap_or_default());
                     let what = format!("the external {} {name} has no value on this machine", kind.as_str());
@@ -158,7 +158,7 @@ impl Files<'_> {
                 self.charge(Cost::of_value(&text), at, log)?;
                 Some(text.to_string())
             }
-            // A simulation needs no value, so this is a warning. A deploy finds it by its key and fails.
+            // Only warn: a simulation needs no value. A deploy fails on this warning's key.
             _ => {
                 log.warn(mark, &path, format!("the variable {text} is not set"), "set it, or name a 'file'");
                 None

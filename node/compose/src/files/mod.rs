@@ -68,7 +68,7 @@ struct Files<'r> {
     paths: PathUses,
 }
 
-/// The context shared by the files of one *application*: the main Compose project, or a project that it includes.
+/// The context that the files of one application share. An *application* is the main project or an included one.
 struct Scope<'a> {
     variables: Variables<'a>,
     /// The chain of includes from the main file to this application.
@@ -316,7 +316,7 @@ impl Files<'_> {
         interpolate::expand_tree(&mut name.value, "name", variables, &mut self.expansion_budget, log);
         if let Kind::Scalar(scalar) = &mut name.value.kind {
             scalar.text = normalize_name(&scalar.text);
-            // Compose falls back to the folder's name.
+            // An empty name counts as absent: Compose then uses the folder's name.
             if scalar.text.is_empty() {
                 return None;
             }

@@ -1,4 +1,4 @@
-//! `build`.
+//! Tests the `build` key.
 
 use dunlin_compose::{Build, BuildContext, BuildSecret, Dockerfile};
 use dunlin_gossip::model::{Content, Ulimit};

@@ -7,7 +7,7 @@ use dunlin_core::query::feed::RowsByTopic;
 
 /// The most batches that are kept: at least 25 s of changes, at the highest rate.
 const MAX_BATCHES: usize = 1_024;
-/// The most rows that are kept, about 4 MiB. A viewer that has missed more gains little over a reset.
+/// The most rows that are kept, about 4 MiB. If a viewer has missed more, a reset costs about as much as resuming.
 const MAX_ROWS: usize = 8_192;
 
 /// The rows that one pass changed.
@@ -27,7 +27,7 @@ impl Batch {
 /// The newest batches, oldest first.
 #[derive(Debug)]
 pub(super) struct Backlog {
-    /// Tells this series of batches from those of other nodes and of earlier times.
+    /// The id of this series of batches. It differs between nodes, and from this node's earlier series.
     series: String,
     /// The number of the newest batch.
     last: u64,

@@ -16,19 +16,19 @@ use super::backlog::{Backlog, Batch};
 use crate::host::clock;
 use crate::status::events::{self, EventLog};
 
-/// A slice ends after this long, and leaves the loop to other work for as long again.
+/// The longest duration of a slice. After a slice, the hub yields the loop to other work for the same time.
 const SLICE: Duration = Duration::from_millis(4);
-/// A pass ignores newer changes after this many slices, so that it ends even if the cluster never rests.
+/// After this many slices a pass ignores newer changes, so that it ends even if the cluster keeps changing.
 const MAX_CATCHING_UP: u32 = 64;
-/// The pause after a pass is this multiple of its cost, which makes half a percent of a core.
+/// The pause after a pass is this multiple of the pass's duration. That limits the load to 0.5% of a CPU core.
 const PAUSE_FACTOR: u32 = 200;
 /// The shortest pause, which lets the changes of one moment share a batch.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(25);
-/// The longest pause. While passes cost more than 5 ms, the delay stays at this and the load rises instead.
+/// The longest pause. If passes take more than 5 ms, the CPU load rises instead of the delay.
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
-/// How often the rows that depend on time or on free room are rebuilt.
+/// How often the rows that depend on time or on free capacity are rebuilt (a *recheck*).
 const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// How often all rows are rebuilt. This repairs a row whose cause of change the feed does not track.
+/// How often all rows are rebuilt (a *sweep*). This repairs rows that changed in a way that the feed does not track.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(120);
 /// An expensive recheck or sweep is repeated only after this multiple of its cost.
 const REBUILD_FACTOR: u32 = 1_000;
@@ -65,7 +65,7 @@ struct Pass {
     spent: Duration,
     is_recheck: bool,
     is_sweep: bool,
-    /// The viewers whose subscription this pass answers. It has all changes from before their requests.
+    /// The viewers that are subscribed when this pass ends. The pass includes all changes made before they asked.
     newcomers: Vec<Newcomer>,
 }
 

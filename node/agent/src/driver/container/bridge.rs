@@ -1,4 +1,4 @@
-//! The engine's default network. It gives the address at which containers reach their host, and the engine's run id.
+//! Reads the engine's default network, which provides the host's address for containers and the engine's run id.
 
 use std::net::IpAddr;
 

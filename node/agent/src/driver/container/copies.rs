@@ -22,7 +22,7 @@ use crate::storage::disk::read_at_most;
 const DELIVERED: &str = "delivered";
 const STAGED: &str = "staged";
 
-/// Held while a copy or a seed is written or removed: several replicas may start at once.
+/// Takes the lock for writing or removing a copy or a seeded folder. Several replicas may start at once.
 pub(in crate::driver) fn lock() -> MutexGuard<'static, ()> {
     static WRITING: Mutex<()> = Mutex::new(());
     WRITING.lock().unwrap_or_else(PoisonError::into_inner)
@@ -80,7 +80,7 @@ pub(in crate::driver) fn sweep(dirs: &AllocDirs) -> io::Result<()> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum State {
     Missing,
-    /// It is as dunlin wrote it, with this hash.
+    /// The copy is unchanged since dunlin wrote it, and has this hash.
     Delivered(u64),
     Changed,
 }

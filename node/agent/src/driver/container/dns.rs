@@ -40,7 +40,7 @@ impl<'a> DnsSettings<'a> {
     /// Adds the settings to the node's own configuration.
     pub(in crate::driver) fn apply(&self, mut conf: ResolvConf) -> ResolvConf {
         if !self.servers.is_empty() {
-            // Another node does not know this container, and would forward to its own resolvers.
+            // Drop the second server: that node does not know this container's `dns`, and would use its own upstreams.
             conf.servers.truncate(1);
         }
         // Docker reads a dot as "no search domain".
@@ -96,7 +96,7 @@ impl Engine {
             if let Ok(docker) = self.client() {
                 match call(self.inspect(&docker, id)).await {
                     Ok(container) => {
-                        // One that was attached to the service network later has the engine's `bridge` too.
+                        // A container that joined the service network late is also on the engine's `bridge`.
                         let networks = container.network_settings?.networks?.into_iter();
                         let (_, network) = networks.min_by_key(|(name, _)| name == "bridge")?;
                         return network.ip_address?.parse().ok();

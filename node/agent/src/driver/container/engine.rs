@@ -101,7 +101,7 @@ pub(in crate::driver) struct ContainerInfo {
     pub(in crate::driver) state: State,
     /// True if the container may run only under a lease.
     pub(in crate::driver) is_leased: bool,
-    /// True if exit code 0 completes it, provided that the engine has not restarted since its creation.
+    /// True if exit code 0 counts as completion, unless the engine has restarted since the container was created.
     pub(in crate::driver) may_be_done: bool,
     /// The data directory of the agent that created it ([`AllocDirs::data`]). Empty if an older release did.
     pub(in crate::driver) data: String,
@@ -259,7 +259,7 @@ impl Engine {
             }
             // A missing volume plugin is a 404 too.
             Err(error) if status(&error) == Some(404) && !text(&error).contains("volume plugin") => {
-                // Give up the new volumes: any that exists after the pull was created by someone else.
+                // Stop tracking the new volumes: if one exists after the pull, someone else has created it.
                 let _unmade = self.release_new_volumes(spec.alloc);
                 Err(CreateError::NoImage)
             }
@@ -392,7 +392,7 @@ impl Engine {
                     _ if never_ran => Exit::Lost,
                     _ => state.exit_code.map_or(Exit::Lost, exit),
                 };
-                // The flag is also set if the main process outlived the kill of a child.
+                // The engine also sets `oom_killed` if only a child was killed and the main process ran on.
                 let exit = if state.oom_killed == Some(true) && exit.is_kill() { Exit::OutOfMemory } else { exit };
                 let labels = container.config.and_then(|config| config.labels).unwrap_or_default();
                 let run = labels.get(&format!("{LABEL}engine")).filter(|run| exit.is_success() && !run.is_empty());

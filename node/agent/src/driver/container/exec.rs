@@ -33,8 +33,8 @@ const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const START_CHECK_DELAY: Duration = Duration::from_millis(200);
 /// The exit code after SIGKILL.
 const KILLED: i64 = 137;
-/// Docker cannot turn detaching off: it holds back the sequence's first key until the next one comes, and the default
-/// begins with Ctrl-P. Nobody types this sequence, and few programs use its first key.
+/// The detach keys. Docker cannot turn detaching off, and delays the sequence's first key (Ctrl-P by default) until the
+/// next key arrives. Nobody types this sequence, and few programs use its first key.
 const DETACH_KEYS: &str = "ctrl-^,ctrl-@,ctrl-_,ctrl-],ctrl-@,ctrl-],ctrl-_,ctrl-@";
 pub(in crate::driver) const ENGINE_UNAVAILABLE: &str = "the container engine does not answer";
 

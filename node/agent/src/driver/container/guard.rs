@@ -61,7 +61,7 @@ impl Guards {
         let root = std::path::absolute(data_dir)?.join("guards");
         make_private(&root)?;
         for dir in fs::read_dir(&root)?.flatten().map(|entry| entry.path()) {
-            // A guard removes its directory on exit. So this one was killed, and its container may still be running.
+            // A guard removes its directory on exit. A free lock means it was killed, and its container may still run.
             if let Ok(Some(_lock)) = try_lock(&dir) {
                 reap::kill_container(&container(&dir));
                 let _next_time = fs::remove_dir_all(&dir);
@@ -98,7 +98,7 @@ impl Guards {
         Err(StartFailure::Other(failure))
     }
 
-    /// Connects to a running container's guard and returns the lease. None unless the guard is alive and sees it.
+    /// Connects to a container's guard and returns the lease. None unless the guard is alive and sees the container.
     pub(in crate::driver) async fn find(&self, container: &str) -> Option<Lease> {
         let mut guard = Link::connect(&self.root.join(container)).await.ok()?;
         match timeout(REPLY_TIMEOUT, guard.next()).await.ok()?? {
@@ -118,7 +118,7 @@ impl Guards {
         let _in_time = timeout(HELD + KILL, ended).await;
     }
 
-    /// False if the agent cannot see or signal the process behind the engine's socket, and so neither its containers.
+    /// False if the agent cannot see or signal the engine's process. It then cannot signal containers either.
     async fn can_signal_engine(&self) -> bool {
         let socket = UnixStream::connect(self.engine.trim_start_matches("unix://")).await;
         match socket.and_then(|socket| socket.peer_cred()).ok().and_then(|owner| owner.pid()) {

@@ -44,7 +44,7 @@ const FIRST_WITH_GATEWAY_MODE: u32 = 28;
 const RULES_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long the agent's start waits for the engine to describe itself.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
-/// For this long a network counts as checked, so that many starts at once do not queue for the engine's answers.
+/// How long a network check is cached, so that many concurrent starts do not each query the engine.
 const CHECK_CACHE_TIME: Duration = Duration::from_secs(1);
 
 /// Why a container engine cannot use the service network.
@@ -172,7 +172,7 @@ impl Engine {
             tokio::join!(call(docker.inspect_network(&name, None::<InspectNetworkOptions>)), call(docker.version()));
         let needs_mode = needs_gateway_mode(&version.map_err(refused)?.version.unwrap_or_default());
         let is_missing = match found {
-            // Options are fixed at creation. The engine keeps a network on which containers have outlived its upgrade.
+            // Options are fixed at creation, so recreate the network. That fails while it has containers.
             Ok(old) if needs_mode && !old.options.as_ref().is_some_and(|all| all.contains_key(GATEWAY_MODE.0)) => {
                 let removed = call(docker.remove_network(&name)).await;
                 removed.inspect_err(|error| tracing::warn!(name, %error, "{OUTDATED}")).is_ok()
@@ -203,7 +203,7 @@ fn needs_gateway_mode(version: &str) -> bool {
 fn network_request(footprint: Footprint, node: NodeId, subnet: Ipv4Net, needs_mode: bool) -> NetworkCreateRequest {
     let options = [
         (BRIDGE_OPTION, footprint.bridge(subnet)),
-        // Our own rule masquerades, and leaves out the cluster's pools.
+        // dunlin's own firewall rule masquerades instead, and exempts the cluster's pools.
         ("com.docker.network.bridge.enable_ip_masquerade", "false".to_owned()),
         ("com.docker.network.driver.mtu", MTU.to_string()),
     ];

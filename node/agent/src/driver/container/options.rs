@@ -98,7 +98,7 @@ fn set_one(
     }
 }
 
-/// An engine removes the image's variable for a name without `=`. Variables that the node sets stay.
+/// Unsets image variables by passing their names without `=`. Variables that the node sets are kept.
 fn unset_variables(mut names: Vec<String>, body: &mut ContainerCreateBody) {
     let set = body.env.get_or_insert_default();
     names.retain(|name| !set.iter().any(|pair| pair.split_once('=').is_some_and(|(other, _)| other == name)));

@@ -31,7 +31,7 @@ impl Engine {
         if spec.workload.options().contains(&ContainerOption::SharesVolumes)
             && let Some(previous) = self.last_started(spec.alloc).await?
         {
-            // Later sources win, and the container's own mounts win over all. An anonymous one would be a new volume.
+            // Insert first, as later sources win. Drop anonymous mounts, which would win over all with new volumes.
             host.volumes_from.get_or_insert_default().insert(0, previous);
             let is_anonymous =
                 |mount: &bollard::models::Mount| mount.volume_options.is_some() && mount.source.is_none();

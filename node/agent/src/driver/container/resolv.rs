@@ -140,7 +140,7 @@ fn write_and_remember(dir: &Path, text: &str) -> io::Result<()> {
     fs::write(dir.join(LAST_WRITTEN), text)
 }
 
-/// True if `names` has a second server or a different first one. The container's first may be gone with its network.
+/// True if `names` has a second server, or its first differs from the file's, whose network may be gone.
 fn is_better(dir: &Path, names: &ResolvConf) -> bool {
     let first = |text: &str| resolvers::servers(text).first().copied();
     let has_moved = |written: String| first(&written) != first(&names.to_string());
@@ -150,7 +150,7 @@ fn is_better(dir: &Path, names: &ResolvConf) -> bool {
 fn is_changed_by_container(dir: &Path) -> io::Result<bool> {
     // An older agent kept no copy, and mounted the file read-only.
     let Ok(written) = fs::read(dir.join(LAST_WRITTEN)) else { return Ok(false) };
-    // The file is padded with blanks, and the container decides how long it is.
+    // Limit the read: the file is padded with blanks, and the container can make it any length.
     let mut current = Vec::new();
     File::open(dir.join(mounts::RESOLV_FILE))?.take(written.len() as u64 + 4_096).read_to_end(&mut current)?;
     Ok(current.trim_ascii_end() != written.trim_ascii_end())

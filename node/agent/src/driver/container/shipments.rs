@@ -33,7 +33,7 @@ impl Engine {
         let disk = store.as_ref().map(|store| store.disk.clone());
         let unpacked = blocking(move || unpack(&dirs, disk.as_ref(), &mut spec).map(|()| spec)).await;
         if let Some(store) = store.filter(|_| unpacked.is_err()) {
-            // The next start then fetches them again.
+            // Drop damaged files from the store, so that the next start fetches them again.
             for digest in stored.into_iter().filter_map(|files| Digest::parse(&files.digest)) {
                 store.drop_if_damaged(&digest).await;
             }
@@ -86,7 +86,7 @@ fn seed_folder(folder: &Path, tree: &FileTree) -> io::Result<()> {
     if fs::rename(&staged, folder).is_ok() {
         return Ok(());
     }
-    // It holds a placeholder, or is a mount point or a link: fill it in place.
+    // The folder holds a placeholder file, or is a mount point or a link. So fill it in place.
     remove_tree(&staged)?;
     let is_missing = |entry: &&TreeEntry| fs::symlink_metadata(folder.join(&entry.path)).is_err();
     tree.0.iter().filter(is_missing).try_for_each(|entry| write_entry(&folder.join(&entry.path), entry))

@@ -75,14 +75,14 @@ impl ContainerTask {
     /// Adopts a container of an earlier agent. Includes its exit status if the engine reports one by `until`.
     pub(in crate::driver) async fn adopt(mut self, found: ContainerInfo, until: Instant) -> (Self, Adopted) {
         let (alloc, attempt, network_address) = (found.alloc, found.attempt, found.interfaces.address());
-        // A host shutdown may have stopped it, so code 0 from an earlier boot does not mean that it completed.
+        // A host shutdown may have stopped the container, so exit code 0 from an earlier boot is not a completion.
         let is_older = !found.boot.is_empty() && record::boot_id().is_ok_and(|boot| boot != found.boot);
         let exit = match found.state {
             State::Running => None,
             State::Created | State::Exited => match timeout_at(until, self.engine.exit_status(&found.id)).await {
                 Ok(Ok(Some(exit))) if is_older && exit.is_success() => Some(Exit::Lost),
                 Ok(Ok(exit)) => exit,
-                // The task gets the exit status later. But for a container that never started, that would be a false 0.
+                // The task reads the status later. If the container never started, that would be a false 0.
                 Ok(Err(_)) | Err(_) => (found.state == State::Created || is_older).then_some(Exit::Lost),
             },
         };

@@ -280,7 +280,7 @@ impl Engine {
         }
     }
 
-    /// Drops an allocation's hold on new volumes. Returns the volumes that no other start holds.
+    /// Records that an allocation no longer uses its new volumes. Returns those that no other start uses.
     pub(in crate::driver) fn release_new_volumes(&self, alloc: AllocId) -> Vec<String> {
         let mut vacant = Vec::new();
         self.new_volumes().retain(|name, starts| {

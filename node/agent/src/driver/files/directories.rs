@@ -13,7 +13,7 @@ use dunlin_gossip::model::AllocId;
 
 use super::{AllocDirs, ProcessAttempt, entries, make_private};
 
-/// Holds the directories. It is beside the allocations, so that both are on one file system.
+/// The folder of the replicas' directories. It is beside the allocations, so that both are on one file system.
 pub(crate) const REPLICAS: &str = "replicas";
 /// Replaces the `/` of `stack/service.slot` in file names. No name contains it.
 const SEPARATOR: &str = "+";

@@ -17,7 +17,7 @@ struct Supply {
 }
 
 impl Supply {
-    /// Fails under 1% and warns under 10%, but only below these amounts: a tenth of a large disk is plenty.
+    /// Fails below 1% free and warns below 10%, but only if the free amount is also below the given threshold.
     fn judge(self, fail_below: u64, warn_below: u64) -> Verdict {
         if self.free < fail_below.min(self.total / 100) {
             Verdict::Fail

@@ -15,7 +15,7 @@ impl Engine {
     /// The addresses at which the engine is to publish each port of a container.
     ///
     /// # Errors
-    /// A port is taken at an address where it has to be, or the host lacks that address.
+    /// A port is taken at one of its required addresses, or the host lacks that address.
     pub(super) fn port_map(&self, spec: &StartSpec) -> Result<PortMap, StartFailure> {
         let mut bindings = PortMap::new();
         for (port, addresses) in ports::publish(spec, self.publish_on)? {

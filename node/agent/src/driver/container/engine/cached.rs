@@ -23,7 +23,7 @@ use crate::driver::Drivers;
 use crate::images::{ANSWER_WITHIN, ImageStore, PullAnswer};
 
 impl Drivers {
-    /// Pulls an image for a peer and copies it into the store. The work continues after the answer.
+    /// Pulls an image for a peer and copies it into the store. A slow pull continues after this returns.
     pub(crate) async fn pull_for_peer(&self, store: &Arc<ImageStore>, image: &str) -> PullAnswer {
         let engine = &self.shared.engine;
         if !store.is_cache_on || split(image).is_none() {
@@ -62,7 +62,7 @@ impl Engine {
             let (Some(store), Some(pinned), Some(tagged)) = (store, pinned, tagged) else { return false };
             let progress = store.track(&pinned);
             let installed = async {
-                // This takes no turn of the queue: two nodes could otherwise use up their turns waiting for each other.
+                // Fetch outside the queue: two nodes could otherwise fill their queues waiting for each other.
                 let Some(copy) = store.fetch_cached(&image, &progress).await? else { return Ok(false) };
                 queue.run(give_to_engine(&store, &docker, &copy, tagged)).await.map(|()| true)
             };
@@ -95,7 +95,7 @@ async fn export(store: &ImageStore, docker: Docker, queue: &Queue, image: &str, 
     let layers = found.root_fs.and_then(|root| root.layers).unwrap_or_default();
     let diff_ids = layers.iter().map(|id| Digest::parse(id)).collect::<Option<Vec<_>>>();
     let (id, diff_ids) = found.id.zip(diff_ids).ok_or("the engine does not name the image's layers")?;
-    // A layer is on the disk twice while it is compressed.
+    // Each layer needs disk space twice while it is being compressed.
     let bytes = found.size.and_then(|size| u64::try_from(size).ok()).unwrap_or(0).saturating_mul(2);
     store.check_cache_room(bytes).await.map_err(describe)?;
     // Engines before 25 write the whole archive to their disk before they answer.

@@ -6,7 +6,7 @@ use dunlin_core::contract::{StartFailure, StartSpec};
 
 use super::{CreateError, call, describe_error, status};
 
-/// Removes each default variable from the request that the image sets itself.
+/// Removes from the request each default variable that the image sets itself.
 pub(super) async fn drop_defaults(
     docker: &Docker,
     spec: &StartSpec,
@@ -15,7 +15,7 @@ pub(super) async fn drop_defaults(
     let Some(image) = body.image.as_deref().filter(|_| !spec.default_variables.is_empty()) else { return Ok(()) };
     let of_image = match call(docker.inspect_image(image)).await {
         Ok(image) => image.config.and_then(|config| config.env).unwrap_or_default(),
-        // Creating the container fails too, and the image is pulled before the next try.
+        // The image is missing. Creating the container then fails too, which triggers a pull and a retry.
         Err(error) if status(&error) == Some(404) => return Ok(()),
         // The engine has the image, but the client library cannot parse its description.
         Err(bollard::errors::Error::JsonDataError { .. }) => return Ok(()),

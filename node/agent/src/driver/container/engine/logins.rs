@@ -41,7 +41,7 @@ fn credentials(login: &LoginBody) -> DockerCredentials {
     DockerCredentials { username, password: secret, serveraddress, ..DockerCredentials::default() }
 }
 
-/// The library writes standard Base64, and engines read the URL alphabet. They would drop a password with `?` or `~`.
+/// Re-encodes credentials in URL-safe Base64. Engines drop the library's standard Base64 of a password with `?` or `~`.
 fn with_url_safe_credentials(docker: Docker) -> Docker {
     docker.with_request_modifier(|mut request| {
         if let Some(value) = request.headers_mut().get_mut(HEADER)

@@ -8,7 +8,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{CALL_TIMEOUT, ContainerInfo, DEFAULT_SIGNAL, Engine, RETRY_PAUSE, State, call};
 
-/// The longest that an engine may take to create or start a container. A guess, far above a relabelled media folder.
+/// The time limit for creating or starting a container. A guess: far longer than relabelling a media folder takes.
 const LONG_CALL: Duration = Duration::from_secs(3_600);
 /// Docker's own default, for a container that does not state its grace period.
 const DEFAULT_GRACE: Duration = Duration::from_secs(10);

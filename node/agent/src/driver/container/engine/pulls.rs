@@ -33,7 +33,7 @@ const MAX_PENDING: usize = 100;
 /// The result of a pull, or none while it runs.
 type PullResult = Option<Result<(), String>>;
 
-/// Limits the work that the engine does on images at a time, and tells whether that work advances.
+/// Limits the number of concurrent pulls and exports, and tracks whether they make progress.
 #[derive(Debug)]
 pub(super) struct Queue {
     turns: Semaphore,
@@ -41,7 +41,7 @@ pub(super) struct Queue {
 }
 
 impl Queue {
-    /// Waits for a turn, and runs `work` in it.
+    /// Runs `work` as soon as the concurrency limit allows.
     pub(super) async fn run<T>(&self, work: impl Future<Output = T>) -> T {
         let _turn = self.turns.acquire().await;
         work.await
@@ -51,7 +51,7 @@ impl Queue {
         self.activity.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// A counter that grows while any pull or export advances. A pull that waits for its turn has thus not stalled.
+    /// A counter that grows while any pull or export advances, so that a queued pull does not count as stalled.
     pub(super) fn activity(&self) -> u64 {
         self.activity.load(Ordering::Relaxed)
     }
@@ -106,7 +106,7 @@ impl Pulls {
         tokio::spawn(async move {
             tokio::select! {
                 fetched = fetch => {
-                    // One receiver belongs to the table, so no caller is waiting.
+                    // The only receiver left is the one in the table, so no caller is waiting.
                     if let (Err(why), 1) = (&fetched, sender.receiver_count()) {
                         tracing::warn!(image = name, why, "a background image pull failed");
                     }
@@ -153,7 +153,7 @@ impl Engine {
         let ((client, credentials), name) = (self.logins.authorize(docker.clone(), image), with_default_tag(image));
         let (queue, source) = (Arc::clone(&self.pulls.queue), name.clone());
         let fetch = async move {
-            // A pull for a peer may have ended since the caller looked.
+            // A pull for a peer may have fetched the image since the caller checked.
             let is_here = cache::split(&source).is_some() && stored::has_image(&client, &source).await == Some(true);
             if is_here || from_cache.await {
                 return Ok(());

@@ -10,7 +10,7 @@ use super::{ContainerInfo, Engine, State};
 /// The pause after a container's exit before checking whether it runs again. A guess: `docker restart` takes the
 /// container's lock for the new start within milliseconds, and the check then waits for that start.
 const RESTART_BEGINS: Duration = Duration::from_millis(250);
-/// Timeout of that check. A start takes a second or two on a busy host.
+/// Timeout of the check whether a container runs again. A start takes a second or two on a busy host.
 const RESTART_ENDS: Duration = Duration::from_secs(10);
 
 impl Engine {
@@ -31,7 +31,7 @@ impl Engine {
         }
     }
 
-    /// True if other containers share this one's network. A restart leaves them in a namespace that leads nowhere.
+    /// True if other containers share this one's network. Its restart would leave them in a disconnected namespace.
     async fn is_joined(&self, id: &str) -> bool {
         let mode = format!("container:{id}");
         let running = self.list_running().await.unwrap_or_default();

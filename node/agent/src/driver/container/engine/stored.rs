@@ -26,7 +26,7 @@ use crate::driver::Drivers;
 use crate::host;
 use crate::images::{ImageStore, parse_digest, read_pieces};
 
-/// Gives each pull a repository of its own, whose reference it can remove without disturbing another pull.
+/// Numbers the pulls. Each uses its own repository name, so removing its reference does not disturb another pull.
 static PULLS: AtomicU64 = AtomicU64::new(0);
 
 impl Drivers {

@@ -21,7 +21,7 @@ use crate::network::Footprint;
 pub(in crate::driver) struct Interfaces {
     /// Its addresses in the service network. It has two while it moves.
     addresses: Vec<Ipv4Addr>,
-    /// True if it is on another network too, which may have its default route.
+    /// True if the container is also on another network, which may carry its default route.
     has_other: bool,
 }
 
@@ -51,7 +51,7 @@ impl Interfaces {
         self.addresses.first().copied().filter(|_| self.addresses.len() == 1)
     }
 
-    /// True if it reaches the pools only by routes that we add.
+    /// True if the container reaches the pools only through routes that the agent adds.
     pub(in crate::driver) fn needs_routes(&self) -> bool {
         self.has_other && self.address().is_some()
     }
@@ -81,7 +81,7 @@ impl Engine {
         };
         let old = found.interfaces.addresses.iter().filter(|old| **old != address);
         let (in_the_way, elsewhere): (Vec<_>, Vec<_>) = old.partition(|old| subnet.contains(*old));
-        // A container has one address in a network.
+        // A container can have only one address per network, so release the old one in this subnet first.
         for old in in_the_way {
             disconnect(old).await?;
         }

@@ -94,7 +94,7 @@ async fn empty_and_remove(docker: &Docker, name: &str) -> Result<(), Error> {
     for container in network.containers.unwrap_or_default().into_keys() {
         let request = NetworkConnectRequest { container: container.clone(), endpoint_config: None };
         match call(docker.connect_network("bridge", request)).await {
-            // It is there already (403, 409), or the engine has no default network (404).
+            // The container is already connected (403, 409), or the engine has no default network (404).
             Err(error) if !matches!(status(&error), Some(403 | 404 | 409)) => return Err(error),
             _ => {}
         }
