@@ -134,7 +134,7 @@ fn the_sweep_finds_every_planted_bug() {
         found.insert(name.to_owned(), run);
     }
     plant(None);
-    // A run has found a bug only if it passes without the bug.
+    // A run counts as finding a bug only if the same run passes without the bug.
     let runs: Vec<Run> = found.values().cloned().collect::<BTreeSet<_>>().into_iter().collect();
     let innocent = first_broken(&runs);
     assert!(innocent.is_none(), "no bug planted: {innocent:?}");

@@ -10,11 +10,11 @@ fn no_scenario_breaks_a_promise() -> Result<(), String> {
         let nodes = match scenario.as_str() {
             // These scenarios name up to ten hosts and need a few more.
             "rolling-upgrade" | "majority-voters" | "majority-boots" => 12,
-            // It cuts as many links as there are hosts. In a small cluster, one host could lose half of its peers and
-            // rightly be marked down.
+            // This scenario cuts as many links as there are hosts. In a small cluster, one host could lose half of its
+            // peers and rightly be marked down.
             "one-way-links" => 12,
-            // Two hosts fail permanently at once. In a small cluster, one is often the only node that heard of the
-            // other's completed slots.
+            // Two hosts fail permanently at once. In a small cluster, one of them is often the only node that knows
+            // which slots the other completed.
             "jobs" => 12,
             // Use all listed hosts, so that a replica that needs a label finds another host with it.
             "mixed-hosts" => 9,
@@ -77,9 +77,9 @@ fn a_rolling_restart_moves_nothing() -> Result<(), String> {
     Ok(())
 }
 
-/// A host is reinstalled while a slow peer has not yet read its earlier packets. They are sealed with the old key and
-/// must be dropped. If they were attributed to the new node, it would seem to have a later boot than its real one, and
-/// no peer would reply to it.
+/// A host is reinstalled before a slow peer has read its earlier packets. Those packets are sealed with the old key and
+/// must be dropped. Otherwise the new node would seem to have a later generation than it has, and no peer would reply
+/// to it.
 const OLD_KEY_PACKETS: &str = "
 name: letters-of-an-old-key
 about: a slow host reads what a host sent before it was set up anew

@@ -131,7 +131,7 @@ impl Record {
         }
     }
 
-    /// True if its names are within the DNS length limits. Names built from 63-character parts can exceed them.
+    /// True if the record's names fit the DNS length limits. Names built from 63-character parts may not.
     fn fits(&self) -> bool {
         self.name.fits() && self.target().is_none_or(Fqdn::fits)
     }
@@ -167,7 +167,7 @@ impl Zone {
         if let Found::Service(selection) = &mut found
             && selection.instances.len() > MAX_TARGETS
         {
-            // No message can hold them all, and building every record would delay other queries.
+            // No message can hold all instances, and building every record would delay other queries.
             rng.shuffle(&mut selection.instances);
             selection.limit = MAX_TARGETS;
         }
@@ -251,8 +251,8 @@ impl Zone {
         }
     }
 
-    /// The zone's name servers and their addresses. Resolvers follow NS records to port 53, so these are the nodes seen
-    /// to answer there, this node first. A zone needs one, so the fallback is this node, whatever its port.
+    /// The zone's name servers and their addresses: the nodes that were seen to answer on port 53, this node first.
+    /// Resolvers use only that port. If there is none, this node is listed anyway, because a zone needs an NS record.
     fn servers(&self) -> Vec<(Fqdn, Vec<IpAddr>)> {
         // Start from the few addresses instead of all nodes, so that the cost depends on the answer's size.
         let answering: BTreeSet<NodeId> = self.answering.iter().flat_map(|at| self.nodes_at(*at)).collect();

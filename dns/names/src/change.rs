@@ -39,9 +39,9 @@ pub enum NameChange {
         node: NodeId,
         /// Its name.
         name: NodeName,
-        /// Its service address, or `None` while it is down.
+        /// The address at which its services are reached, or `None` while it is down.
         address: Option<IpAddr>,
-        /// Its address of the other family, if it has one and is not down.
+        /// Its address of the other IP family, if it has one and is not down.
         second: Option<IpAddr>,
         /// Its labels.
         labels: BTreeMap<String, String>,
@@ -80,8 +80,8 @@ pub fn replace_instances(list: &mut Vec<Instance>, places: &[(Slot, NodeId)], in
     }
 }
 
-/// The instances that a name for all of `instances` resolves to. Those on suspect nodes are included only if no other
-/// instance is reachable.
+/// The instances that appear in the answer for a name that selects `instances`. Instances on suspect nodes appear only
+/// if no other instance is reachable.
 pub fn answerable(instances: &[Instance]) -> impl Iterator<Item = &Instance> {
     let others_remain = instances.iter().any(|instance| !instance.is_suspect && !instance.ports.is_empty());
     instances.iter().filter(move |instance| !(others_remain && instance.is_suspect))
@@ -101,13 +101,13 @@ pub struct Instance {
     pub slot: Slot,
     /// Its node.
     pub node: NodeId,
-    /// True if its node is suspect. A name then resolves to it only if it has no other instances.
+    /// True if its node is suspect. The instance then appears only in answers that have no other instance.
     pub is_suspect: bool,
     /// The revision that it runs, which determines its labels.
     pub revision: RevisionId,
     /// Its own address, or else its node's.
     pub address: IpAddr,
-    /// An address of the other family with the same ports.
+    /// An address of the other IP family, with the same ports.
     pub second: Option<IpAddr>,
     /// The ports that every node can reach, with their numbers on `address`.
     pub ports: Vec<PublishedPort>,
@@ -156,7 +156,7 @@ impl PendingChanges {
         }
     }
 
-    /// Drains the batch. Nodes come first, because their addresses determine whether an instance has its own.
+    /// Drains the batch. Nodes come first: an instance's address counts as its own only if it is not its node's.
     pub fn take(&mut self) -> Vec<NameChange> {
         let Self { nodes, services } = core::mem::take(self);
         let services = services.into_iter().map(|(service, update)| update.merge(service));

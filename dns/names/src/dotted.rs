@@ -52,7 +52,7 @@ impl Service {
 }
 
 impl Zone {
-    /// Finds the service with the longest name at the end of the labels. Returns the labels in front of it too.
+    /// Finds the service with the longest name that `labels` end with. Also returns the labels before that name.
     pub(crate) fn split_service<'l>(&self, labels: &'l [String], stack: &str) -> Option<(&'l [String], &Service)> {
         let (last, mut front) = labels.split_last()?;
         let mut found = self.service(last, stack).map(|service| (front, service));

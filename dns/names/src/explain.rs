@@ -17,7 +17,7 @@ use crate::zone::Zone;
 /// Identifies an instance. The first port distinguishes two instances with the same slot and node.
 type Place = (Slot, NodeId, Option<u16>);
 
-/// How a name narrows down its service's instances, one stage at a time from the service's labels to the left.
+/// The stages by which a name narrows down a service's instances, from the service's labels leftwards.
 #[derive(Debug, Default)]
 pub struct Explanation(Vec<Stage>);
 

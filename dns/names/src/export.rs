@@ -137,7 +137,7 @@ impl fmt::Display for Data {
     }
 }
 
-/// Formats an HTTPS or SVCB value list (RFC 9460 appendix A.1). A backslash is escaped twice: for list and file.
+/// Formats an HTTPS or SVCB value list (RFC 9460 appendix A.1). Both the list and the zone file escape a backslash.
 fn format_list(items: &[String]) -> String {
     let mut out = String::new();
     for byte in items.join(",").bytes() {

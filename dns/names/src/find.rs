@@ -73,10 +73,10 @@ pub(crate) enum Subject {
 pub(crate) enum Port<'a> {
     /// No port is named.
     Any,
-    /// `_<port>._<proto>`, with the port's name or inner number. Without a port it matches the whole protocol.
+    /// `_<port>._<proto>`, with the port's name or container-side number. `_<proto>` alone matches all its ports.
     Named(Option<&'a str>, &'a str),
-    /// `_<port>._https`, for a URL with a port (RFC 9460 section 2.3). It matches the inner or the published number.
-    /// Without a number it matches all HTTPS ports.
+    /// `_<port>._https`, for a URL with a port (RFC 9460 section 2.3). It matches the container-side or the published
+    /// port number. Without a number it matches all HTTPS ports.
     Https(Option<&'a str>),
 }
 
@@ -288,7 +288,7 @@ fn port_of<'a>(port: Option<&'a str>, proto: &'a str) -> Option<Port<'a>> {
     protocol(proto).map(|proto| Port::Named(port, proto)).or_else(https)
 }
 
-/// The port name that gets HTTPS records. `http` gets none, because they stop browsers from using plain HTTP.
+/// The port name that gets HTTPS records. `http` gets none, because such a record makes browsers avoid plain HTTP.
 pub(crate) const HTTPS: &str = "https";
 /// The label with a comma-separated list of further port names that get HTTPS records.
 const ALSO_HTTPS: &str = "dns-https";

@@ -9,7 +9,7 @@ use core::time::Duration;
 
 use dunlin_gossip::id::NodeId;
 
-/// The highest class, which has no upper bound. The classes are below 1 ms, below 2 ms, below 4 ms, and so on.
+/// The highest class, which has no upper bound. Class 0 is below 1 ms, class 1 below 2 ms, and so on, doubling.
 const LAST: u16 = 13;
 
 /// The RTT class of each measured node.
@@ -17,7 +17,7 @@ const LAST: u16 = 13;
 pub(crate) struct Classes(BTreeMap<NodeId, u16>);
 
 impl Classes {
-    /// Returns the classes updated with `round_trips`. Nodes missing from it become unmeasured.
+    /// Returns the classes updated with `round_trips`. Nodes that have no entry there become unmeasured.
     pub(crate) fn updated_with(&self, round_trips: &BTreeMap<NodeId, Duration>) -> Self {
         let class = |(node, rtt): (&NodeId, &Duration)| {
             let held = self.0.get(node).copied();

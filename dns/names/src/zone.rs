@@ -224,7 +224,7 @@ impl Zone {
         self.here.and_then(|here| self.nodes.get(&here)).into_iter().flat_map(|host| host.addresses())
     }
 
-    /// Sets the addresses at which this zone is served on port 53. NS records list their nodes. True if they changed.
+    /// Sets the addresses that serve this zone on port 53, for the NS records. Returns true if they changed.
     pub fn set_name_servers(&mut self, answering: BTreeSet<IpAddr>) -> bool {
         let differs = *self.answering != answering;
         if differs {
@@ -368,8 +368,8 @@ impl Zone {
         self.stacks.change(held.stack(), Some(held.instances()), None);
     }
 
-    /// Removes a node. If it is gone or renamed, another node with its name takes the name over. The search for that
-    /// node is skipped otherwise, because it scans all nodes and thousands may go down at once.
+    /// Removes a node. If the node is gone or renamed, another node with the same name takes that name over. If it
+    /// keeps its name, no successor is searched for: that scans all nodes, and thousands may go down at once.
     fn remove_node(&mut self, node: NodeId, next_name: Option<&str>) {
         let Some(old) = Arc::make_mut(&mut self.nodes).remove(&node) else { return };
         for address in old.addresses() {

@@ -94,7 +94,7 @@ impl Cache {
         (cached.is_answer() && cached.is_cacheable() && now < cached.until + STALE).then(|| Arc::clone(cached))
     }
 
-    /// Records that a refresh failed or is late, so that the stale answer is served for `RECHECK`.
+    /// Records that a refresh failed or is late. The stale answer is then served until `RECHECK` has passed.
     pub(crate) fn record_failure(&mut self, key: &Key, now: Instant) {
         if let Some(entry) = self.cached.get_mut(key) {
             entry.failed = Some(now);

@@ -30,7 +30,7 @@ pub struct ClientUpstreams {
     routes: ArcSwap<BTreeMap<IpAddr, Arc<Route>>>,
     /// The number of starting clients whose addresses are not known yet.
     expected: watch::Sender<usize>,
-    /// The runtime of the first caller. The server's UDP threads have none.
+    /// The tokio runtime of the first `expect_client` call. The server's UDP threads have no runtime.
     runtime: OnceLock<Handle>,
 }
 

@@ -26,7 +26,7 @@ use crate::resolver::{Resolver, Upstream};
 use crate::tally::{Forwarded, Tally, add};
 use crate::tcp::Reservation;
 
-/// Limits on upstream lookups, on waiting queries, and on those per client. A lookup that times out takes seconds.
+/// Maximum upstream lookups, waiting queries, and waiting queries per client. A lookup can take seconds to time out.
 const MAX_FLIGHTS: usize = 1_024;
 const MAX_WAITING: usize = 4_096;
 const MAX_PER_CLIENT: usize = 512;

@@ -111,7 +111,7 @@ impl ConcurrencyLimit {
     }
 }
 
-/// A client's share of a [`ConcurrencyLimit`]. Dropping it releases it.
+/// A client's share of a [`ConcurrencyLimit`]. The share is released on drop.
 #[derive(Debug)]
 pub(crate) struct Permit(Arc<ConcurrencyLimit>, IpAddr);
 
@@ -162,8 +162,8 @@ pub(crate) struct Buckets {
     table: Vec<Bucket>,
 }
 
-/// Clients that hash to the same bucket share its rate. A change of client does not refill it, or an attacker could
-/// refill a victim's bucket by spoofing many addresses.
+/// Clients that hash to the same bucket share its rate. A bucket is not refilled when another client uses it, or an
+/// attacker could refill a victim's bucket by spoofing many addresses.
 #[derive(Clone, Copy, Debug, Default)]
 struct Bucket {
     /// Tokens taken and not yet refilled, in thousandths.

@@ -370,8 +370,8 @@ fn open(address: SocketAddr, is_early: bool) -> Result<Sockets, DnsError> {
     Err(failed("udp", io::ErrorKind::AddrInUse.into()))
 }
 
-/// The kernel's send buffer per TCP client, enough for the largest answer. The kernel doubles this value. Without it,
-/// the buffer grows to several MiB for clients that do not read.
+/// The kernel's send buffer per TCP client, enough for the largest answer. The kernel doubles this value. Without a
+/// fixed size, the buffer grows to several MiB for clients that do not read.
 const TCP_SEND_BUFFER: u32 = 64 << 10;
 
 /// A synchronous [`TcpListener::bind`] with this server's socket options.
@@ -384,7 +384,7 @@ fn listen_tcp(address: SocketAddr, is_early: bool) -> io::Result<TcpListener> {
         setsockopt(&socket, sockopt::IpFreebind, &true)?;
     }
     socket.set_reuseaddr(true)?;
-    // Connections inherit it.
+    // Accepted connections inherit this buffer size.
     socket.set_send_buffer_size(TCP_SEND_BUFFER)?;
     socket.bind(address)?;
     socket.listen(TCP_BACKLOG)

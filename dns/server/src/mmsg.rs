@@ -58,8 +58,8 @@ impl Peer {
         }
     }
 
-    /// Clears the incoming interface, so that the routing table picks the answer's. A link-local address keeps it,
-    /// because it is ambiguous without one.
+    /// Clears the incoming interface, so that the routing table picks the interface for the answer. The interface is
+    /// kept for a link-local address, which is ambiguous without one.
     fn forget_interface(&mut self) {
         if self.control_len < size_of::<libc::cmsghdr>() {
             return;
@@ -166,8 +166,8 @@ impl Batch {
         self.filled[at] = length.min(MAX_PAYLOAD.into());
     }
 
-    /// Sends the answers to the first `count` queries and returns how many failed. It never blocks: answers to absent
-    /// neighbours can fill the send buffer for the 3 s that the kernel spends on address resolution.
+    /// Sends the answers to the first `count` queries and returns how many failed. It never blocks, because answers to
+    /// an absent host on the local network can fill the send buffer during 3 s of address resolution.
     pub(crate) fn send(&mut self, socket: &UdpSocket, count: usize) -> u64 {
         self.parts.clear();
         self.headers.clear();
@@ -239,7 +239,7 @@ mod tests {
 
     use super::*;
 
-    /// Reads the interface index from word `word` of the control data. It follows the header, and for IPv6 the address.
+    /// Reads the interface index at word `word` of the control data: after the header and, for IPv6, the address.
     fn interface(peer: &Peer, word: usize) -> u32 {
         let bytes = peer.control[word].to_ne_bytes();
         u32::from_ne_bytes([bytes[0], bytes[1], bytes[2], bytes[3]])
@@ -247,7 +247,7 @@ mod tests {
 
     #[test]
     fn send_does_not_block_on_a_full_buffer() {
-        // Unread unix datagrams fill the sender's buffer, like UDP datagrams for an absent neighbour.
+        // Unread unix datagrams fill the sender's buffer, like UDP datagrams to an absent host on the local network.
         let (ours, _theirs) = UnixDatagram::pair().unwrap();
         let (sender, receiver) = std::sync::mpsc::channel();
         std::thread::spawn(move || {

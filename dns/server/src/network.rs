@@ -25,7 +25,7 @@ pub(crate) enum Outcome {
     Answer(Answer),
     /// The name is outside the network. The zone answers it, or the upstream resolvers do if `may_forward`.
     Other { may_forward: bool },
-    /// This node does not know the container yet. It gets SERVFAIL, so that musl uses the answer of its own node.
+    /// This node does not know the querying container yet. SERVFAIL makes musl use the container's own node instead.
     UnknownAsker,
 }
 
@@ -52,7 +52,7 @@ impl ServiceNetwork {
                 Some(asker) => (Some(asker), !self.names.is_internal(asker)),
                 None => return Outcome::UnknownAsker,
             },
-            // All members on the host's network share one address, so their search path identifies their stack.
+            // Members on the host's network share one address, so the name's search domain identifies their stack.
             None if self.is_member(client) => (in_zone.and_then(|labels| self.host_members(labels)), true),
             None => (None, true),
         };

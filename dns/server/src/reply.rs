@@ -178,7 +178,7 @@ fn handle(shared: &Shared, message: &[u8], client: Client, rng: &mut Rng, tally:
     };
     let code = sections.code;
     match incoming.finish(sections, tally) {
-        // A name that points into the header expands in the answer, which would amplify traffic.
+        // A name that points into the header expands in the answer, which would amplify spoofed traffic.
         Some(bytes) if !is_allowed && bytes.len() > message.len() => Reply::Send(header_only(message, code)),
         Some(bytes) => Reply::Send(bytes),
         None => fail(ResponseCode::ServFail),
@@ -383,8 +383,8 @@ fn header_only(message: &[u8], code: ResponseCode) -> Vec<u8> {
     out
 }
 
-/// A truncated reply that redirects the client to TCP. It has the header, the question, and an empty OPT record if the
-/// query had one (RFC 6891 section 6.1.1), so it is never larger. `None` unless the query has one plain question.
+/// A truncated reply that redirects the client to TCP, or `None` unless the query has one plain question. It is never
+/// larger than the query: header, question, and an empty OPT record if the query had one (RFC 6891 section 6.1.1).
 pub(crate) fn redirect_to_tcp(message: &[u8]) -> Option<Vec<u8>> {
     let header = message.get(..HEADER).filter(|header| header[2] & 0xf8 == 0 && header[4..6] == [0, 1])?;
     let mut at = HEADER;

@@ -20,7 +20,7 @@ use crate::cache::Key;
 const TIMEOUT: Duration = Duration::from_millis(1_500);
 /// An unanswered datagram is resent after this time, so that one lost packet does not make the client time out.
 const RESEND: Duration = Duration::from_millis(500);
-/// After this many consecutive failures, a resolver is queried last for the backoff time.
+/// After this many consecutive failures, a resolver is queried last until its backoff ends.
 const MAX_FAILURES: u32 = 2;
 const BACKOFF: Duration = Duration::from_secs(10);
 /// How long a resolver that does not support EDNS is queried without it.

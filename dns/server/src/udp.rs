@@ -19,8 +19,8 @@ use crate::mmsg::{Batch, enable_pktinfo, wake};
 use crate::reply::{Client, Reply, Shared, has_valid_cookie, redirect_to_tcp, reply};
 use crate::tally::{Tally, add};
 
-/// The requested receive and send buffer size, which the kernel may cap. It queues up to 208 KiB for one absent
-/// neighbour, which would fill a default send buffer.
+/// The requested receive and send buffer size, which the kernel may cap. The kernel queues up to 208 KiB for one absent
+/// host on the local network, which would fill a default send buffer.
 const SOCKET_BUFFER: usize = 1 << 20;
 /// The pause after a socket error.
 const AFTER_ERROR: Duration = Duration::from_millis(50);
@@ -32,7 +32,7 @@ pub(crate) struct Udp {
     is_stopped: Arc<AtomicBool>,
 }
 
-/// Opens a socket. `is_shared` lets several sockets share the address. `is_early` allows one that the host lacks.
+/// Opens a socket. `is_shared` lets several sockets bind the address. `is_early` binds it before the host has it.
 pub(crate) fn open(address: SocketAddr, is_shared: bool, is_early: bool) -> io::Result<UdpSocket> {
     let socket = Socket::new(Domain::for_address(address), Type::DGRAM, Some(Protocol::UDP))?;
     if is_shared {

@@ -1,4 +1,4 @@
-//! Measurements: figures beside their goals, sweeps over cluster sizes, and placement of recorded task lists.
+//! Benchmarks: figures compared with their goals, sweeps over cluster sizes, and placement of recorded task lists.
 
 pub mod figures;
 pub mod placing;

@@ -19,7 +19,7 @@ const MAX_SIZES: usize = 24;
 /// Without explicit seeds, the runs of each size have about this many nodes in total, so that all sizes cost about the
 /// same. A larger size runs once.
 const NODES_PER_SIZE: u32 = 10_000;
-/// The maximum number of runs per size without explicit seeds. The noise in the medians is then small next to [`FLAT`].
+/// The maximum runs per size without explicit seeds. With this many, noise in the medians is well below [`FLAT`].
 const MAX_RUNS: u32 = 10;
 /// A figure counts as independent of the cluster size if its largest median is at most this many times its smallest.
 const FLAT: f64 = 1.5;
@@ -48,7 +48,7 @@ pub struct SizeRow {
     pub seeds: usize,
     /// Runs that broke a promise.
     pub broken: usize,
-    /// Host crashes in all runs. `detect_s` has one sample per crash and observer, and those of one crash are similar.
+    /// Host crashes in all runs. `detect_s` has one sample per crash and observer; one crash gives similar samples.
     pub deaths: u64,
     /// Replicas lost in all runs, which is the number of samples of `failover_s`.
     pub failovers: usize,
@@ -170,8 +170,8 @@ impl SweepOptions {
     }
 }
 
-/// Runs all sizes, smallest first. Before each size it calls `begins` with that size and the results so far, so that
-/// they survive a size that is too large for the machine.
+/// Runs all sizes, smallest first. Before each size it calls `begins` with that size and the results so far. The caller
+/// can save those results in case the size is too large for the machine.
 ///
 /// # Errors
 /// Fails like [`crate::cli::run`], before anything runs.
@@ -257,7 +257,7 @@ mod tests {
         assert!(swept.rows.iter().all(|r| r.deaths == 2 && r.failovers > 0), "{:?}", swept.rows);
         assert!(swept.flat.is_some_and(|flat| flat.detect >= Some(1.0) && flat.failover >= Some(1.0)));
         let svg = swept.svg();
-        // Detection, failover, stale names: three curves each; bytes: two; messages: one. A point for each size.
+        // One point per size on 12 curves: three each for detection, failover and DNS, two for bytes, one for messages.
         assert_eq!(svg.matches("<circle").count(), 2 * (3 + 3 + 3 + 2 + 1), "{svg}");
         assert!(svg.starts_with("<svg xmlns=") && swept.html().contains(&options.scenario));
         Ok(())

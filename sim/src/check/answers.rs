@@ -41,13 +41,13 @@ impl Reported {
     }
 }
 
-/// Advances the sorted `places` to `place`, calling `passes` for each one skipped. True if `place` is among them.
+/// Advances the sorted `places` to `place` and calls `passes` for each skipped item. True if `place` was found.
 pub(crate) fn seek<'a>(
     places: &mut Peekable<impl Iterator<Item = &'a Place>>,
     place: &Place,
     mut passes: impl FnMut(Place),
 ) -> bool {
-    // Usually both lists are equal, so it is the next item.
+    // The two lists are usually equal, so `place` is usually the next item.
     if places.next_if_eq(&place).is_some() {
         return true;
     }
@@ -107,7 +107,7 @@ impl OfService {
         self.set(host, service, &reported.doubtful, digest)
     }
 
-    /// Replaces a host's instances at the places `about`. Returns true if its answers change elsewhere too.
+    /// Replaces a host's instances at the places `about`. True if its answers at other places change too.
     fn replace_some(
         &mut self,
         host: HostNo,
@@ -217,8 +217,8 @@ impl Answers {
         of_service.replace_all(host, service, reported, &mut self.digests[host as usize])
     }
 
-    /// Replaces a host's instances at the sorted places `about`, if it knows the service. Returns true if its answers
-    /// change elsewhere too.
+    /// Replaces a host's instances at the sorted places `about`, if the host knows the service. Returns true if its
+    /// answers at other places change too.
     pub(crate) fn change(&mut self, host: HostNo, service: &ServiceKey, about: &[Place], reported: &Reported) -> bool {
         let known = self.services.get_mut(service).filter(|of_service| of_service.known_by.contains(host));
         let digest = &mut self.digests[host as usize];

@@ -21,7 +21,7 @@ impl World {
     }
 }
 
-/// An example for a count: its subjects and its text.
+/// An example of what a limit counts: its subjects and its description.
 type Witness = (Subjects, String);
 
 /// The counts that are taken at the end of the run, each with its name and an example.

@@ -50,7 +50,7 @@ use subjects::Subjects;
 const BUSY_PAUSE: Nanos = 50 * MS;
 /// A run records at most this many violations.
 const MAX_VIOLATIONS: usize = 20;
-/// At the end, the world must have been settled within this time. Digests and similar traffic may be in flight.
+/// At the end of a run, a check must have passed within this time. Digests and the like may still be in flight.
 const FRESH: Nanos = 5 * SECOND;
 /// The interval between checks of a settled world. One check of all processes costs as much as all events in between.
 const SETTLED_PAUSE: Nanos = 4 * SECOND;
@@ -63,7 +63,7 @@ pub(crate) struct Broken {
 }
 
 impl World {
-    /// The hosts whose invariants are checked: all but removed ones, and only the core once the calm phase has started.
+    /// The hosts whose invariants are checked. Excludes removed hosts and, in the calm phase, hosts outside the core.
     pub(crate) fn checked_hosts(&self) -> impl Iterator<Item = &Host> {
         self.hosts.iter().filter(|host| self.is_judged(host))
     }
@@ -73,8 +73,8 @@ impl World {
         self.faults.is_judged(host.no) && !host.is_removed
     }
 
-    /// True if the cluster is responsible for a host's processes: its agent runs, and it is in the core if there is
-    /// one.
+    /// True if the cluster is responsible for a host's processes: the host's agent runs and, in the calm phase, the
+    /// host belongs to the core.
     pub(crate) fn is_managed(&self, no: HostNo) -> bool {
         self.faults.is_judged(no) && self.hosts.get(no as usize).is_some_and(Host::is_up)
     }
@@ -150,7 +150,7 @@ impl World {
             }
         }
         if let Some(since) = self.checks.state_since
-            // Any earlier, the write may not have reached even its own node's state, and all states would be equal.
+            // Before that, the write may not be in any node's state yet, and all states would still be equal.
             && now >= since + BUSY_PAUSE
             && p1_convergence::check(self).is_ok()
         {

@@ -29,7 +29,7 @@ pub(crate) fn reserved(node: &Node, of: NodeId) -> Resources {
     node.view().nodes().get(&of).map(|known| known.reserved.base).unwrap_or_default()
 }
 
-/// The reservations of node `of` without their learnt part, which does not block placement.
+/// The reservations of node `of`, without the part that was learnt from usage. That part does not block placement.
 pub(crate) fn stated(node: &Node, of: NodeId) -> Resources {
     let claims = node.view().nodes().get(&of).into_iter().flat_map(|known| known.allocations.values());
     let learnt = claims.filter(|claim| claim.holds_resources()).map(|claim| claim.learnt);
@@ -126,7 +126,7 @@ pub(crate) fn remains(node: &Node, exists: impl Fn(NodeId) -> bool) -> u64 {
     state.records().filter(is_left).count() as u64
 }
 
-/// True if the node sees `about` as cordoned or tainted. Checkers expect no new replicas there, even tolerant ones.
+/// True if the node sees `about` as cordoned or tainted. Checkers expect no new replica there, even with tolerations.
 pub(crate) fn is_cordoned(node: &Node, about: NodeId) -> bool {
     let orders = node.view().orders_of(about);
     orders.cordoned || !orders.taints.is_empty()

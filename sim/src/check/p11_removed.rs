@@ -1,5 +1,5 @@
-//! P11, as far as it applies without keys: a removed node stays out. Its agent stops its workloads and exits, however
-//! often it is started. No node counts it as a member, whatever gossip arrives.
+//! The part of P11 that needs no keys: a removed node stays out of the cluster. Its agent stops its workloads and exits
+//! after every start. No node counts it as a member, whatever gossip arrives.
 
 use dunlin_gossip::contract::MemberState;
 

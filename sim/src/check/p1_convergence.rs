@@ -30,7 +30,7 @@ pub(super) fn members_disagree(world: &World, first: HostNo) -> Option<HostNo> {
     if doubted.is_some_and(|observer| !has_correct_members(world, observer, admitted(world))) {
         return Some(first);
     }
-    // Visiting all hosts takes longer than checking one of them, so the list is built once for all observers.
+    // Building this list costs more than checking one observer, so all observers share it.
     let all: Vec<Admitted> = admitted(world).collect();
     world
         .checked_hosts()

@@ -68,7 +68,7 @@ fn is_collected(world: &World, node: &Node, write: &AckedWrite) -> bool {
     removals.any(|removal| removal.hlc >= write.hlc && removal.hlc < settled)
 }
 
-/// True if a write that was never superseded has lost to an earlier timestamp or to a removal.
+/// True if a write was never superseded but lost to a record with an earlier timestamp, or to a removal.
 fn is_beaten(node: &Node, write: &AckedWrite, register: &RecordId) -> bool {
     let siblings = node_view::siblings(node, register);
     let stands = siblings.iter().any(|record| write.wrote_it(record) && record.payload().is_some());

@@ -1,8 +1,8 @@
-//! P2 for deploys and scalings of one service: a scaling never restores a version that an acknowledged deploy replaced.
+//! P2 for deploying and scaling one service: scaling never restores a version that an acknowledged deploy replaced.
 //!
-//! `p2_durability` cannot see that, since the next scaling has seen both writes and so supersedes the deploy. Timelines
-//! with a rollback, a removal or waves are left out: there a replaced version may rightly stay or return. So are drawn
-//! scenarios, whose three-way conflicts no node merges.
+//! `p2_durability` misses this bug, because the next scale request has seen both writes and supersedes the deploy.
+//! Timelines with a rollback, a removal or waves are skipped, because a replaced version may rightly stay or return.
+//! Generated scenarios are skipped too, because no node merges their three-way conflicts.
 
 use dunlin_core::Node;
 use dunlin_gossip::model::{Service, ServiceKey};

@@ -66,7 +66,7 @@ fn wanted(world: &World) -> Vec<(ServiceKey, Cron, std::sync::Arc<Service>)> {
     all.filter_map(|(key, service)| Some((key, *service.mode.cron()?, service))).collect()
 }
 
-/// True if all slots of a run are done, or one has just ended and the next is about to start.
+/// True if all slots of a run are done, or a slot has just ended and the next is about to start.
 fn is_done_or_going_on(world: &World, key: &ServiceKey, due: u64, slots: u32) -> bool {
     let finish = |n| world.truth.run_finish(&ReplicaKey { service: key.clone(), slot: Slot::Run(due, n) });
     let ends: Vec<Nanos> = (1..=slots).filter_map(finish).collect();
@@ -115,7 +115,7 @@ fn latest_due(world: &World, cron: &Cron) -> Option<u64> {
     let dates = dunlin_core::jobs::cron::Dates::of(cron)?;
     let since = cron.job.since.wall().0 / 1_000;
     let calm = wall_s(world.scenario.quiet_from()) + BOUND_S;
-    // Uses the clock that is furthest behind, because one may have been set back along with its host's disk.
+    // Uses the clock that is furthest behind, because restoring a host's disk may also set its clock back.
     let clocks = world.checked_hosts().map(|host| host.clock.wall(world.now).0 / 1_000);
     let now = clocks.min().unwrap_or_else(|| wall_s(world.now)).min(wall_s(world.now));
     let skew = world.scenario.skew_ms / 1_000 + 1;

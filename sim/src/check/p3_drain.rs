@@ -50,7 +50,7 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
             continue;
         }
         let version = service.map(|(_, service)| Behaviour::of(&service.spec.workload).version);
-        // A replica with an older version first waits for its turn in the rollout, also while that is blocked.
+        // A replica with an older version first waits for its turn in the rollout, even if the rollout is blocked.
         if version.is_some_and(|version| {
             let waits = super::p5_one_claim::waits_for_lower(world, replica, version);
             version != run.version && (waits || blocked_rollouts.contains(&replica.service))
@@ -83,8 +83,8 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
     Ok(())
 }
 
-/// Handles a process that its agent stopped. If it was ready, it does not count as having exited by itself. On a
-/// drained host it counts as a drain loss unless the replica is ready elsewhere.
+/// Records that an agent stopped a process. If the process was ready, its replica no longer counts as having exited by
+/// itself. Stopping a ready process on a drained host is a drain loss, unless the replica is ready elsewhere.
 pub(crate) fn note(world: &mut World, no: HostNo, replica: &ReplicaKey, ended: Run) {
     if ended.ready {
         world.truth.self_exited.remove(replica);

@@ -26,7 +26,7 @@ pub(crate) fn wanted(world: &World) -> Vec<(ServiceKey, Arc<Service>)> {
     keys.filter_map(|key| node_view::service(node, &key).map(|(_, service)| (key, service))).collect()
 }
 
-/// The wanted services at the end of a run. If no agent is left, those of the last agent still count.
+/// The wanted services at the end of a run. If no agent runs, these are the services that the last agent wanted.
 fn wanted_at_end(world: &World) -> Vec<(ServiceKey, Arc<Service>)> {
     if world.checked_hosts().any(Host::is_up) { wanted(world) } else { world.checks.last_wanted.clone() }
 }
@@ -157,8 +157,8 @@ pub(super) fn with_room<'a>(
     world.checked_hosts().find(|host| host.is_up() && room(host).holds(reserve) && takes(world, host, suits.as_ref()))
 }
 
-/// True if a host is among the [suitable](suitable) nodes, which accounts for orders and tolerations. Without that set
-/// the replica has no tolerations, and any host that accepts work will do.
+/// True if a host is among the [suitable](suitable) nodes, a set that accounts for orders and tolerations. If there is
+/// no such set, the replica has no tolerations, and any host that accepts work qualifies.
 pub(super) fn takes(world: &World, host: &Host, suits: Option<&BTreeSet<NodeId>>) -> bool {
     suits.map_or_else(|| p3_drain::takes_work(world, host), |suits| suits.contains(&host.id))
 }
@@ -289,7 +289,7 @@ mod tests {
         for (more, timeline, found) in [
             ("", "{at: 10s, crash-hosts: [0]}", [false, true]),
             ("finish-after: 5s, ", "", [true, true]),
-            // Its exit was final, so the later crash of its host does not restart it.
+            // The process's exit was final, so the later crash of its host does not restart it.
             ("finish-after: 5s, ", "{at: 10s, crash-hosts: [0]}", [true, true]),
         ] {
             let text = format!(

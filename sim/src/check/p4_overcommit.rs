@@ -38,7 +38,7 @@ pub(crate) fn check(world: &mut World, no: HostNo, replica: &ReplicaKey) {
     }
 }
 
-/// Checks that a host's reservations fit its capacity even with their learnt part, which may only use free room.
+/// Checks that a host's reservations fit its capacity, including the part learnt from usage.
 pub(super) fn check_learnt(world: &World) -> Result<(), Broken> {
     if !world.scenario.services.iter().any(|line| line.behaviour.uses_milli > 0) {
         return Ok(());

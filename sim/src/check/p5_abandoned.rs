@@ -12,7 +12,7 @@ use crate::world::host::Host;
 use crate::world::net::HostNo;
 use crate::world::workload::Behaviour;
 
-/// Handles a process of this version that its agent stopped.
+/// Checks both rules after an agent has stopped a process of this version.
 pub(crate) fn note(world: &mut World, no: HostNo, replica: &ReplicaKey, version: u64) {
     let Some(node) = world.hosts[no as usize].node.as_ref() else { return };
     let Some((_, service)) = node_view::service(node, &replica.service) else { return };

@@ -96,7 +96,7 @@ pub(super) fn is_done(world: &World, replica: &ReplicaKey, service: &Service) ->
                 .any(|node| node_view::is_finished(node, replica) || has_failed(node)))
 }
 
-/// True while a job with limited parallelism has running slots, for which its other slots wait.
+/// True while a job with limited parallelism has running slots that its other slots must wait for.
 pub(super) fn is_under_way(world: &World, key: &ServiceKey, service: &Service) -> bool {
     let is_paced = service.mode.job().is_some_and(|job| job.parallelism > 0);
     let version = Behaviour::of(&service.spec.workload).version;

@@ -69,7 +69,7 @@ pub(super) fn starts_first(world: &World, service: &ServiceKey) -> bool {
     node.is_some_and(|node| node.view().update_policy(service).order == UpdateOrder::StartFirst)
 }
 
-/// Checks that failed versions are rolled back if the policy requests it, and that only canaries run unpromoted ones.
+/// Checks that failed versions roll back if the policy requests it, and that only canaries run an unpromoted version.
 pub(super) fn check(world: &World) -> Result<(), Broken> {
     for (service, specification) in p3_progress::wanted(world) {
         let Some(line) = world.scenario.services.iter().find(|line| line.name == service.service.as_str()) else {

@@ -26,7 +26,7 @@ pub(crate) fn check(world: &mut World, replica: &ReplicaKey) {
     }
 }
 
-/// Checks again before each exit, because a process that was exempt at another's start may have outlived its exemption.
+/// Checks a replica before each process exit, because a process's exemption may have ended since the last start.
 pub(crate) fn check_end(world: &mut World, replica: &ReplicaKey) {
     let mut runs = world.truth.runs.get(replica).into_iter().flatten();
     if runs.any(|run| world.hosts[run.host as usize].suspended.is_some()) {

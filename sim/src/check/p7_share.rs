@@ -113,7 +113,7 @@ pub(super) fn is_moving(world: &World, replica: &ReplicaKey, runs: &[&Run], vers
     world.scenario.rebalance > 0 && runs.len() == 2 && is_young && runs.iter().any(has_come)
 }
 
-/// The new or returned hosts whose load is below their fair share by more than a tenth and more than one replica.
+/// The new or returned hosts that lack more than a tenth of their fair share, and more than one replica.
 pub(super) fn unshared(world: &World) -> Vec<HostNo> {
     let largest = world.truth.runs.values().flatten().map(|run| weight(&run.reserve)).max().unwrap_or(0);
     let lacks = |no: &&HostNo| {

@@ -14,7 +14,7 @@ use crate::world::net::HostNo;
 
 /// The zone that every host serves.
 const DOMAIN: &str = "dunlin.internal";
-/// Worlds with more hosts have no zones. A thousand zones would cost memory and show no more than one does.
+/// Larger worlds have no DNS zones. A thousand zones would cost memory and find no more bugs than one.
 const MOST_HOSTS: usize = 64;
 
 /// The zone for a starting agent, if the world is small enough to have zones.
@@ -22,7 +22,7 @@ pub(crate) fn zone(hosts: usize) -> Option<Box<Zone>> {
     (hosts <= MOST_HOSTS).then(|| Box::new(Zone::new(DOMAIN, "sim", 1)))
 }
 
-/// Checks all service answers of a host, if its zone has changed since it last passed.
+/// Checks all service answers of a host, if its zone has changed since the last successful check.
 pub(crate) fn check(world: &mut World, no: HostNo) {
     let host = &world.hosts[no as usize];
     let is_judged = host.is_zone_new && host.node.is_some() && world.faults.is_judged(no);

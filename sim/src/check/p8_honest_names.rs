@@ -59,7 +59,7 @@ fn doubtful(world: &World, no: HostNo, service: &ServiceKey, gone: &BTreeSet<Nod
 /// Checks the answers for the changed instances and a few of their neighbours.
 pub(crate) fn check_places(world: &mut World, no: HostNo, service: &ServiceKey, changed: &[Place]) {
     let Some(last) = changed.last().filter(|_| world.faults.is_judged(no)) else { return };
-    // `changed` is sorted. If its last entry is among the answers, it is the first of the range that starts there.
+    // `changed` is sorted. The range `last..` covers its last entry, so only the other entries are looked up.
     let others = changed.iter().filter(|place| *place != last && world.answers.has(no, service, place));
     let mut places: Vec<Place> = Vec::with_capacity(changed.len() + NEIGHBOURS);
     places.extend(others.chain(world.answers.by(no, service, *last..).take(NEIGHBOURS)));
@@ -190,7 +190,7 @@ mod tests {
         let gone = BTreeSet::from([ready[1].1]);
         let on_it: Vec<Place> = ready.iter().filter(|(_, on)| gone.contains(on)).copied().collect();
         assert_eq!(doubtful(&world, 1, &web, &gone), on_it);
-        // Wrong answers before all ready ones, for a slot that is ready on another host, and after all ready ones.
+        // Three wrong answers: one sorts before the ready instances, one shares a ready slot, and one sorts last.
         let other = world.hosts.iter().map(|host| host.id).find(|id| *id != ready[1].1).ok_or("there are three")?;
         let wrong = [0, 2, 9].map(|slot| (Slot::Number(slot), other));
         world.answers.change(1, &web, &[], &Reported { sure: wrong.to_vec(), ..Reported::default() });

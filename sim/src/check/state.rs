@@ -27,7 +27,7 @@ pub struct Violation {
     /// The part of the invariant that broke, such as the name of a limit.
     #[serde(skip)]
     pub topic: Option<String>,
-    /// The replica that it is about.
+    /// The replica that the violation is about.
     #[serde(skip)]
     pub replica: Option<ReplicaKey>,
 }
@@ -38,7 +38,7 @@ pub(crate) struct Checks {
     pub(crate) violations: Vec<Violation>,
     /// The subjects of each violation that has any.
     pub(crate) scopes: Vec<ViolationScope>,
-    /// The causes to trace, in a run that is repeated for that purpose.
+    /// The tracker of causes. Set only in a run that is repeated to trace its violations.
     pub(crate) tracker: Option<Box<CauseTracker>>,
     pub(super) quiet_from: Nanos,
     pub(super) calm_from: Nanos,
@@ -101,7 +101,7 @@ impl Checks {
         self.healed.get(&host).is_none_or(|at| at + SECOND <= now)
     }
 
-    /// True once startup is over. Before that, a member may be declared down only because its greeting is still due.
+    /// True once startup is over. During startup, a node may mark a member down that has not sent its hello yet.
     pub(crate) const fn is_calm(&self, now: Nanos) -> bool {
         now >= self.calm_from
     }

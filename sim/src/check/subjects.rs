@@ -1,4 +1,4 @@
-//! The hosts, replicas and services that a violation is about. The checker names them beside its text.
+//! The hosts, replicas and services that a violation is about. Each checker reports them with its message.
 
 use dunlin_gossip::model::{ReplicaKey, ServiceKey};
 
@@ -9,9 +9,9 @@ use crate::world::net::HostNo;
 pub(crate) struct Subjects {
     pub(crate) hosts: Vec<HostNo>,
     pub(crate) replica: Option<ReplicaKey>,
-    /// Counts only if there is no replica.
+    /// The affected service. It is used only if `replica` is `None`.
     pub(crate) service: Option<ServiceKey>,
-    /// Tells apart the violations of an invariant that has several parts, such as the name of a limit.
+    /// For an invariant with several parts, the part that broke, such as the name of a limit.
     pub(crate) topic: Option<String>,
 }
 

@@ -25,7 +25,7 @@ pub(crate) struct Run {
     /// The boot of the agent that started it.
     pub(crate) boot: u32,
     pub(crate) ready: bool,
-    /// At most one process may run for its replica.
+    /// True if at most one process may run for its replica.
     pub(crate) is_exclusive: bool,
 }
 
@@ -60,9 +60,9 @@ pub(crate) struct Figures {
 /// The example that a report gives for a limit: the longest of a duration, or the latest of a count.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Case {
-    /// When it ended.
+    /// When the case ended.
     pub(crate) at: Nanos,
-    /// How long it took; 0 for a count.
+    /// The duration of the case, or 0 for a count.
     pub(crate) time: Nanos,
     /// A description of what was affected.
     pub(crate) what: String,
@@ -260,7 +260,7 @@ impl Truth {
         all.map(|(_, (_, at))| *at).max()
     }
 
-    /// Forgets the jobs that finished on a host just before it crashed. No other node may know of them.
+    /// Forgets the jobs that finished on a host just before it crashed. Other nodes may not have heard of them.
     pub(crate) fn forget_recent_finishes(&mut self, host: HostNo, after: Nanos) {
         self.finished.retain(|_, (at, when)| *at != host || *when < after);
     }
@@ -408,7 +408,7 @@ impl Truth {
         }
     }
 
-    /// Records a change of a node's answers at the instances `changed` (`None`: any). `answers` tests the new answers.
+    /// Records that a node's answers changed for `changed` (`None`: any instance). `answers` tests the new answers.
     pub(crate) fn names_changed(
         &mut self,
         at: Nanos,

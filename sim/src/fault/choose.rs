@@ -23,7 +23,7 @@ impl World {
         }
     }
 
-    /// Resolves a target. For a count it picks hosts with a running agent, first those whose disks were saved.
+    /// Resolves a target. For a count it picks hosts with a running agent, preferring hosts with a saved disk.
     pub(super) fn choose(&self, target: &Target, rng: &mut Rng) -> Vec<HostNo> {
         let Target::Count(count) = target else {
             return self.among(target, (0..self.host_count()).collect(), rng);
@@ -38,7 +38,7 @@ impl World {
         chosen
     }
 
-    /// Like `choose`, but prefers hosts that run a process, because the crash of an idle host tests little.
+    /// Resolves a target, preferring hosts that run a process, because the crash of an idle host tests little.
     pub(super) fn choose_busy(&self, target: &Target, rng: &mut Rng) -> Vec<HostNo> {
         let Target::Count(count) = target else { return self.choose(target, rng) };
         let saved = &self.faults.saved;

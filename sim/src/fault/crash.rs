@@ -146,7 +146,7 @@ impl World {
     }
 
     /// The largest group of these hosts that can discover each other. Two hosts are connected if either one's disk
-    /// lists the other as a member. If all other disks with an admission were lost, only the admitted host knows of it.
+    /// lists the other as a member. One direction is enough, because all other copies of an admission may be lost.
     fn acquainted(&mut self, mut hosts: BTreeSet<HostNo>) -> BTreeSet<HostNo> {
         let newcomers: BTreeSet<HostNo> =
             hosts.iter().copied().filter(|no| !self.hosts[*no as usize].is_admitted).collect();

@@ -33,8 +33,8 @@ impl World {
         let mut rng = self.seed.split("step").nth(index as u64).rng();
         let (word, mut wanted) = (step.action.word(), step.action.clone());
         let mut action = self.decide(wanted.clone(), &mut rng);
-        // Only the scenario's own steps must hit a host: a later step can preempt a generated one. Steps about hosts
-        // that a smaller world lacks are exempt too.
+        // A step from the scenario must hit a host, unless it names only hosts that this world lacks. A step that was
+        // added during the run may miss, because a later step can make it obsolete.
         let lacks = |hosts: &[HostNo]| !hosts.is_empty() && hosts.iter().all(|no| *no >= self.host_count());
         let is_meant = index < self.scenario.timeline.len()
             && !matches!(wanted.target(), Some(Target::Hosts(hosts)) if lacks(hosts));
@@ -151,8 +151,8 @@ impl World {
         }
     }
 
-    /// Lists the faults that had no effect, and the steps that hit no host even if others of their kind did. Such a
-    /// scenario proves nothing about them.
+    /// Lists each kind of fault that had no effect, and each step that hit no host. The run proves nothing about these
+    /// faults.
     pub(crate) fn ineffective_faults(&self) -> Vec<(&'static str, String)> {
         if self.scenario.may_miss {
             return Vec::new();
@@ -165,7 +165,7 @@ impl World {
                 Action::Restart { disk: DiskState::OldAndSlow, .. } => words.extend(["old-disk", "old-disk-noticed"]),
                 Action::Spoil { how: Spoil::SaveDisk | Spoil::FreeDisk, .. } | Action::Heal(_) | Action::Network(_) => {
                 }
-                // A node whose clock is this far off must have refused a write because of it.
+                // A node whose clock is this far off must have refused a write because of its clock.
                 Action::Spoil { how: Spoil::JumpClock(ms), .. }
                     if u128::from(ms.unsigned_abs()) > MAX_CLOCK_AHEAD.as_millis() =>
                 {
@@ -288,7 +288,7 @@ mod tests {
 
     #[test]
     fn restart_includes_hosts_that_crashed_while_joining() -> Result<(), String> {
-        // First case: the host returns after its turn. Second: it is a new node while the old one's reply is in flight.
+        // Case 1: the host returns after its turn. Case 2: it is reinstalled while its join reply is in flight.
         for (disk, down) in [(DiskState::Kept, 10 * SECOND), (DiskState::Lost, 0)] {
             let mut world = crowd(2)?;
             let newcomers: Vec<_> = world.hosts.iter().filter(|host| !host.is_admitted).map(|host| host.no).collect();

@@ -17,7 +17,7 @@ impl World {
                 self.faults.saved.push(no);
                 self.faults.count_effect(word);
             }
-            // These count as effective at the next write to the disk.
+            // Disk faults count as effective at the next write to the disk.
             Spoil::FailSync => host.disk.fails = true,
             Spoil::FillDisk => host.disk.full = true,
             Spoil::SlowDisk(by) => host.disk.slower = by,
@@ -47,7 +47,7 @@ impl World {
             }
             Spoil::DriftClock(ppm) => {
                 host.clock.drift(now, ppm);
-                // The agent's next deadline falls on another world time after this.
+                // The clock change moves the agent's next deadline to another world time.
                 let due = host.node.as_ref().and_then(|node| node.next_deadline());
                 if let Some(due) = due {
                     let at: Nanos = host.clock.world(due).max(now + MS / 1_000);

@@ -16,7 +16,7 @@ use crate::world::host::Host;
 use crate::world::net::HostNo;
 use crate::world::queue::{Nanos, SECOND};
 
-/// A disk that was replaced within this time may have held a write that its node confirmed before.
+/// A disk that was replaced within this time need not hold a write that its node confirmed before the replacement.
 const MAX_REPLY_DELAY: Nanos = 10 * SECOND;
 
 /// The subjects of a write.

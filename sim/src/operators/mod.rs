@@ -31,7 +31,7 @@ use crate::world::queue::{Nanos, SECOND};
 
 /// The timeout of an operator's request.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// Shorter than the timeout on any node's clock. Until then a node must keep waiting for missing acknowledgements.
+/// A node must wait at least this long for missing acknowledgements. It is below `TIMEOUT` on any node's clock.
 const MIN_ACK_WAIT: Nanos = 9 * SECOND;
 /// After this time a node has replied to a request or never will, so the operator tries another node.
 pub(crate) const RETRY_DELAY: Nanos = 11 * SECOND;
@@ -215,7 +215,7 @@ impl World {
             Order::Untaint => {
                 let mut keys =
                     self.hosts[at as usize].node.as_ref().map_or_else(BTreeSet::new, |asked| taints(asked, node));
-                // If the host knows no taint yet, remove the one that simulated operators use.
+                // If the host knows of no taint yet, remove the taint that simulated operators use.
                 keys.extend(keys.is_empty().then(|| TAINT.to_owned()));
                 OrderEdit::Taint { set: Vec::new(), remove: keys.into_iter().map(|key| (key, None)).collect() }
             }
@@ -284,7 +284,7 @@ impl World {
         }
     }
 
-    /// Confirms a removal if a remaining node has it on disk. A node that is also removed may never spread it.
+    /// Confirms a removal if a remaining node has it on disk. A node that is itself removed may never spread it.
     fn removal_written(&mut self, about: HostNo, keepers: &[NodeId]) {
         let stays = |node: &NodeId| self.by_id.get(node).is_some_and(|no| !self.hosts[*no as usize].is_removed);
         if keepers.iter().any(stays) {

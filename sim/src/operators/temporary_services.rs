@@ -12,7 +12,7 @@ use crate::world::event::Event;
 use crate::world::host::Host;
 use crate::world::queue::SECOND;
 
-/// A scaling without effect is tried this often, each time at another node. After that the scenario has failed.
+/// Maximum attempts to scale a service, each at another node. If none has an effect, the scenario fails.
 const TRIES: u32 = 3;
 
 impl World {
@@ -33,8 +33,8 @@ impl World {
         let Some(service) = scenario.services.get(line) else { return };
         let Some(key) = service_key(&service.name) else { return };
         let wanted = service.replicas_at(self.now, self.host_count());
-        // All first tries go to the same node, because each write also edits the service list and only some concurrent
-        // edits are kept. That node may refuse writes, so each retry goes to the next node, if there is one.
+        // Every first attempt goes to the same node, because each write also edits the service list, and concurrent
+        // edits of that list can be lost. That node may refuse writes, so each retry goes to the next node, if any.
         let Self { hosts, net, now, .. } = self;
         let is_open = |host: &&Host| host.answers(*now) && !host.is_removed && net.is_connected(host.no);
         let open = hosts.iter().filter(is_open).take(tries as usize + 1);

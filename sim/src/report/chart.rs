@@ -8,7 +8,7 @@ use super::time_axis::{Axis, LEFT, RIGHT, TOP, width};
 const HEIGHT: f64 = 110.0;
 /// The number of tooltip columns across the plot.
 const COLUMNS: usize = 100;
-/// A chart that allows it switches to a log scale above this value, so that one outlier in a thousand stays visible.
+/// Above this value a chart may switch to a log scale, so that a value of 1 stays visible next to 1,000.
 const MAX_LINEAR: f64 = 20.0;
 
 /// One data series of a chart.

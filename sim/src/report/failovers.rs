@@ -18,7 +18,7 @@ use crate::world::queue::Nanos;
 
 /// The maximum number of failovers drawn as bars.
 const MAX_BARS: usize = 16;
-/// The number of notes under each bar (the last ones), and their length in characters.
+/// The number of notes under each bar (the newest are shown), and their maximum length in characters.
 const MAX_LINES: usize = 3;
 const MAX_WORDS: usize = 118;
 /// The height of a bar and of a text line, and the position of the plot.

@@ -24,7 +24,7 @@ pub(super) fn text(input: &ReportInput<'_>) -> String {
     page.open("head", &[]);
     page.void("meta", &[("charset", &"utf-8")]);
     page.void("meta", &[("name", &"viewport"), ("content", &"width=device-width, initial-scale=1")]);
-    // The policy blocks all requests and scripts, whatever the page contains.
+    // The content security policy blocks all requests and scripts, whatever the page contains.
     let policy = "default-src 'none'; style-src 'unsafe-inline'";
     page.void("meta", &[("http-equiv", &"Content-Security-Policy"), ("content", &policy)]);
     page.leaf("title", &[], format!("{}: dunlin sim", shown.scenario));

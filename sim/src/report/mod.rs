@@ -95,7 +95,7 @@ pub(crate) fn worst(outcomes: &[Outcome]) -> Option<&Outcome> {
     outcomes.iter().find(|outcome| !outcome.violations.is_empty()).or_else(|| slowest(outcomes))
 }
 
-/// Returns the run with the slowest failover if it is slower than that of `shown`. The report explains it too.
+/// Returns the run with the slowest failover, if that failover is slower than any in `shown`.
 pub(crate) fn slower<'a>(outcomes: &'a [Outcome], shown: &Outcome) -> Option<&'a Outcome> {
     let longest = |outcome: &Outcome| outcome.failover_s.max.unwrap_or(0.0);
     slowest(outcomes).filter(|outcome| longest(outcome) > longest(shown))

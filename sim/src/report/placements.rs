@@ -1,5 +1,5 @@
-//! Draws where replicas ran: one row per replica and one bar per process, labelled with its node. A process on a
-//! different node than the replica's first has another colour. Two concurrent processes share the row.
+//! Draws where replicas ran: one row per replica and one bar per process, labelled with its node. A bar has another
+//! colour if its node is not the replica's first node. Two concurrent processes share the row.
 
 use dunlin_gossip::model::ReplicaKey;
 

@@ -231,7 +231,7 @@ pub enum DiskState {
     Kept,
     /// The disk is restored from the image that `Spoil::SaveDisk` took.
     Old,
-    /// Like `Old`, and the wall clock is two minutes behind, as on a restored machine without a time server.
+    /// The disk is restored like `Old`, and the wall clock is two minutes behind, as without a time server.
     OldAndSlow,
     /// The disk is empty. The host joins as a new node with a new name.
     Lost,

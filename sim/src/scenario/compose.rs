@@ -56,10 +56,10 @@ pub(super) fn read(value: Value<'_>, hosts: u32) -> Result<(Vec<ServiceLine>, Op
     Ok((lines, project.waves.map(|asked| waves(asked, hosts))))
 }
 
-/// Pins each service to the local folders that it writes to, as a first deploy does. A path that can be read is a file,
-/// which is shipped with the deploy and pins nothing.
+/// Pins each service to the local folders that it writes to, as a first deploy does. A path that the reader can load is
+/// a file. Files are shipped with the deploy and pin nothing.
 fn with_folder_homes(mut project: Project, is_file: &dyn Fn(&str) -> bool) -> Project {
-    // Without `PWD` among the variables, a path begins at the root instead of the current folder.
+    // `PWD` is not set, so a relative path was resolved against the root instead of the current folder.
     let is_folder = |path: &str| !is_file(path) && !is_file(path.trim_start_matches('/'));
     let folders = project.paths.iter().filter(|(path, usage)| usage.is_beside && is_folder(path));
     let paths = folders.map(|(path, usage)| (path.clone(), LocalPath { usage: *usage, ..LocalPath::default() }));
@@ -74,7 +74,7 @@ fn with_folder_homes(mut project: Project, is_file: &dyn Fn(&str) -> bool) -> Pr
 fn services(project: &Project) -> Vec<ServiceLine> {
     let of = |(name, service): (&ServiceName, &Service)| {
         let mut service = service.clone();
-        // The simulator has a single stack, so an affinity that names the project's own stack refers to that one.
+        // The simulator has a single stack. An affinity that names the project's own stack refers to that stack.
         for affinity in &mut service.spec.placing.affinities {
             if affinity.stack == project.name {
                 affinity.stack = None;

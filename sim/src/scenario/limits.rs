@@ -30,7 +30,7 @@ pub struct Limits {
     pub unshared: Option<Count>,
     /// Stops of a wanted, ready replica that was ready nowhere else.
     pub gaps: Option<Count>,
-    /// Job slots that were started again although they had finished long enough ago for that to be known.
+    /// Job slots that were started again although their result had had time to reach all nodes.
     pub reruns: Option<Count>,
     /// Job slots that were started while the job was already at its parallelism.
     pub crowded: Option<Count>,
@@ -38,7 +38,7 @@ pub struct Limits {
     pub overlaps: Option<Count>,
     /// Cron runs that were started and never finished, and that no other run replaced.
     pub lost_runs: Option<Count>,
-    /// Records that any agent still holds about things that no longer exist.
+    /// Leftover records: those that an agent still holds about things that no longer exist.
     pub remains: Option<Count>,
     /// Agents that ignored the content of a record after it made them panic.
     pub left_out: Option<Count>,

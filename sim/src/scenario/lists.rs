@@ -26,7 +26,7 @@ pub(super) fn nodes(value: Value<'_>) -> Result<Vec<NodeLine>, String> {
     let mut lines: Vec<NodeLine> = Vec::new();
     for (host, place) in sample_evenly(hosts.into_iter().zip(places).collect(), take) {
         let mut labels = place.labels;
-        // A zone that is named by a letter gets that letter as its label anyway.
+        // If a zone's name is a letter, its hosts get that letter as their `zone` label anyway.
         if !place.zone.is_empty() && zone_number(&place.zone).is_none() {
             labels.insert(ZONE.to_owned(), place.zone.clone());
         }

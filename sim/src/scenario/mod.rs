@@ -165,13 +165,13 @@ pub struct Scenario {
     pub skew_ms: u64,
     /// The maximum drift of a clock, fast or slow, in parts per million.
     pub drift_ppm: u64,
-    /// How long a node may be absent before it is forgotten, counted in the uptime of most nodes. `None` means 30 days.
+    /// How long a node may be absent before it is forgotten, counted while most nodes are up. `None` means 30 days.
     pub forget: Option<Nanos>,
     /// How many replicas per minute a new host takes from fuller hosts until it has its share. 0 turns this off.
     pub rebalance: u32,
     /// The initial network conditions.
     pub network: Conditions,
-    /// The service network; none means that no host takes part and all services are processes.
+    /// The service network. With `None`, no host takes part in one and all services are processes.
     pub service_network: Option<ServiceNetwork>,
     /// Deploys reach a first wave of hosts before the others. `None` means all hosts at once.
     pub waves: Option<WaveLine>,

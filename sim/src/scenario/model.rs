@@ -90,7 +90,7 @@ fn to_json(service: &Service, rollout: &RolloutPolicy) -> Json {
     let json = |of: Result<Json, serde_json::Error>| of.unwrap_or_else(|e| unreachable!("a model is JSON: {e}"));
     let mut all = json(serde_json::to_value(&service.spec));
     if let Json::Object(fields) = &mut all {
-        // JSON omits these while they have their default. Null marks them as known keys.
+        // Serialization omits these fields at their default values. Null entries mark them as known keys.
         for name in ServiceSpec::EXTENSIONS {
             fields.entry(*name).or_insert(Json::Null);
         }

@@ -57,7 +57,7 @@ pub(super) fn read(file: &str, text: &str) -> Result<Outages, String> {
     Ok(Outages { machines: machines.into_iter().map(merge_spans).collect(), names })
 }
 
-/// Sorts and merges spans. The outages of one machine may overlap in logs that people kept.
+/// Sorts and merges spans. In hand-written logs, the outages of one machine may overlap.
 fn merge_spans(mut spans: Vec<Span>) -> Vec<Span> {
     spans.sort_unstable();
     let mut merged: Vec<Span> = Vec::new();

@@ -33,7 +33,7 @@ pub(super) fn timeline(value: Value<'_>, network: &Conditions) -> Result<Vec<Ste
     let mut conditions_now = network.clone();
     for line in value.list()? {
         let mut map: Map<'_> = line.map()?;
-        // A missing `at` may be a typo, so report unknown keys first. Otherwise `action` reports an unknown action.
+        // A missing `at` may be misspelt, so report unknown keys first. With `at`, `action` reports them.
         if !map.has("at") {
             map = map.check_keys(&format!("at, {ACTIONS}"))?;
         }

@@ -1,4 +1,4 @@
-//! The service network of a scenario: which hosts take part, how large the pool is, and who shares a network.
+//! The service network of a scenario: which hosts take part, the pool's size, and which services share a network.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -12,7 +12,7 @@ use super::yaml::Value;
 use crate::world::net::HostNo;
 use crate::world::queue::Nanos;
 
-/// The largest pool that a scenario can ask for, which is the default one.
+/// The maximum number of subnets in a scenario's pool. The default pool has this size.
 const MAX_SUBNETS: u32 = 4_096;
 
 /// The value of `service-network`. With it, all services of a scenario are containers.
@@ -20,7 +20,7 @@ const MAX_SUBNETS: u32 = 4_096;
 pub struct ServiceNetwork {
     /// The number of hosts, counted from the first, that take part from the start.
     pub hosts: Count,
-    /// The other hosts take part once their agent starts at this time or later; none means never.
+    /// The other hosts take part once their agent starts at this time or later. `None` means never.
     pub others_from: Option<Nanos>,
     /// The number of subnets in the pool, rounded up to a power of two. `None` means the default pool.
     pub subnets: Option<Count>,

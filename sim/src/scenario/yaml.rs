@@ -259,13 +259,13 @@ impl<'a> Value<'a> {
     }
 }
 
-/// Parses whole microseconds. A scenario is written back in that unit, and has to replay the same.
+/// Parses a time in whole microseconds. Scenarios are saved in that unit, so a finer time would not replay.
 fn parse_time(text: &str) -> Option<Nanos> {
     let nanos = Nanos::try_from(parse_duration(text, Dialect::Dunlin)?.as_nanos()).ok()?;
     nanos.is_multiple_of(1_000).then_some(nanos)
 }
 
-/// Parses a size that is a multiple of `unit`, in which a scenario is written back.
+/// Parses a size that is a multiple of `unit`. Scenarios are saved in that unit, so a finer size would not replay.
 fn parse_multiple_of(text: &str, unit: u64) -> Option<u64> {
     parse_size(text, Dialect::Dunlin).filter(|bytes| bytes.is_multiple_of(unit))
 }

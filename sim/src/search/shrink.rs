@@ -113,7 +113,7 @@ fn with_calm(mut scenario: Scenario) -> Scenario {
     scenario
 }
 
-/// True if a step ends other steps' faults. Without it, the invariants might be impossible to keep.
+/// True if a step ends other steps' faults. Without that step, the invariants might be impossible to keep.
 const fn is_needed(action: &Action, has_calm: bool) -> bool {
     match action {
         Action::Calm { .. } => true,

@@ -37,7 +37,7 @@ pub const fn percent(number: u32) -> Ratio {
     Ratio::percent(number)
 }
 
-/// A target of this many, picked at random when the step runs.
+/// A target of `number` hosts or processes, picked at random when the step runs.
 #[must_use]
 pub const fn some(number: u32) -> Target {
     Target::Count(Count::Fixed(number))
@@ -201,7 +201,7 @@ impl Story {
         self
     }
 
-    /// Deploys in waves: to `first` hosts, then to the rest after `wait` without failure: `{first: 2, wait: 5s}`.
+    /// Deploys in waves, such as `{first: 2, wait: 5s}`: to `first` hosts, then to the rest after a healthy `wait`.
     #[must_use]
     pub fn waves(mut self, text: &str) -> Self {
         let waves = read_waves(text);
@@ -322,8 +322,8 @@ impl Story {
         self.add_step(Action::Spoil { how, hosts: Target::Hosts(hosts.into()) })
     }
 
-    /// Runs the story. From the current time the `core` hosts are on their own; an empty list means all hosts. They
-    /// must keep every invariant within the given time, and keep it afterwards.
+    /// Runs the story. From the current time on, only the `core` hosts run; an empty list means all hosts. They must
+    /// satisfy every invariant within the given time, and from then on.
     ///
     /// # Errors
     /// The violations of the run, or a parse error in the story.

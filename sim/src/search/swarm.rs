@@ -31,8 +31,8 @@ use crate::world::workload::Behaviour;
 
 /// The time of the first write.
 const FIRST: Nanos = 12 * SECOND;
-/// The time that the core has to converge, not counting a rollout. A cluster that lost half of its members waits 30 s
-/// before a takeover, and the longest idle wait besides that is the sync interval.
+/// The time that the core hosts have to converge, not counting a rollout. It covers the two longest waits: 30 s before
+/// a takeover in a cluster that lost half of its members, and the sync interval.
 const SETTLE: Nanos = 120 * SECOND;
 
 /// The stop grace period and the health check interval of the simulated services.

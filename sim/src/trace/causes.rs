@@ -41,7 +41,7 @@ const MESSAGES: usize = 30;
 const NOTES: usize = 30;
 /// The maximum number of faults in one diagram.
 const FAULTS: usize = 10;
-/// When a host finds another unresponsive, the diagram shows this many of its last messages to it, up to this age.
+/// When a host finds a peer unresponsive, the diagram shows this many of its last messages to the peer, up to this age.
 const UNANSWERED: usize = 2;
 const UNANSWERED_AGE: Nanos = 3 * SECOND;
 
@@ -51,7 +51,7 @@ struct Observation {
     at: Nanos,
     host: HostNo,
     text: String,
-    /// The message that the host learned it from, or its own messages that got no reply.
+    /// The message that caused the observation, or the host's own messages that got no reply.
     messages: Vec<Message>,
 }
 
@@ -269,8 +269,8 @@ impl CauseTracker {
         }
     }
 
-    /// Returns the index in `sent` of the message being delivered. Of identical messages, it is the last that `can_be`
-    /// accepts.
+    /// Returns the index in `sent` of the message being delivered. If several messages are identical, returns the last
+    /// one that `can_be` accepts.
     fn arriving(&self, can_be: impl Fn(&Message) -> bool) -> Option<usize> {
         let (from, to, says) = self.arriving?;
         let is_meant = |message: &Message| message.to == to && from.is_none_or(|from| message.from == from);
@@ -278,7 +278,7 @@ impl CauseTracker {
     }
 
     fn track_arrival(&mut self, now: Nanos, at: Option<Nanos>) {
-        // Match a message that was due by now, or one that a cut delayed and that counted as not received until now.
+        // Match a message that was due by now, or one that a cut delayed and that is still marked as not received.
         let place = self.arriving(|message| message.arrives.map_or_else(|| at.is_some(), |due| due <= now));
         let Some((_, message)) = place.and_then(|place| self.sent.get_mut(place)) else { return };
         let before = *message;
@@ -344,8 +344,8 @@ impl CauseTracker {
 }
 
 impl CauseTracker {
-    /// Returns the hosts that a violation affects: those that it names and those that had its replicas. If it has no
-    /// replicas, the hosts that found a named host unresponsive follow instead.
+    /// Returns the hosts that a violation affects: the hosts that it names, then the hosts that ran its replicas. For a
+    /// violation without replicas, the second group is the hosts that found a named host unresponsive.
     fn affected(&self, scope: &ViolationScope) -> Vec<HostNo> {
         let replicas = scope.replicas.iter().filter_map(|replica| self.replicas.get(replica));
         let locations = replicas.flat_map(|history| history.locations(scope.since));
@@ -363,7 +363,7 @@ impl CauseTracker {
         all
     }
 
-    /// Walks backwards from a violation: what the affected hosts did and learned, who told them, and who told those.
+    /// Traces a violation backwards: from the affected hosts' observations to the senders of their messages, and so on.
     fn collect_causes(&self, scope: &ViolationScope) -> Causes {
         let affected = self.affected(scope);
         let replicas = scope.replicas.iter().filter_map(|replica| self.replicas.get(replica));

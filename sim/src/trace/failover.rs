@@ -17,13 +17,13 @@ use crate::world::queue::{Nanos, SECOND};
 
 /// The maximum number of failovers kept. It is ample for the loss of a third of 10,000 hosts.
 const MAX_FAILOVERS: usize = 20_000;
-/// The number of notes kept per failover, and of cuts and stalls per host. The newest are kept.
+/// The number of notes kept per failover, and of cuts and pauses per host. The newest are kept.
 const MAX_NOTES: usize = 12;
 const MAX_FAULTS: usize = 8;
 /// How long the count of nodes that answer DNS queries is cached.
 const COUNT_CACHE_TIME: Nanos = SECOND / 10;
 
-/// The delay before a node is asked why a replica waits. A normal failover is over by then.
+/// The delay before the recorder queries a node for why a replica waits. A normal failover is over by then.
 const ASK_DELAY: Nanos = 2 * SECOND;
 
 /// How a host and its replicas were lost.
@@ -248,8 +248,8 @@ impl Failovers {
         }
     }
 
-    /// Returns the last cut or stall of either host before `by` marked `from` down. A partition names only one side,
-    /// but separates both at the same time.
+    /// Returns the last cut or stall of `from` or `by` before `by` marked `from` down. Both hosts count, because a
+    /// partition is recorded for only one of its sides.
     fn fault_before(&self, from: HostNo, by: HostNo) -> Option<(Nanos, Loss)> {
         let known = self.suspicions.of(by, from).down().unwrap_or(Nanos::MAX);
         let strikes = [from, by].into_iter().filter_map(|host| self.faults.get(&host)).flatten();

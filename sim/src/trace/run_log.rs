@@ -1,7 +1,7 @@
 //! Records what passed between hosts: traffic by kind, false positives and failovers. After the run, the
 //! [causes](crate::trace::causes) of broken promises are added.
 //!
-//! It only reads the world, so a run is identical with and without it. Its memory use is bounded.
+//! The log only reads the world, so a run is identical with and without it. Its memory use is bounded.
 
 use std::collections::BTreeMap;
 

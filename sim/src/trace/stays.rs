@@ -7,7 +7,7 @@ use dunlin_gossip::model::{AllocId, ReplicaKey};
 use crate::world::net::HostNo;
 use crate::world::queue::Nanos;
 
-/// The maximum number of stays kept. A scenario whose processes keep crashing exceeds it.
+/// The maximum number of process lifetimes kept. A scenario whose processes keep crashing exceeds it.
 const MAX_STAYS: usize = 50_000;
 
 /// The lifetime of one process.

@@ -9,7 +9,7 @@ const MAX_HOSTS: usize = 3;
 const MAX_REPLICAS: usize = 2;
 
 impl ViolationScope {
-    /// None if the violation has no host and no replica, as when a fault had no effect.
+    /// The scope of a violation. `None` if it names no host and no replica, as when a fault had no effect.
     pub(crate) fn of(world: &World, violation: usize, about: &Subjects, when: TimeSpan) -> Option<Self> {
         let mut hosts = Vec::new();
         for host in &about.hosts {

@@ -20,7 +20,7 @@ impl World {
         self.feed(no, Input::Driver(DriverEvent::Adopted(found)));
     }
 
-    /// Stops an agent while its host stays up. Unsynced commits are lost, its links are reset, and its port refuses.
+    /// Stops an agent but not its host. Unsynced commits are lost, links are reset, and the port refuses traffic.
     pub(crate) fn stop_agent(&mut self, no: HostNo) {
         self.save_last_wanted(no);
         let host = &mut self.hosts[no as usize];

@@ -67,7 +67,7 @@ impl World {
         host.turn = None;
         let is_free = host.paused_until.max(host.busy_until) <= self.now;
         let next = if is_free { host.backlog.pop_front() } else { None };
-        // The next turn is queued for now. It is then postponed by as long as this event takes.
+        // The next turn is queued for the current time. It is later postponed by the time that this event takes.
         self.schedule_turn(no);
         next
     }

@@ -56,7 +56,7 @@ mod tests {
             host.disk.image = image.clone();
             let (config, wall, mut out) = (host.config(world.cluster), host.clock.wall(0), Outputs::default());
             let node = agent(past, host, config, Seed(1), Instant::ZERO, wall, &mut out);
-            // Gossip events are ignored: the shell already knows whom it may talk to.
+            // Gossip events are ignored, because the shell already knows the roster.
             let done = out.list.iter().filter(|output| !matches!(output, Output::Gossip(GossipOutput::Event(_))));
             (format!("{node:?}"), done.map(|output| format!("{output:?}")).collect::<Vec<_>>())
         };

@@ -190,7 +190,7 @@ impl World {
         }
     }
 
-    /// Delivers a packet. It is dropped if either end has a new key by now, so a new node never gets its predecessor's.
+    /// Delivers a packet, unless either end has a new key. A reinstalled host thus gets no packets for its old node.
     pub(crate) fn packet_arrives(&mut self, (from, to): (HostNo, HostNo), seal: Seal, bytes: Vec<u8>) {
         let host = &mut self.hosts[to as usize];
         if !host.is_on {
@@ -294,7 +294,7 @@ impl World {
         p2_unknown_kinds::check_frame(self, from, to, before);
     }
 
-    /// Delivers the frames that a cut held back, ahead of the host's backlog, unless another cut has started.
+    /// Delivers the frames that a cut held back, ahead of the host's backlog. Does nothing if another cut has started.
     pub(crate) fn released(&mut self, number: u64, to: HostNo, cut: u32) {
         let Some(link) = self.net.links.get_mut(number).filter(|link| link.cut == cut) else { return };
         let end = link.end_of(to);
@@ -333,7 +333,7 @@ impl World {
         self.queue.push(at, Event::LinkLost { link: number, to: peer, reason });
     }
 
-    /// Closes the links of an exited agent. Peers notice at once if its host reaches them, else after the idle timeout.
+    /// Closes an exited agent's links. Peers that its host reaches notice at once, and others after the idle timeout.
     pub(crate) fn drop_links(&mut self, no: HostNo) {
         for number in std::mem::take(self.hosts[no as usize].links(self.checks.looked)) {
             let Some(peer) = self.net.links.get(number).map(|link| link.ends[1 - link.end_of(no)]) else { continue };
@@ -426,13 +426,13 @@ impl World {
         }
     }
 
-    /// Records a change of a host's answers at the instances `changed` (`None`: any). `before` includes all dropped
-    /// ones.
+    /// Records that a host's answers changed for the instances `changed`, or for any instance if `None`. `before`
+    /// includes every instance that the host dropped.
     fn answers_changed(&mut self, no: HostNo, service: &ServiceKey, changed: Option<&[Place]>, before: &[Place]) {
         let Self { truth, withdrawals, hosts, answers, now, run_log, by_id, .. } = self;
         let has = |slot, host: HostNo| answers.has(no, service, &(slot, hosts[host as usize].id));
         let numbered = |place: &Place| Some((place.0, *by_id.get(&place.1)?));
-        // Usually none of them is being tracked, so the host numbers are looked up lazily.
+        // Usually no changed instance is being tracked, so the host numbers are looked up lazily.
         let changed = || changed.map(|places| places.iter().filter_map(numbered));
         truth.names_changed(*now, no, service, changed(), |(slot, host)| has(slot, host));
         withdrawals.changed(*now, no, service, changed(), |(slot, host)| has(slot, host));
@@ -487,7 +487,7 @@ impl World {
     }
 
     /// True if a host runs, is [awake](crate::world::host::Host::is_awake), and can talk both ways with at least half
-    /// of the others. Such hosts must not declare each other down, whatever the network between the two does.
+    /// of the others. Two healthy hosts must not mark each other down, even if the path between them is cut.
     pub(crate) fn is_healthy(&mut self, no: HostNo, awake: Nanos) -> bool {
         let host = &self.hosts[no as usize];
         host.is_up() && host.is_awake(self.now, awake) && self.net.is_connected(no)

@@ -15,7 +15,7 @@ use dunlin_gossip::wire::{Class, Kind, Record};
 
 use crate::world::queue::{MS, Nanos};
 
-/// The log is compacted when it is this much longer than the map of compacted changes.
+/// The log is compacted when it has this many more entries than the map of compacted changes.
 const LOG: usize = 4_096;
 
 /// The durable contents of a disk. Disks with the same initial records share `base`.
@@ -161,7 +161,7 @@ impl Disk {
     pub(crate) fn start(&mut self, rng: &mut Rng) -> (u64, Nanos) {
         self.under_way = std::mem::take(&mut self.waiting);
         self.sync += 1;
-        // One in fifty is slow, as on a shared disk.
+        // One fsync in fifty is slow, as on a shared disk.
         let slow = if rng.below(50) == 0 { 20 * MS } else { 0 };
         (self.sync, rng.range(MS / 2..3 * MS) + slow + self.slower)
     }

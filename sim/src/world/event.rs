@@ -15,7 +15,7 @@ use crate::world::workload::ProcessStep;
 pub(crate) struct Seal {
     /// The sender.
     pub(crate) by: NodeId,
-    /// The number of the newest key of any host at that time. A host with a higher number cannot open the packet.
+    /// The number of the newest key in the world at sealing time. A host with a newer key cannot open the packet.
     pub(crate) keys: u32,
 }
 
@@ -34,7 +34,7 @@ pub(crate) enum Event {
     Credit { link: u64, to: HostNo, bytes: u64 },
     /// A handshake ends. It succeeds if the other end is up.
     DialEnds { from: HostNo, boot: u32, to: HostNo, in_time: bool },
-    /// An end learns that its link is gone.
+    /// One end of a link learns that the link is gone.
     LinkLost { link: u64, to: HostNo, reason: &'static str },
     /// A link has been cut for as long as the idle timeout.
     LinkIdle { link: u64, cut: u32 },

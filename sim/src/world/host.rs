@@ -33,9 +33,9 @@ const KEEP_ALIVE_BYTES: u64 = 37 + 28;
 
 /// A host that pauses no longer than this counts as healthy. Disks and schedulers cause such pauses anywhere.
 const SHORT_STALL: Nanos = SECOND;
-/// An agent that is back within this time, while its peers still wait, counts as restarted cleanly, as in an upgrade.
+/// A restart within this time counts as clean, as in an upgrade, because peers are still waiting for the agent.
 const CLEAN_RESTART: Nanos = SECOND;
-/// After a pause, what peers concluded about the host reaches all of them within this time.
+/// After a host's pause, all peers learn within this time what the others concluded about the host.
 pub(crate) const RECOVERY: Nanos = 5 * SECOND;
 
 /// A simulated machine.
@@ -45,9 +45,9 @@ pub(crate) const RECOVERY: Nanos = 5 * SECOND;
 #[repr(C, align(64))]
 #[derive(Debug)]
 pub(crate) struct Host {
-    /// The agent handles no events until then.
+    /// The agent handles no events until this time.
     pub(crate) paused_until: Nanos,
-    /// The agent is still computing until then.
+    /// The agent is busy computing until this time.
     pub(crate) busy_until: Nanos,
     /// The earliest deadline event in the queue.
     pub(crate) armed: Option<Nanos>,
@@ -108,9 +108,9 @@ pub(crate) struct Host {
     pub(crate) asked: BTreeSet<u64>,
     /// The start of the current or most recent pause.
     paused_from: Nanos,
-    /// Its drivers hang until then.
+    /// The host's drivers hang until this time.
     pub(crate) hung_until: Nanos,
-    /// Its drivers drop commands until then.
+    /// The host's drivers drop commands until this time.
     pub(crate) drops_commands_until: Nanos,
     /// When its disk was replaced by an older or an empty one; 0 for never.
     pub(crate) disk_replaced: Nanos,
@@ -118,14 +118,14 @@ pub(crate) struct Host {
     pub(crate) reinstalls: u32,
     /// The number of its key: 0 for an initial key. Later keys are numbered across all hosts.
     pub(crate) key: u32,
-    /// The total lifetime of its links up to the check time in the next field.
+    /// The total lifetime of the host's links up to the time `linked`.
     link_time: Nanos,
     linked: Nanos,
     /// The output counts of its earlier agents.
     pub(crate) past: Counts,
     /// An operator has requested the removal of its node.
     pub(crate) is_removed: bool,
-    /// The allocations that it ran at that request. Cleared when a remaining node confirms the removal.
+    /// The allocations that the host ran when its removal was requested. Cleared once the removal is confirmed.
     pub(crate) unconfirmed: Option<BTreeSet<AllocId>>,
     /// Records on which its agents have panicked.
     pub(crate) skip: BTreeSet<u64>,
@@ -219,7 +219,7 @@ impl Host {
         self.node.as_ref().map(|node| node.gossip().generation())
     }
 
-    /// Gives write access to its links, after adding up their lifetime until the last check.
+    /// Returns the host's links for changes. First adds their lifetime up to the last check to the total.
     pub(crate) fn links(&mut self, looked: Nanos) -> &mut BTreeSet<u64> {
         (self.link_time, self.linked) = (self.total_link_time(looked), looked);
         &mut self.links

@@ -81,7 +81,7 @@ impl HostNames {
     }
 }
 
-/// Makes names unique. A default name such as `n2` can clash with a given one; the later host gets its number added.
+/// Makes names unique. If a default name such as `n2` clashes with a given name, the later host's number is appended.
 fn distinct(names: impl Iterator<Item = String>) -> Vec<String> {
     let mut seen = BTreeSet::new();
     let unique = |(no, name): (usize, String)| {

@@ -43,11 +43,11 @@ impl Rules {
 #[derive(Debug, Default)]
 pub(crate) struct HostNetwork {
     has_engine: bool,
-    /// Its agent's report; none if the agent takes no part.
+    /// The agent's route report. `None` if the agent takes no part in the service network.
     pub(crate) report: Option<RouteReport>,
     /// The rules of the last announced map.
     rules: OnceCell<Option<Box<Rules>>>,
-    /// The host's power count at that announcement.
+    /// The host's power cycle count when that map was announced.
     power: u32,
 }
 

@@ -28,7 +28,7 @@ pub(crate) fn records(hosts: &[Host], scenario: &Scenario) -> Vec<Record> {
     })
 }
 
-/// A plain cordon for each host that has orders. Under it the host starts its existing claims and takes no new ones.
+/// A plain cordon for each host that has orders. A cordoned host starts its existing claims and takes no new ones.
 pub(crate) fn cordons(hosts: &[Host], scenario: &Scenario) -> Vec<Record> {
     let none = NodeOrders { cordoned: true, drain: None, labels: BTreeMap::new(), taints: Vec::new() };
     written(hosts, scenario, |_, _| none.clone())

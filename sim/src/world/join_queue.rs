@@ -1,8 +1,8 @@
 //! Simulates joins. As in real agents (`gossip/net/src/limits.rs` and `join.rs`), a seed serves a few newcomers at a
 //! time while the others wait, and its reply takes longer the more members there are.
 //!
-//! The core decides who is admitted. Real agents turn away a newcomer that has waited too long. This module does not,
-//! because it would retry at once. Newcomers look for another seed only if theirs exits or pauses for longer than that.
+//! The core decides who is admitted. Real agents reject a newcomer after the join timeout. This module does not,
+//! because the newcomer would retry at once. A newcomer changes seeds only if its seed exits or pauses that long.
 
 pub(crate) mod state;
 

@@ -156,8 +156,8 @@ impl World {
                 for host in &mut self.hosts {
                     host.disk.image = Image::with(Arc::clone(past.records()));
                     host.is_admitted = true;
-                    // Agents start before anyone's first probe, spread over a whole probe period. Probes are then as
-                    // evenly spread around any fault as in a cluster that started long ago.
+                    // Agents start before the first probe of any node, spread over a whole probe period. Probes are
+                    // then evenly spread in time, as in a cluster that started long ago.
                     let at = host.rng.below(500 * MS);
                     self.queue.push(at, Event::AgentStarts { host: host.no, power: 0 });
                 }
@@ -328,7 +328,7 @@ impl World {
             let mut list = std::mem::take(&mut self.outputs.list);
             let boot = self.hosts[no as usize].boot;
             for output in list.drain(..) {
-                // Outputs die with their agent: a commit that reached the disk now would delay those of the next boot.
+                // Drop an exited agent's outputs: a commit written now would delay the next boot's commits.
                 if self.hosts[no as usize].boot != boot {
                     break;
                 }
@@ -372,12 +372,12 @@ impl World {
         let node = catch_unwind(AssertUnwindSafe(|| boot::agent(past, host, config, seed, now, wall, outputs)));
         let node = match node {
             Ok(node) => node,
-            // Its disk holds a poison record.
+            // The agent panicked because its disk holds a poison record.
             Err(why) => return self.panicked(no, why),
         };
         let host = &mut self.hosts[no as usize];
         host.node = Some(Box::new(node));
-        // The core does not report names again that the previous process reported, so a new zone would lack them.
+        // The core does not repeat the names that the previous agent process reported, so a new zone would lack them.
         host.zone = zone.filter(|_| self.answers.services(no).next().is_none());
         host.armed = None;
         let look_around = self.now + host.rng.range(2 * MS..10 * MS);

@@ -22,7 +22,7 @@ pub(crate) const IDLE_TIMEOUT: Nanos = 10 * SECOND;
 pub(crate) const CREDIT_PORTION: u64 = 64 * 1024;
 /// The first retransmission of a handshake packet (QUIC's initial probe time-out, RFC 9002 section 6.2.2).
 const HANDSHAKE_RETRY: Nanos = 999 * MS;
-/// The queue length of an ordinary router.
+/// How long a full queue of an ordinary router delays a packet.
 const BACKLOG: Nanos = 100 * MS;
 
 /// Network conditions: latency, loss and bandwidth.
@@ -150,7 +150,7 @@ struct HostFaults {
 struct Line {
     /// When everything that was sent so far has left.
     free_at: Nanos,
-    /// When all packets would have left if no link had sent anything.
+    /// When all packets sent so far would have left, if link data were not counted.
     packets_at: Nanos,
 }
 
@@ -253,7 +253,7 @@ impl Net {
         is_connected
     }
 
-    /// True if a firewall refuses for `to`, and its refusal reaches `from`.
+    /// True if the firewall of `to` refuses traffic, and the refusal reaches `from`.
     pub(crate) fn is_firewalled(&mut self, from: HostNo, to: HostNo) -> bool {
         if self.is_healed {
             return false;

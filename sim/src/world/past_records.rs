@@ -78,7 +78,7 @@ pub(super) fn header(host: &Host, cluster: ClusterId) -> Record {
     Record::write(RecordId::header(host.id), stamp, Hlc::from_wall(before(host, BEGAN)), Some(&header))
 }
 
-/// Adds each node's publication of the past hours, and the records that settle those hours.
+/// Adds the records in which each node publishes the past hours, and the records that settle those hours.
 pub(super) fn close_hours(hosts: &[Host], held: &mut State) {
     let publication = |host: &Host| {
         let me = Actor { node: host.id, generation: generation(host) };

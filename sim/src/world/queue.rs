@@ -38,8 +38,8 @@ pub(crate) struct Queue<E> {
     slab: Vec<Option<E>>,
     free: Vec<usize>,
     sequence: u64,
-    /// True if the top of the heap is the key of an event that was already popped. Most events push another one, whose
-    /// key then overwrites it. That costs half as much as a pop and a push.
+    /// True if the top of the heap is the key of an event that was already popped. Most events push a new event, whose
+    /// key overwrites the top. That costs half as much as a pop and a push.
     is_top_popped: bool,
 }
 

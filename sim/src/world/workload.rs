@@ -1,5 +1,5 @@
-//! Simulated processes and the driver that runs them. Processes belong to the host and outlive its agent. So does the
-//! keeper of each, which kills the process when its lease expires by the host's clock.
+//! Simulated processes and the driver that runs them. Processes and their keepers belong to the host and outlive its
+//! agent. A keeper kills its process when the lease expires by the host's clock.
 //!
 //! A process's behaviour is encoded in its command line, so it is part of its revision, as for a real program.
 //! Difference from reality: a start is never half done.
@@ -29,11 +29,11 @@ const USAGE_INTERVAL: Nanos = 15 * SECOND;
 /// How a process behaves. All times are in milliseconds. For events that need not happen, zero means never.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Behaviour {
-    /// The number of the deploy that wrote it. It tells revisions apart without relying on the core's hashes.
+    /// The number of the deploy that created this revision. It identifies revisions without the core's hashes.
     pub version: u64,
     /// The time from the start command until the process runs.
     pub start_ms: u64,
-    /// The time from then until it passes probes.
+    /// The time from when the process runs until it passes probes.
     pub ready_ms: u64,
     /// The process exits with code 1 after this long.
     pub crash_ms: u64,
@@ -392,7 +392,7 @@ impl Processes {
         }
     }
 
-    /// Delays the readiness of all processes by `by`, because their host is suspended. A negative value shortens it.
+    /// Delays the readiness of all processes by `by`, because their host is suspended. A negative `by` advances it.
     pub(crate) fn postpone(&mut self, now: Nanos, by: i64) {
         for process in self.all.values_mut() {
             process.lost_at = None;

@@ -16,8 +16,8 @@ stories! {
             .settle("60s", [])
     }
 
-    /// A host is down until both it and the tombstone of a stack on its disk are forgotten. It must not restore the
-    /// stack.
+    /// A host with a stack on its disk is down until the cluster has forgotten the host and dropped the stack's
+    /// tombstone. The host must not restore the stack.
     forgotten_host_does_not_restore_removed_stack {
         Story::cluster(3)
             .forget("600s")
@@ -29,8 +29,8 @@ stories! {
             .settle("60s", [])
     }
 
-    /// Two hosts are partitioned together until they and the tombstone of a stack that both hold are forgotten. The
-    /// first to return must not fetch the stack from the other.
+    /// Two hosts that hold a stack are partitioned together until the cluster has forgotten both and dropped the
+    /// stack's tombstone. The first host to return must not fetch the stack from the other.
     forgotten_host_does_not_sync_from_another_forgotten_host {
         Story::cluster(5)
             .forget("600s")
@@ -55,8 +55,8 @@ stories! {
             .settle("60s", [])
     }
 
-    /// All hosts are off for a year. The first to boot has a disk from before a removal whose tombstone the others have
-    /// dropped.
+    /// All hosts are off for a year. The first to boot has a disk from before a stack's removal, and the others have
+    /// dropped that removal's tombstone.
     stale_disk_after_a_year_off_does_not_restore_removed_stack {
         Story::cluster(3)
             .forget("600s")

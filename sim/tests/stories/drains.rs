@@ -46,8 +46,8 @@ stories! {
             .settle("90s", [])
     }
 
-    /// The successor is drained too before its replica is ready. The replica moves on, or stays on its first host until
-    /// it can.
+    /// The successor host is drained too before the replica is ready there. The replica moves to a third host, and
+    /// stays on its first host until then.
     drain_loses_nothing_when_successor_is_drained_too fails_with DrainedAtOnce {
         Story::cluster(5)
             .seed(2)

@@ -2,7 +2,7 @@
 
 use dunlin_sim::search::story::{Crash, Cut, DiskState, Spoil, Start, Story};
 
-/// A pause so short that the agent does not stop its replicas at once when it resumes.
+/// A pause, in nanoseconds, that is too short to make the agent stop its replicas at once when it resumes.
 const STALL: u64 = 4_500_000_000;
 /// A suspension so long that other hosts take over the suspended host's replicas.
 const SUSPENDED: u64 = 30_000_000_000;

@@ -21,8 +21,8 @@ stories! {
             .settle("120s", [1, 0])
     }
 
-    /// One host can send but not receive. It must suspect itself instead of the others, which would have to renew their
-    /// identities.
+    /// One host can send but not receive. It must suspect itself. If it marked the others down, they would have to
+    /// renew their identities.
     deaf_host_marks_no_peer_down fails_with SelfNeverSuspected {
         Story::cluster(8)
             .start(Start::Running)

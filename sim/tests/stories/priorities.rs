@@ -36,8 +36,8 @@ stories! {
             .settle("60s", [0, 2])
     }
 
-    /// One plan uses the remaining room for one replica and finds none for the next. That one must be planned again
-    /// without any further event.
+    /// One plan uses the remaining room for one replica and finds none for a second. The second replica must be planned
+    /// again without any further event.
     unplaced_replica_is_planned_again_and_preempts fails_with PreemptionForgotten {
         Story::cluster(2)
             .start(Start::Running)

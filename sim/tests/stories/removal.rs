@@ -3,7 +3,7 @@
 use dunlin_sim::search::story::{Crash, Cut, DiskState, Order, Spoil, Story, ms};
 
 stories! {
-    /// A node is removed and its agent is restarted. Both boots exit, and no peer talks to the second.
+    /// A node is removed and its agent is restarted. The agent exits both times, and no peer talks to the second boot.
     removed_node_cannot_rejoin {
         Story::cluster(5)
             .service("{name: web, replicas: 5}")
@@ -43,9 +43,9 @@ stories! {
             .settle("30s", [])
     }
 
-    /// Two nodes are removed at once, and the second receives the request to remove the first. All peers reject the
-    /// second before that write is on its disk. Its drivers hang, so it lives long enough to acknowledge the write,
-    /// which no other node ever receives.
+    /// Nodes A and B are removed at once, and B receives the request to remove A. All peers reject B before that write
+    /// is on B's disk. B's drivers hang, so B lives long enough to acknowledge the write, which no other node ever
+    /// receives.
     node_removal_acknowledged_only_by_a_removed_node_is_retried {
         Story::cluster(5)
             .service("{name: web, replicas: 10}")

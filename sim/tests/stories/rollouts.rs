@@ -80,8 +80,8 @@ stories! {
             .settle("139500ms", [0])
     }
 
-    /// The second version failed, so the third rolls out from the first. A concurrent removal, which the third version
-    /// survives, does not know that the first is still needed.
+    /// Version 2 failed, so version 3 rolls out from version 1. A concurrent removal does not know that version 1 is
+    /// still needed. Version 3 survives that removal, and version 1 must survive it too.
     previous_revision_survives_concurrent_removal fails_with RemovalForgotten {
         Story::cluster(3)
             .seed(5)

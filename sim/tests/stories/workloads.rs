@@ -16,8 +16,8 @@ stories! {
             .settle("120s", [0, 1, 2])
     }
 
-    /// The only replica is replaced, and later its stack is removed. No other instance can serve its clients, but it
-    /// must still wait for those that have its address.
+    /// The only replica is replaced, and later its stack is removed. No other instance can serve its clients, but the
+    /// replica must still keep running until their cached DNS answers expire.
     last_instance_stops_only_after_dns_answers_expire fails_with SignalAtOnce {
         Story::cluster(3)
             .start(Start::Running)

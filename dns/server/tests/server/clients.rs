@@ -1,4 +1,4 @@
-//! Tests with real clients, configured as their how-to pages show. A client that is missing is reported as left out.
+//! Tests with real clients, configured as their how-to pages show. A test whose client is missing reports a skip.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -174,7 +174,7 @@ async fn dnspython_resolves_and_distinguishes_nxdomain_from_nodata() {
     let program = block(include_str!("../../../../docs/src/howto/dns/dnspython.md"), "python", &[(PORT, &port(at))]);
     let probe = "try:\n    import dns.resolver\nexcept ImportError:\n    print('absent'); raise SystemExit\n";
     let script = format!("{probe}{program}");
-    // The distribution's package is for its own Python, which may not be first in the path.
+    // The distribution's package works only with the distribution's Python, which may not be first in `PATH`.
     let mut output = run("python3", &["-c", &script]).await;
     if output.trim() == "absent" && has("dnspython resolves", "/usr/bin/python3") {
         output = run("/usr/bin/python3", &["-c", &script]).await;

@@ -355,8 +355,8 @@ async fn looping_resolver_is_detected_and_skipped() {
     assert!(error.contains("itself"), "{error}");
 }
 
-/// A resolver that sends names with the suffix `end` back to the server, or all other names if `others`. It answers the
-/// rest itself. The sender gives it the server's address, and the receiver signals each handled loop probe.
+/// A resolver that forwards names ending in `end` back to the server (all other names if `others`) and answers the
+/// rest. Send the server's address on the returned sender. The returned receiver signals each handled loop probe.
 fn forwarding_back(end: &'static str, others: bool) -> (Fake, mpsc::Sender<SocketAddr>, mpsc::Receiver<()>) {
     let ((set_server, server_address), (has_dealt, dealt)) = (mpsc::channel(), mpsc::channel());
     let (server_address, server) = (Mutex::new(server_address), OnceLock::new());

@@ -24,7 +24,7 @@ async fn section_8_1_plain_questions_and_header_bits() {
     for kind in [1_000, 65_534, 0, 13, 257] {
         assert_eq!(udp(at, &Query::of(WEB, kind)).await.shape(), (0, [0, 1, 0]), "type {kind}");
     }
-    // 8.1.3: only RD is copied. An authoritative answer does not copy CD (RFC 4035 section 3.1.6).
+    // 8.1.3: of the header flags, only RD is copied. An authoritative answer clears CD (RFC 4035 section 3.1.6).
     for (sent, back) in [(CD, 0), (AD, 0), (Z, 0), (RD, RD), (RA, 0), (AA, 0), (TC, 0), (CD | AD | Z | RD, RD)] {
         let reply = udp(at, &Query::of("dunlin.internal", SOA).flags(sent)).await;
         assert_eq!((reply.shape(), reply.flags()), ((0, [1, 0, 0]), QR | AA | back), "flags {sent:04x}");

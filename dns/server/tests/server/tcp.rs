@@ -100,7 +100,7 @@ async fn backlog_of_a_client_that_never_reads_is_bounded() {
         stream.write_all(&framed.repeat(200)).await.unwrap();
         clients.push(stream);
     }
-    // Permits are granted in FIFO order, so the other clients are blocked once only our queries get answers.
+    // Permits are granted in FIFO order. Once only this loop's queries get answers, the other clients are blocked.
     let (mut own, mut alone) = (1, 0);
     while alone < 5 {
         let before = server.answers().all();
@@ -164,7 +164,7 @@ async fn idle_malformed_and_excess_connections_are_closed() {
         tokio::task::yield_now().await;
     }
     drop(crowd);
-    // New connections succeed once the crowd has closed its own.
+    // New connections succeed once the connections that filled the limit are closed.
     let deadline = tokio::time::Instant::now() + Duration::from_secs(10);
     loop {
         let mut stream = TcpStream::connect(at).await.unwrap();

@@ -64,7 +64,7 @@ pub(super) const ROWS: &[Row] = &[
                 reading("max s", o.detect_s.max, None),
                 reading("all p50 s", all.get(all.len().saturating_sub(1) / 2).copied(), Some(3.5)),
                 reading("all max s", all.last().copied(), Some(5.0)),
-                // DNS omits suspect nodes, so this is below its goal, which is the detection time plus 0.2 s.
+                // The goal is the detection time plus 0.2 s. The result is lower, because DNS omits suspect nodes.
                 reading("names p99 s", o.dns_stale_s.p99, Some(5.2)),
                 reading("names max s", o.dns_stale_s.max, None),
             ]
@@ -284,8 +284,8 @@ fn idle(hosts: u32) -> String {
     text(hosts, "idle", "running", NEAR, &services, &[], 600)
 }
 
-/// Builds a one-hour scenario. `line` returns the action for each second, if any. Its second argument is the last such
-/// second, at which it must end all faults.
+/// Builds a one-hour scenario. `line` gets the current second and the last second, and returns that second's action, if
+/// any. It must end all faults at the last second.
 fn hour(hosts: u32, network: &str, line: &mut dyn FnMut(u32, u32) -> Option<String>) -> String {
     let last = HOUR - 60;
     let lines = (60..=last).filter_map(|second| Some(format!("at: {second}s, {}", line(second, last)?)));

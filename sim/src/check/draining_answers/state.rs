@@ -41,7 +41,7 @@ impl Withdrawals {
         self.all.entry(service.clone()).or_default().insert(instance, Withdrawal { answering, last: at });
     }
 
-    /// Records a change of a node's answers at the instances `changed` (`None`: any).
+    /// Records that a node's answers changed for the instances `changed`. `None` means any instance.
     pub(crate) fn changed(
         &mut self,
         at: Nanos,

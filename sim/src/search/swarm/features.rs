@@ -59,7 +59,7 @@ pub(super) fn vary_hosts(scenario: &mut Scenario, mut rng: Rng) {
     *line = ServiceLine { replicas, behaviour, ..service_from_model(&line.name, service, line.rollout) };
 }
 
-/// In half of the other scenarios, gives one service a rule about placement, affinity, ports, devices or conflicts.
+/// In half of the scenarios with equal hosts, gives a service a placement, affinity, port, device or conflict rule.
 pub(super) fn add_placement_rule(scenario: &mut Scenario, mut rng: Rng) {
     if rng.below(2) != 0 || !scenario.nodes.is_empty() {
         return;
@@ -125,7 +125,7 @@ pub(super) fn require_majority(services: &mut [ServiceLine], mut rng: Rng) {
     }
 }
 
-/// Lets one in three rollouts that pause or roll back tolerate some failures.
+/// For one in three rollouts that pause or roll back on failure, tolerates some failures first.
 pub(super) fn tolerate_failures(services: &mut [ServiceLine], mut rng: Rng) {
     for rollout in services.iter_mut().map(|line| &mut line.rollout) {
         if matches!(rollout.update.on_failure, FailureAction::Pause | FailureAction::Rollback) {
@@ -188,7 +188,7 @@ pub(super) fn add_taints_and_labels(scenario: &mut Scenario, mut rng: Rng) {
     scenario.timeline.sort_by_key(|step| step.at);
 }
 
-/// Gives half of the services with canaries two or three of them, up to their replica count.
+/// Gives half of the services that have canaries two or three canaries, up to their replica count.
 pub(super) fn canaries(services: &mut [ServiceLine], mut rng: Rng) {
     for line in services {
         if let (Some(canary), Count::Fixed(replicas)) = (&mut line.rollout.canary, line.replicas) {
@@ -225,7 +225,7 @@ pub(super) fn add_global_job(scenario: &mut Scenario, mut rng: Rng) {
     scenario.services.push(ServiceLine { behaviour, ..service_from_model("chore", service, RolloutPolicy::default()) });
 }
 
-/// In one of six scenarios, undoes a service to a named earlier version. It never picks one that always crashes.
+/// In one of six scenarios, rolls a service back to a named earlier version, but never to one that always crashes.
 pub(super) fn add_undo(scenario: &mut Scenario, mut rng: Rng) {
     let is_deploy = |step: &&Step| matches!(step.action, Action::Deploy { .. });
     let deploys: Vec<Nanos> = scenario.timeline.iter().filter(is_deploy).map(|step| step.at).collect();
