@@ -11,7 +11,7 @@ pub const COMPILED_IN: bool = cfg!(feature = "canary");
 
 macro_rules! bugs {
     ($($(#[$doc:meta])+ $bug:ident = $name:literal,)+) => {
-        /// A bug that can be planted. Each variant names what it breaks and which invariant (P1...) should catch it.
+        /// A bug that can be planted. Each variant names what it breaks and which promise (P1...) should catch it.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
         pub enum Bug {
             $($(#[$doc])+ $bug,)+
@@ -57,7 +57,7 @@ bugs! {
     RestartWindowSkipped = "restart-window-skipped",
     /// `Undead` is sent to members that have already refuted, so packet loss makes healthy nodes renew their identity.
     UndeadUnguarded = "undead-unguarded",
-    /// Reports that a member is down are not verified, so after a partition each side kills the other's members.
+    /// Reports that a member is down are not verified, so after a partition each side marks live members down.
     HearsayBelieved = "hearsay-believed",
     /// The timer that retries lost members is not rearmed, so a partition never heals (P1).
     HealingTimerLost = "healing-timer-lost",
@@ -88,7 +88,7 @@ bugs! {
     SequenceIgnored = "sequence-ignored",
     /// An older boot's record with a higher sequence wins over a newer boot's (P1, P5).
     OlderBootWins = "older-boot-wins",
-    /// Records of older boots are kept after a newer boot, so claims remain that their owner does not know (P3).
+    /// Records of older boots survive a newer boot, so claims remain that their owner does not know about (P3).
     VoidedKept = "voided-kept",
     /// Differing root hashes start no sync, so a record that a push missed is never repaired (P1).
     SyncSkipped = "sync-skipped",
@@ -208,7 +208,7 @@ bugs! {
     // Majority leases.
     /// A voter grants a lease right after booting, although it may have granted it to another node before (P6).
     BootedVoterGrants = "booted-voter-grants",
-    /// An owner times its lease from the reply instead of the request, so a slow reply makes it outlast the grant (P6).
+    /// An owner times its lease from the reply, not the request, so after a slow reply it outlasts the grant (P6).
     LeaseFromReply = "lease-from-reply",
     /// A node that considers voters gone writes a new voter list without their votes (P6).
     VotersUnasked = "voters-unasked",

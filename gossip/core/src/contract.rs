@@ -254,8 +254,8 @@ pub enum GossipEvent {
     Peer(Box<PeerChange>),
     /// A message for the operator.
     Notice(Notice),
-    /// This node's disk is older than the state that peers have of it, or the cluster has forgotten this node. The
-    /// replicated state has been deleted from the disk. The shell must store a generation above `newest` and restart.
+    /// This node's disk is stale: peers know a newer generation, or the cluster has forgotten this node. The replicated
+    /// state has been deleted from the disk. The shell must store a generation above `newest` and restart.
     DiskIsStale {
         /// The newest generation of this node that a peer knows.
         newest: Generation,
@@ -271,7 +271,7 @@ pub enum PeerChange {
     Admitted {
         /// The roster's entry.
         entry: RosterEntry,
-        /// Current addresses, best first (header, then admission).
+        /// The peer's addresses, best first: those from its header, then those from its admission.
         addresses: Vec<SocketAddr>,
     },
     /// The peer was removed. Drop its links and cached keys at once.
@@ -401,9 +401,9 @@ pub struct Boot {
     pub first: bool,
     /// The generation of this boot. It is on disk before the node sends anything.
     pub generation: Generation,
-    /// After a handover from an earlier process of the same boot: the members that this process considered alive. Empty
-    /// after any other start. If set, the disk counts as synced and the node does not announce itself. A base has its
-    /// own list.
+    /// The members that the previous process of this boot considered alive when it handed over. Empty after any other
+    /// start. If the list is not empty, the disk counts as synced and the node does not announce itself. A base has its
+    /// own list of members.
     pub alive: Vec<(NodeId, Generation)>,
 }
 

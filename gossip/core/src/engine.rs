@@ -71,13 +71,13 @@ const CACHE_PAUSE: Duration = Duration::from_millis(500);
 /// The source of a record, which decides where it is forwarded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Origin {
-    /// Written by this node and durable. Holds the batch's timestamp if peers must acknowledge it.
+    /// A durable write of this node. Holds the batch's timestamp if peers must acknowledge the batch.
     Own(Option<crate::hlc::Hlc>),
     /// Received over a link.
     Link(LinkId),
     /// Piggybacked on a packet.
     Rider,
-    /// Part of a full copy, or of the departures sent to a node that was left behind. Not forwarded.
+    /// Part of a full copy, or of the list of departed nodes that a stale node receives. Not forwarded.
     Copy,
 }
 
@@ -89,7 +89,7 @@ enum CatchUp {
         /// The link that delivers the copy, and the last time that the copy made enough progress.
         from: Option<(LinkId, Instant)>,
     },
-    /// The node has its disk's state and needs one sync with a peer that was up earlier, if there is one.
+    /// The node has restored its state from disk. It needs one sync with a peer that was up earlier, if any.
     Sync,
     /// The node has caught up.
     Done,
@@ -137,7 +137,7 @@ pub struct Gossip {
     catch_up_since: Instant,
     /// Members known to have no record that this node lacks.
     agreed: BTreeSet<NodeId>,
-    /// This node still needs a full copy, even if it already serves. A marker on disk records this too.
+    /// This node still needs a full copy, even if it already serves requests. A marker on disk records this too.
     needs_copy: bool,
     walk: Option<ActiveWalk>,
     /// Parts of the trie that truncated walks skipped.
@@ -154,7 +154,7 @@ pub struct Gossip {
     hours_at: Instant,
     /// When a newly joined node first processes hourly digests; otherwise `Instant::MAX`.
     first_hours_at: Instant,
-    /// The ring needs a check: the successor changed, its link closed, or there is a surplus link.
+    /// The ring of ids needs a check: the successor changed, its link closed, or there is a surplus link.
     ring_changed: bool,
     /// One outgoing link is due to be replaced by a new one.
     rotating: bool,
@@ -393,8 +393,8 @@ impl Gossip {
         self.fresh.note(self.now, &record, link_id);
         self.tree.count_new(record.hash(), link_id);
         match origin {
-            // The record's own slot was written before the merge. Voiding the previous boot's records must not delete
-            // slots that this boot is writing.
+            // This record is already on disk, so skip its slot. Also skip the slots of pending writes: voiding the
+            // previous boot's records must not delete them.
             Origin::Own(_) => {
                 let slot = record.slot();
                 let is_there = |op: &PersistOp| matches!(op, PersistOp::Put { slot: s, .. } if *s == slot);
@@ -427,8 +427,8 @@ impl Gossip {
         }
     }
 
-    /// False if the author exceeds its rate limit, which leaves the record to anti-entropy. Such a record is likely
-    /// overwritten soon, and must not delay the records of other nodes.
+    /// False if the record's author exceeds its rate limit. Anti-entropy then spreads the record instead: it is likely
+    /// to be overwritten soon, and must not delay the records of other nodes.
     fn should_forward(&mut self, record: &Record, origin: Origin, out: &mut GossipOutputs) -> bool {
         let author = record.author().map(|author| author.node).filter(|node| *node != self.config.me);
         let Some(author) = author.filter(|_| !matches!(origin, Origin::Own(_))) else { return true };
@@ -473,7 +473,7 @@ impl Gossip {
         }
         self.catch_up = CatchUp::Done;
         self.agreed.clear();
-        // A node that found no peer carries on, and copies when one appears.
+        // A node that found no peer runs without a full copy, and requests one when a peer appears.
         if is_copy || !self.needs_copy {
             self.complete_copy();
         }

@@ -1,7 +1,7 @@
 //! The hybrid logical clock (Kulkarni et al., 2014): 48 bits of wall-clock milliseconds and a 16-bit counter.
 //!
-//! Stamps only break ties between concurrent writes; causality orders all others. Clock skew never blocks a merge. A
-//! clock follows observed stamps at most [`MAX_CLOCK_AHEAD`](crate::limits::MAX_CLOCK_AHEAD) past its own wall clock.
+//! Stamps only break ties between concurrent writes; causality orders all other writes. Skew never blocks a merge. A
+//! clock advances to observed stamps, at most [`MAX_CLOCK_AHEAD`](crate::limits::MAX_CLOCK_AHEAD) past its wall time.
 
 use core::fmt;
 
@@ -44,8 +44,8 @@ impl fmt::Debug for Hlc {
 #[derive(Clone, Debug, Default)]
 pub struct Clock {
     last: Hlc,
-    /// The greatest stamp that [`Clock::stamp_after`] has issued. It may lie beyond what the clock is allowed to
-    /// follow.
+    /// The greatest stamp that [`Clock::stamp_after`] has issued. It may be more than `MAX_CLOCK_AHEAD` past the wall
+    /// clock.
     ahead: Hlc,
 }
 

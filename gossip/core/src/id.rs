@@ -87,8 +87,8 @@ impl fmt::Debug for ClusterId {
     }
 }
 
-/// The bound of the random offset in a new generation, in milliseconds. It is shorter than the time between two boots,
-/// so the generation still reveals a disk that is older than what peers know.
+/// The upper bound of the random offset in a new generation, in milliseconds. It is less than the time between two
+/// boots, so comparing generations still detects a stale disk.
 const MAX_JITTER_MS: u64 = 1 << 8;
 
 /// Identifies one boot of a node: `max(previous + 1, wall clock)` plus a small random offset, as 48 bits of
@@ -105,8 +105,8 @@ impl Generation {
     /// Computes the generation of the next boot from the one on disk, the wall clock in milliseconds and a random
     /// number.
     ///
-    /// The clock distinguishes boots that start from the same restored disk. Only the random number distinguishes them
-    /// if the clock is behind the disk, or if both start at the same moment.
+    /// The wall clock distinguishes two boots that start from the same restored disk. If the clock is behind the disk's
+    /// generation, or both boots start at the same moment, only the random number distinguishes them.
     #[must_use]
     pub fn next(on_disk: Option<Self>, wall_ms: u64, random: u64) -> Self {
         let after_disk = on_disk.map_or(0, |g| g.0.saturating_add(1));
@@ -131,7 +131,7 @@ impl fmt::Debug for Generation {
 
 /// The author of a desired record: a node in one of its generations.
 ///
-/// Because each boot is a new actor, a crash, a stale disk or a re-created key can never reuse an actor's dots.
+/// Each boot is a new actor. So a crash, a stale disk or a re-created key never reuses an (actor, counter) pair.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct Actor {
     /// The writing node.

@@ -18,7 +18,7 @@ pub const MAX_RECORD: usize = 128 * 1024;
 pub const MAX_SPEC: usize = 96 * 1024;
 /// Largest record key.
 pub const MAX_KEY: usize = 512;
-/// Longest path of a folder that has a home. The path is the key of the home's record.
+/// Longest path of a host folder that is pinned to a node like a volume. The path is the key of its home record.
 pub const MAX_FOLDER: usize = 500;
 /// Largest record that may be piggybacked on SWIM packets ("urgent and small").
 pub const MAX_RIDER: usize = 600;
@@ -30,7 +30,7 @@ pub const MAX_BATCH: usize = 5 * MAX_SERVICES;
 pub const MAX_LINK_QUEUE: usize = 4 * 1024 * 1024;
 /// Bytes of desired state that a node may write per second, on average.
 pub const WRITE_RATE: u64 = 128 * 1024;
-/// The burst allowance of [`WRITE_RATE`], as time: half a megabyte at once.
+/// The burst allowance of [`WRITE_RATE`], as time at that rate. It allows half a megabyte at once.
 pub const WRITE_AHEAD: Duration = Duration::from_secs(4);
 /// How far an observed stamp may move the local clock ahead of the wall clock. Also the most clock skew at which a node
 /// accepts writes.

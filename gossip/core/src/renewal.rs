@@ -8,8 +8,8 @@
 //! 2. Every node presents a certificate that the new CA signed.
 //! 3. Every node stops trusting the old CA.
 //!
-//! Nodes that are down do not delay the rotation. When they return, peers refuse their certificate and they fetch what
-//! they missed.
+//! Nodes that are down do not delay the rotation. When such a node returns, peers refuse its certificate, and it
+//! fetches the new CA.
 
 use crate::contract::MemberState;
 use crate::hash::mix;

@@ -90,7 +90,7 @@ fn appends<T: Serialize + DeserializeOwned + PartialEq + Debug>(
     golden(&value, &format!("{before}{expected}"));
 }
 
-/// The bytes of each nested tail of a specification, up to the next one, while all its fields have their defaults.
+/// The bytes of each nested tail of a specification when all its fields have their defaults, without inner tails.
 const PLACING: &str = "020000000000000000";
 const TOLERANCE: &str = "0200";
 const DEMAND: &str = "020000000000";

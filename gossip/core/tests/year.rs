@@ -1,5 +1,5 @@
-//! Simulates a year of churn on one state and checks that its size follows what exists. The cluster has 200 nodes.
-//! 1,000 nodes join and leave, and 10,000 stacks, each with a job, are deployed and removed.
+//! Simulates a year of churn on one state and checks that its size does not grow with history. The cluster has 200
+//! nodes. 1,000 nodes join and leave, and 10,000 stacks, each with a job, are deployed and removed.
 //!
 //! Every node's records go through the real staging (`State::held_by`) and the real merge. There is no network, because
 //! all nodes of a converged cluster have the same state. The writes of two days fall into one hour, so a year takes 183
@@ -189,7 +189,7 @@ fn state_size_stays_bounded_after_a_year_of_churn() {
     let mut year = Year::new();
     let mut sizes = Vec::new();
     for round in 0..ROUNDS {
-        // 1,000 in a year: five or six from look to look.
+        // Replace 1,000 nodes in a year, which is five or six per round.
         let moves = (round + 1) * 1_000 / ROUNDS - round * 1_000 / ROUNDS;
         for n in 0..moves {
             year.depart(n % 2 == 0);

@@ -13,7 +13,7 @@ use dunlin_gossip::model::RosterEntry;
 use crate::keys::{KeyError, certificate_key, node_id};
 use crate::tls::Anchor;
 
-/// Unanswered packets before the next address is tried. Applies only while the address is not settled.
+/// Unanswered packets before the next address is tried. Applies only while `is_settled` is false.
 const MAX_UNANSWERED: u32 = 4;
 
 /// Why a roster entry was rejected.
@@ -46,7 +46,7 @@ impl Peer {
         self.known.iter().copied().chain(self.observed)
     }
 
-    /// True if the current address stays in use until traffic from the peer arrives from another one.
+    /// True if the current address is confirmed or is the only one. Only traffic from another address then changes it.
     fn is_settled(&self) -> bool {
         self.proven && self.observed.is_none() || self.addresses().count() < 2
     }

@@ -1,8 +1,8 @@
 //! Duplicate node detection: two agents have the same keys, because a data directory was copied. One must exit.
 //!
 //! A starting agent dials its node's previous address and exits if a duplicate replies. A running agent that sees a
-//! newer generation of itself also sends its uptime, and the agent with the longer uptime wins. An old host that is
-//! switched on again thus cannot stop the node that has moved away from it. Each agent measures its own uptime, so wall
+//! newer generation of itself also sends its uptime, and the agent with the longer uptime wins. So if a node has moved
+//! to a new host, switching the old host on again does not stop that node. Each agent measures its own uptime, so wall
 //! clocks do not matter.
 //!
 //! This module does not stop the agent. It emits [`NetEvent::DuplicateNode`], and the agent exits.

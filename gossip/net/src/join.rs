@@ -33,7 +33,7 @@ const MAX_MESSAGE: usize = 64 * 1024;
 const MAX_REQUEST: usize = 4 * 1024;
 /// Maximum bytes of records in a reply. 10,000 admissions take less than a tenth of it; a removal takes 100 bytes.
 const MAX_ANSWER: usize = 64 * 1024 * 1024;
-/// Timeout for the host to decide and reply, and for the new node to get the decision and, again, the records.
+/// Timeout for the host to decide and reply. The new node waits this long for the decision, then again for the records.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for connecting to one address.
 const CONNECT: Duration = Duration::from_secs(3);
@@ -369,7 +369,7 @@ pub async fn join(
         };
         let mut refused_by = None;
         for address in resolved {
-            // After a refusal, skip the other address family: those addresses are the same hosts, or dead.
+            // After a refusal, skip the other address family: its addresses lead to the same hosts or to none.
             if refused_by.is_some_and(|by: SocketAddr| by.is_ipv4() != address.is_ipv4()) {
                 continue;
             }
@@ -443,7 +443,7 @@ async fn connect_and_join(
     result
 }
 
-/// Runs one step of the exchange. Each step has its own timeout, because the request may be queued for long.
+/// Runs one step of the exchange. Each step has its own timeout, because the request may wait long in the queue.
 async fn with_timeout<T>(what: &str, step: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     let late = |_| Err(Failure::Unreachable(format!("no {what} within {} s", TIMEOUT.as_secs())));
     tokio::time::timeout(TIMEOUT, step).await.unwrap_or_else(late)

@@ -10,7 +10,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 
 /// Maximum hosts that a [`HostRateLimiter`] tracks. Beyond that, all buckets are reset.
 const MAX_HOSTS: usize = 4_096;
-/// The connections of one host that hold or await a permit are limited to `QUEUE` times its permit limit.
+/// A host may have `QUEUE` times as many connections as permits, counting both active and waiting connections.
 const QUEUE: usize = 4;
 /// Maximum waiting connections across all hosts. It allows for a cluster whose hosts all start at once.
 const MAX_WAITING: usize = 1_024;
@@ -127,8 +127,8 @@ impl ConcurrencyLimit {
         })
     }
 
-    /// Takes a permit without waiting. Refuses a host that already holds as many permits as are still free, so that a
-    /// few hosts cannot take them all.
+    /// Takes a permit without waiting. Refuses a host that already holds at least as many permits as remain free, so
+    /// that a few hosts cannot take all permits.
     pub(crate) fn take(&self, host: Host) -> Option<Permit> {
         let own = self.own(host);
         if self.per_host - own.available_permits() >= self.all.available_permits() {

@@ -22,7 +22,7 @@ struct Queue {
     bytes: usize,
     /// Bytes that were dropped and not yet reported as credit.
     owed: u64,
-    /// The reason, once the link is to be closed.
+    /// The reason for closing the link, once a close was requested.
     ending: Option<String>,
 }
 

@@ -21,9 +21,9 @@ use crate::socket::PacketHandler;
 const REJECTIONS: Rate = Rate { burst: 8, every: Duration::from_secs(5) };
 /// Malformed packets are cheap to send, so their events have a separate rate limit.
 const GARBAGE: Rate = Rate { burst: 1, every: Duration::from_secs(10) };
-/// How long a node that the roster does not list is rejected without an event. A starting agent has not read its roster
-/// yet, and nodes that join together may dial each other before their admissions spread. The value is an estimate, far
-/// above either delay.
+/// For this long, rejecting a node that the roster does not list causes no event. A starting agent has not read its
+/// roster yet, and nodes that join together may dial each other before their admissions spread. The value is an
+/// estimate, far above either delay.
 const UNKNOWN_GRACE: Duration = Duration::from_secs(5);
 /// How long a sender's address is remembered. After that, another host may own it.
 const ADDRESS_TTL: Duration = Duration::from_secs(600);
@@ -69,7 +69,7 @@ impl WrongSealSenders {
     /// Records a packet. True if its sender has sent none for a long time.
     fn record(&self, from: SocketAddr, now: Instant) -> bool {
         let mut times = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        // Starting over costs one more report per sender. Searching for old entries would cost time for each packet.
+        // Clearing the map costs one more report per sender. Expiring single entries would slow down every packet.
         if times.len() >= MAX_UNKNOWN {
             times.clear();
         }

@@ -18,7 +18,7 @@ use crate::error::NetError;
 use crate::serve::REQUEST;
 use crate::tls::{MAX_STREAMS, MAX_TRANSFERS};
 
-/// How much of a response may be in flight or unread. Each size has its own connections.
+/// The flow-control window: how much of a response may be in flight or unread. Each size has its own connections.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(crate) enum Window {
     Small,

@@ -19,7 +19,7 @@ use sha2::Sha256;
 use x25519_dalek::{PublicKey, StaticSecret};
 use zeroize::Zeroizing;
 
-/// First byte of a sealed packet, version 1. Its two highest bits are clear, unlike in any QUIC packet that is sent.
+/// First byte of a sealed packet, version 1. Its two highest bits are clear, which is never true for our QUIC packets.
 pub(crate) const SEALED: u8 = 0x11;
 const HEADER: usize = 25;
 const TAG: usize = 16;

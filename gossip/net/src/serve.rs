@@ -1,8 +1,8 @@
 //! The server side: inbound handshakes, joins, and the streams that peers open.
 //!
 //! A stream's first byte gives its kind. A link stream continues with a greeting (version and generation), and the
-//! server replies with its own. In TLS 1.3 the client finishes before its certificate is verified, so only this reply
-//! confirms that it was accepted. A forgotten node may open a link to learn its status, but may not send requests.
+//! server replies with its own. In TLS 1.3 the client's handshake ends before the server verifies its certificate, so
+//! only this reply confirms acceptance. A forgotten node may open a link to learn its status, but no request stream.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -373,7 +373,7 @@ mod tests {
         let (config, _) = tls::join_client(authority).unwrap();
         let endpoint = quinn::Endpoint::client(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
         let dial = async || endpoint.connect_with(config.clone(), at, tls::JOIN_NAME).unwrap().await.unwrap();
-        // As many silent clients as one address has permits.
+        // Connect one silent client for each permit of this address.
         let _silent = (dial().await, dial().await);
         let (mut send, _recv) = dial().await.open_bi().await.unwrap();
         let sent = send.write(&vec![0; 1 << 20]).await.unwrap();

@@ -1,5 +1,5 @@
-//! One UDP socket for two protocols, demultiplexed by the first byte as in RFC 9443. Sealed packets have its two
-//! highest bits clear and QUIC packets do not, so the endpoint must not grease the QUIC bit.
+//! One UDP socket for two protocols, demultiplexed by the first byte as in RFC 9443. The two highest bits of that byte
+//! are clear in sealed packets and not in QUIC packets, so the endpoint must not grease the QUIC bit.
 //!
 //! quinn reads through this socket, which diverts non-QUIC datagrams to the [`PacketHandler`]. The kernel may coalesce
 //! a sender's datagrams (GRO), so each buffer is split by its stride. Errors never reach quinn, which would stop the
@@ -104,8 +104,8 @@ impl Socket {
 
     /// Sends a sealed packet without blocking. If the kernel's buffer is full, the packet waits in a short queue.
     ///
-    /// This bypasses quinn's `try_send`, which relies on tokio's readiness. That drops the first packets, because a new
-    /// socket is not yet known to be writable.
+    /// This bypasses quinn's `try_send`, which relies on tokio's readiness and would drop the first packets, because a
+    /// new socket is not yet known to be writable.
     pub(crate) fn send_packet(&self, to: SocketAddr, bytes: Vec<u8>) {
         match self.transmit(&transmit(self.map_address(to), &bytes), &self.sealed) {
             Ok(()) => {}
@@ -138,8 +138,8 @@ impl Socket {
         }
     }
 
-    /// Sends once and fails only with `WouldBlock`. A pending error from an earlier datagram is drained and the send is
-    /// retried. Higher layers handle any other loss.
+    /// Sends a datagram. The only error that it returns is `WouldBlock`. After any other error, which may belong to an
+    /// earlier datagram, it drains the error queue and retries. Higher layers handle any loss.
     fn transmit(&self, transmit: &Transmit<'_>, meter: &Meter) -> io::Result<()> {
         for _ in 0..SEND_ATTEMPTS {
             match self.state.try_send((&self.io).into(), transmit) {

@@ -1,11 +1,11 @@
 //! Mutual TLS for QUIC, based on the cluster's CA and the roster.
 //!
-//! A member is accepted only if the CA signed its certificate *and* the book admits its key. Names in certificates are
-//! ignored; the dialler states which node it expects. TLS sessions are never resumed, because resumption would skip
+//! A member is accepted only if the CA signed its certificate *and* the roster admits its key. Names in certificates
+//! are ignored; the dialler states which node it expects. TLS sessions are never resumed, because resumption would skip
 //! these checks after a removal.
 //!
-//! Other peers get one protocol each: a member with an expired certificate or a retired CA gets the handover, a new
-//! node gets the join, and a node that the roster does not list may send vouchers. The last two present no certificate.
+//! Any other peer may use only one protocol. A member with an expired certificate or a retired CA may request a
+//! handover. A new node may join, and a node missing from the roster may send vouchers, both without a certificate.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -62,7 +62,7 @@ pub(crate) const CONNECTION_WINDOW: u32 = 4 * 1024 * 1024;
 pub(crate) const MAX_TRANSFERS: u32 = CONNECTION_WINDOW / STREAM_WINDOW;
 /// The window of an unauthenticated connection. It is small because a thousand of them may wait unread.
 pub(crate) const UNAUTHENTICATED_WINDOW: u32 = 64 * 1024;
-/// The window of one response. Unread responses thus leave space for all others on the connection.
+/// The window of one response. It is small enough that unread responses never block others on the connection.
 const RESPONSE_WINDOW: u32 = CONNECTION_WINDOW / MAX_STREAMS;
 
 pub(crate) fn provider() -> Arc<CryptoProvider> {
@@ -118,7 +118,7 @@ enum Verify {
     Key,
 }
 
-/// Accepts members that the book admits.
+/// Accepts members that the roster admits.
 #[derive(Debug)]
 struct MemberVerifier {
     book: Arc<Book>,

@@ -1,9 +1,9 @@
-//! Vouchers: a node proves its admission after the admitting member was lost before the record spread.
+//! Vouchers: they let a node prove its admission if the admitting member failed before the admission record spread.
 //!
 //! A certificate does not prove admission, because anyone with the CA's key can issue one, including a removed node.
 //! The admitting member therefore also signs the admission record with its own key. The new node keeps this *voucher*
-//! together with the admitter's vouchers. When a member whose roster lacks the node rejects it, the node presents them
-//! over a dedicated connection.
+//! together with the admitting member's vouchers. If a member rejects the node because its roster lacks it, the node
+//! presents the vouchers over a dedicated connection.
 //!
 //! A voucher is valid while its signer is in the receiver's roster. Its record merges like any other fact: a removal
 //! overrides it, and it does not bring back a forgotten node.

@@ -1,8 +1,8 @@
 //! Long absences: counts downtime, forgets nodes that stay down, and notifies stale nodes when they return.
 //!
-//! Each node counts the downtime of others and stores the counts on its own disk. It publishes only nodes that were
-//! down for the whole term (`Timing::forget`), a few at a time. That keeps the replicated state from growing with the
-//! number of dead nodes times the number of live nodes.
+//! Each node counts the downtime of others and stores the counts on its own disk. It publishes only the ids of nodes
+//! that were down for the whole term (`Timing::forget`), a few at a time. That keeps the replicated state from growing
+//! with the number of dead nodes times the number of live nodes.
 //!
 //! A node is "left behind" if it still has records whose tombstones the cluster has already collected. A peer sends it
 //! a record that proves this. The node then deletes its replicated state and restarts. If it was forgotten, it is
@@ -27,15 +27,15 @@ use crate::wire::{Class, Kind, Record, RecordId, Stamp, codec};
 
 /// The longest interval between two writes of the counts to disk.
 const PERSIST_PERIOD: Duration = Duration::from_secs(3_600);
-/// The most nodes published at once. The lowest ids go first, so that all nodes publish the same ones. The next ones
-/// follow once these are forgotten.
+/// The most down nodes that one report lists. The lowest ids go first, so that all nodes report the same ones. The
+/// remaining nodes follow once these are forgotten.
 const MAX_PUBLISHED: usize = 64;
 /// The most counts stored on disk, so that they fit in one record. The others start from zero after a restart.
 const MAX_STORED: usize = 4_096;
 const _: () = assert!(MAX_STORED * 25 < MAX_RECORD);
 
-/// Builds the local record that stores the counts. An agent that does not know its kind treats it as a record from an
-/// earlier boot, which the current boot voids.
+/// Builds the local record that stores the counts. An agent that does not know this record kind treats the record as
+/// written by an earlier boot, and voids it.
 fn downtime_record(node: NodeId, counted: &BTreeMap<NodeId, Duration>) -> Record {
     let nodes = counted.iter().take(MAX_STORED).map(|(node, time)| (*node, time.as_secs())).collect();
     let stamp = Stamp::Sequence { generation: Generation(0), sequence: 0 };
@@ -183,8 +183,8 @@ impl Gossip {
             return true;
         }
         let entry = admission.and_then(|record| record.read_as::<RosterEntry>());
-        // A node without state may be stale itself. A peer that it readmitted would copy nothing from it and reject the
-        // rest. The only remaining member is an exception, because it may have written all records itself.
+        // A node without state readmits no peer: the peer would copy an empty state and then reject the settled records
+        // that it lacks. A sole remaining member is an exception, because it may have written all records itself.
         let may_notify = |_: &&Record| self.membership.size() == 1 || !self.has_no_state();
         let forgotten = self.state.forgotten(peer).filter(may_notify).cloned();
         match (forgotten, entry) {
@@ -195,9 +195,9 @@ impl Gossip {
         false
     }
 
-    /// Notifies a forgotten node and lists the other departed nodes, so that its next boot does not copy from a
-    /// neighbour that was left behind with it. Everything goes in one frame, so the node never gets only a part. If the
-    /// list does not fit, the departures closest in time to the node's own are sent.
+    /// Notifies a forgotten node and sends it the list of other departed nodes. Its next boot then does not copy from a
+    /// neighbour that is stale too. Everything goes in one frame, so the node never gets only a part. If the list does
+    /// not fit, it keeps the departures that are closest in time to the node's own.
     fn send_left_behind(&mut self, link: LinkId, node: NodeId, proof: &Record, out: &mut GossipOutputs) {
         let others = self.state.departures().filter(|record| record.id().roster_node() != Some(node));
         let mut gone: Vec<Record> = others.cloned().collect();
@@ -209,7 +209,7 @@ impl Gossip {
 
     fn readmit(&mut self, wall: Wall, link: LinkId, entry: RosterEntry, out: &mut GossipOutputs) {
         let node = entry.node;
-        // Same rule as for a join: current names count, and a down node reserves no name.
+        // Check for a name conflict as a join does: compare current names, and ignore nodes that are down.
         let admitted = self.state.of_kind(Class::GrowOnly, Kind::ROSTER);
         let is_taken = admitted.filter_map(|(_, record)| record.read_as::<RosterEntry>()).any(|other| {
             let is_up = matches!(self.membership.state(other.node), Some(MemberState::Alive | MemberState::Suspect));

@@ -41,7 +41,7 @@ impl Gossip {
         // delete it here: otherwise it could outlive a tombstone and reappear in a later boot.
         let superseded = records.iter().filter(|record| state.has_superseded(record));
         let ops = superseded.map(|record| PersistOp::Delete { slot: record.slot() }).collect();
-        // A disk from an older build has no local counts, because that build published all of them.
+        // A disk from an older build has no local downtime counts, so use the counts that it published.
         let downtime = downtime.unwrap_or_else(|| state.away(me));
         (state, roster, ops, needs_copy, downtime)
     }
@@ -72,7 +72,7 @@ impl Gossip {
         (members, is_shared)
     }
 
-    /// Announces this boot, unless it takes over from an earlier process or starts from a base.
+    /// Announces this boot, unless it takes over from an earlier process or starts from a shared `Base`.
     pub(super) fn start(&mut self, is_new: bool, is_shared: bool, out: &mut GossipOutputs) {
         if is_shared {
             self.consider_dialling_all();

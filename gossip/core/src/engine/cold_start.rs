@@ -6,7 +6,7 @@
 //! A match counts only once this node has the member's header for its current boot. That header voids the allocations
 //! of the previous boot, so neither DNS nor claims rely on them.
 //!
-//! This does not apply while any member is missing: it may be running behind a partition with newer state.
+//! This shortcut does not apply while a member is missing: that member may have newer state behind a partition.
 
 use alloc::vec::Vec;
 
@@ -33,8 +33,8 @@ impl Gossip {
         }
     }
 
-    /// Requests a packet from each member that has not matched yet. Large clusters skip this to avoid a burst and rely
-    /// on probes. It also waits briefly after boot, to let a peer that was up earlier reply first.
+    /// Requests a packet from each member whose root hash has not matched yet. Large clusters rely on probes instead,
+    /// to avoid a burst. Polling starts shortly after boot, so that a peer that was up earlier can reply first.
     pub(super) fn poll_unmatched(&mut self) {
         let members = self.membership.size();
         let is_whole = self.membership.alive() == members;

@@ -17,7 +17,7 @@ pub struct GossipConfig {
     pub wire: WireVersion,
     /// Periods and timeouts.
     pub timing: Timing,
-    /// Rostered members to contact first.
+    /// Members of the roster to contact first.
     pub seeds: Vec<NodeId>,
 }
 
@@ -42,8 +42,8 @@ pub struct Timing {
     pub retry_period: Duration,
     /// The interval between two view exchanges with a random member, which repair missed updates.
     pub exchange_period: Duration,
-    /// How long after our boot or its admission a member may stay unheard before it counts as down. Also how long a
-    /// booted node waits for a peer that was up earlier.
+    /// A member that stays unheard for this long after our boot, or after its admission, counts as down. A booted node
+    /// also waits this long for a peer that was up earlier.
     pub first_contact: Duration,
     /// The minimum interval between two syncs that this node starts.
     pub sync_period: Duration,

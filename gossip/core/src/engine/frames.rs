@@ -108,7 +108,7 @@ impl Gossip {
         }
     }
 
-    /// Processes up to `SLICE` records. Continues while the inbox exceeds `MAX_LINK_QUEUE`, which is its only bound.
+    /// Processes up to `SLICE` records, or more while the inbox exceeds `MAX_LINK_QUEUE`. Nothing else bounds it.
     pub(super) fn process_inbox(&mut self, wall: Wall, out: &mut GossipOutputs) {
         let mut left = SLICE;
         while left > 0 || self.inbox_bytes > MAX_LINK_QUEUE {
@@ -222,8 +222,8 @@ impl Gossip {
         }
         let alive = u32::try_from(self.membership.alive()).unwrap_or(u32::MAX);
         // Links dialled only for acknowledgements start lazy. If they were eager, this node would become the hub of the
-        // tree, and the tree would fall apart when they close. They request no member list either: a thousand lists add
-        // nothing to four.
+        // tree, and the tree would fall apart when they close. They request no member list either: the four regular
+        // links already deliver one, and a thousand more copies would add nothing.
         let is_ack_link = !inbound && self.is_ack_link(peer);
         self.send_hello(link, peer, if is_ack_link { u32::MAX } else { alive });
         if is_ack_link {
@@ -286,14 +286,14 @@ impl Gossip {
             link.synced = hello.synced;
             link.empty = hello.empty;
             if !link.inbound {
-                // This link may be a surplus one that replaces another.
+                // If this link replaces another during a rotation, the ring check must close the surplus link.
                 (self.ring_changed, self.rotating) = (true, false);
             }
         }
         self.upkeep_at = self.now;
         self.notify_stale_nodes(out);
         let knows_less = usize::try_from(hello.members).is_ok_and(|known| known < self.membership.alive());
-        // At the first hello, only links dialled for acknowledgements are lazy.
+        // When the first hello arrives, only links for acknowledgements are lazy. They get no unrequested list.
         if hello.members == 0 || (knows_less && !self.tree.is_lazy(link)) {
             for part in self.membership.entries().chunks(MEMBERS_PART) {
                 self.send_frame(link, FrameClass::Control, frame(Head::Members(part.to_vec())));
@@ -384,8 +384,8 @@ impl Gossip {
         out.event(GossipEvent::Stored { hlc, by });
     }
 
-    /// Wipes the state because a peer knows a newer generation of this node. A running duplicate node looks the same
-    /// from here, so a shell that can dial the duplicate's address must check that first.
+    /// Wipes the state because a peer knows a newer generation of this node. A running duplicate node causes the same
+    /// report, so the shell must first check for a duplicate if it can dial that address.
     fn on_stale_disk(&mut self, newest: Generation, out: &mut GossipOutputs) {
         if self.disk_wiped || self.disk_failed {
             return;
@@ -410,8 +410,8 @@ impl Gossip {
         self.state.siblings(id).iter().filter_map(of_this_boot).any(|stored| stored.addresses != header.addresses)
     }
 
-    /// Restarts because a duplicate node drew the same generation, as copies of one disk can that boot together. Peers
-    /// cannot tell the two apart. After the restart one is newer, and the shell's check for duplicates applies.
+    /// Restarts because a duplicate node has the same generation, which can happen if copies of one disk boot together.
+    /// Peers cannot tell the two apart. After the restart the generations differ, and the shell detects the duplicate.
     pub(super) fn on_same_generation(&mut self, out: &mut GossipOutputs) {
         if self.disk_failed {
             return;
@@ -429,7 +429,7 @@ impl Gossip {
             let author = record.author();
             author.is_some_and(|author| author.node == self.config.me && author.generation == self.generation)
         };
-        // Keep the roster: its changes are never undone, and the node needs it to find a peer to copy from.
+        // Keep the roster: roster changes are never undone, and the node needs the roster to find a peer to copy from.
         let dropped = all.records().filter(|record| !mine(record) && !record.is_roster_fact());
         let dropped = dropped.map(|record| PersistOp::Delete { slot: record.slot() });
         let marker = copy_marker(self.config.me);

@@ -6,9 +6,9 @@
 //! requests a copy from the next peer that has the full state. It serves and writes normally, but closes no hours.
 //!
 //! The source of a copy may itself run from a stale disk without knowing it. The new node detects this when it learns
-//! of hours that settled before its admission but were unknown to the copy. It then copies again, from the first peer
-//! that reports those hours and can give a copy. Until then it ignores those hours, so that it does not reject records
-//! that it lacks.
+//! of hours that settled before its admission but that the copy did not mark as settled. The node then copies again,
+//! from the first peer that reports those hours and can serve a copy. Until then it does not treat those hours as
+//! settled, so that it does not reject records that it lacks.
 //!
 //! A node that needs a full copy never serves one.
 
@@ -26,8 +26,8 @@ use crate::wire::{Class, Kind, Record, RecordId, Stamp};
 /// Once all members have had the same root hash as ours for this long, there is nothing left to copy. The value is a
 /// guess: in a small cluster, all pairs exchange packets within seconds.
 const AGREED: Duration = Duration::from_secs(60);
-/// The parts (half a megabyte) that a peer must deliver within each timeout. The value is a guess: any working link
-/// manages it, and a peer that trickles parts would keep a new node idle for hours.
+/// The number of parts (half a megabyte in total) that a peer must deliver within each timeout. This is a guess: any
+/// working link is fast enough, and a peer that trickles parts would keep a new node idle for hours.
 const MIN_PARTS: u32 = 8;
 
 /// The progress of the current full copy.
@@ -53,19 +53,19 @@ impl CopyProgress {
         is_enough
     }
 
-    /// The time allowed for the required parts. Once even a single part times out, it grows up to a minute (1 KB/s).
+    /// The time allowed for the required parts. If even a single part times out, this grows to a minute (1 KB/s).
     pub(super) fn timeout(&self) -> Duration {
         SYNC_TIMEOUT * 2_u32.pow(self.broken.saturating_sub(MIN_PARTS.ilog2()).min(2))
     }
 
-    /// Discards the progress of an aborted copy. Only the next copy can confirm the records that it delivered.
+    /// Discards the progress of an aborted copy. Its records count as unconfirmed until the next copy delivers them.
     pub(super) fn abort(&mut self) {
         *self = Self { broken: self.broken.saturating_add(1), ..Self::default() };
     }
 }
 
-/// The marker record that says a node needs a full copy. The code that prepares a joining node's disk writes it. An
-/// agent that does not know its kind treats it as a record from an earlier boot, which the current boot voids.
+/// Builds the marker record for a node that needs a full copy. The code that prepares a joining node's disk writes it.
+/// An agent that does not know this record kind treats the record as written by an earlier boot, and voids it.
 #[must_use]
 pub fn copy_marker(node: NodeId) -> Record {
     let stamp = Stamp::Sequence { generation: Generation(0), sequence: 0 };
@@ -80,7 +80,7 @@ pub(super) fn take_marker(node: NodeId, records: &mut Vec<Record>) -> bool {
 }
 
 impl Gossip {
-    /// Starts another full copy because the last one was stale. Ignores news from a packet: a link will repeat it.
+    /// Starts another full copy because the last one was stale. Does nothing without a link to copy over.
     pub(super) fn restart_copy(&mut self, over: Option<LinkId>, out: &mut GossipOutputs) {
         let Some(link) = over.filter(|_| !self.leaving) else { return };
         let Some(peer) = self.links.get(link) else { return };
@@ -111,7 +111,7 @@ impl Gossip {
         self.needs_copy || matches!(self.catch_up, CatchUp::Copy { .. })
     }
 
-    /// Serves a full copy. If this node has restarted its own copy, it hangs up so that the next hello reports that.
+    /// Serves a full copy. If this node needs a copy itself, it closes the link, so that its next hello reports that.
     pub(super) fn serve_copy(&mut self, link: LinkId, out: &mut GossipOutputs) {
         if self.is_copy_pending() {
             self.links.hang_up(link, "this node has yet to copy everything itself", out);
@@ -138,7 +138,7 @@ impl Gossip {
         self.state.end_first_copy();
     }
 
-    /// True if all members are alive and match our state. The nodes that had the full state may be gone for good.
+    /// True if all members are alive and match our state. This ends the wait for a source, which may never return.
     pub(super) fn agrees_with_all(&self) -> bool {
         let since = self.differed_at.max(self.booted);
         self.membership.alive() == self.membership.size() && since + AGREED <= self.now

@@ -2,8 +2,8 @@
 //!
 //! `{version, flags, root (8), wall (6), [riders' length (2), riders], [incarnation (2)], SWIM part or direct message}`
 //!
-//! A direct message belongs to the node core, which uses it for requests to voters. Those need a quick reply or none,
-//! so the message goes by packet even if a link exists, and gossip does not retransmit it.
+//! A direct message comes from the node core, which uses it for requests to voters. A late reply to such a request is
+//! useless, so the message goes by packet even if a link exists, and gossip does not retransmit it.
 //!
 //! The next wire version adds one byte after the wall clock. A packet uses the newest version that both ends support.
 

@@ -1,7 +1,7 @@
 //! Applies roster changes: announces this node to new members, drops removed ones, and handles its own removal.
 //!
 //! The replicated state decides who is a member, not this module. A removed node learns of its removal from a peer that
-//! rejects it, and persists it so that the next boot knows too.
+//! rejects it. The node persists the removal, so that its next boot knows too.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -45,13 +45,13 @@ impl Gossip {
         }
     }
 
-    /// Handles a member's report that this node was removed. Members are trusted in this as in everything else.
+    /// Handles a member's report that this node was removed. The report is not verified, because members are trusted.
     pub(super) fn on_expelled(&mut self, wall: Wall, by: NodeId, out: &mut GossipOutputs) {
         let me = self.config.me;
         if self.disk_failed || self.roster.is_removed(me) || !self.membership.is_member(by) || by == me {
             return;
         }
-        // This record may replace the original removal, so it must name the token, or the token would regain a use.
+        // This record may replace the original removal. It must name the join token, or that use would stop counting.
         let admission = self.state.value(&RecordId::roster(me)).and_then(Record::read_as::<RosterEntry>);
         let token = admission.and_then(|entry| entry.token);
         let removal = Removal { node: me, kind: RemovalKind::Revoked, by, at: wall, token };

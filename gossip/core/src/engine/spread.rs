@@ -23,7 +23,7 @@ const MAX_SPREAD: usize = 2_048;
 const KEPT_SPREAD: usize = 64;
 /// The most records sent in reply to one graft. A sync repairs the rest.
 const MAX_GRAFT: usize = 1_024;
-/// How long to wait for a record after its hash arrives, in hops, and the bounds of that wait.
+/// How long to wait for a record after its hash arrives: a number of hop times, with a lower and upper bound.
 const WAIT_HOPS: u32 = 3;
 const WAIT_MIN: Duration = Duration::from_millis(200);
 const WAIT_MAX: Duration = Duration::from_secs(1);

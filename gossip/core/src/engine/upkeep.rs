@@ -9,8 +9,8 @@ use crate::id::NodeId;
 use crate::spread::links::Link;
 use crate::time::{Duration, Instant, Wall};
 
-/// The links that a node dials in a cluster too large for a full mesh. One goes to its successor on the ring of ids,
-/// which keeps the graph connected. The others are random, which keeps its diameter small.
+/// The number of links that a node dials in a cluster too large for a full mesh. One goes to its successor on the ring
+/// of ids, which keeps the graph connected. The others are random, which keeps the graph's diameter small.
 pub(super) const OUTGOING: usize = 4;
 /// How long a booted node without links tries other members before it dials its seeds.
 const SEED_DELAY: Duration = Duration::from_secs(1);
@@ -29,13 +29,13 @@ pub(super) const ACK_DIAL_BATCH: usize = 32;
 pub(super) const ACK_DIAL_PAUSE: Duration = Duration::from_millis(50);
 /// How long a node that needs a full copy keeps a link to a peer without state.
 const EMPTY_PEER_TIMEOUT: Duration = Duration::from_secs(1);
-/// A new node first publishes its hourly digests between one and two times this long after its first copy. No hour
-/// settles until then. The range staggers nodes that joined together, and the delay lets the node meet peers other than
-/// the source of its copy.
+/// A new node first publishes its hourly digests after a delay of one to two times this value, counted from its first
+/// copy. No hour settles until then. The range staggers nodes that joined together. The delay lets the node meet peers
+/// other than the source of its copy.
 pub(super) const FIRST_HOURS: Duration = Duration::from_secs(30);
 /// The timeout of a walk, and the base timeout of a slow full copy (see `full_copy`).
 pub(super) const SYNC_TIMEOUT: Duration = Duration::from_secs(15);
-/// A sole member closes hours once its clock has not jumped for this long. A guess: a wrong clock is fixed sooner.
+/// A sole member closes hours only after its clock has not jumped for this long. Wrong clocks are likely fixed sooner.
 const STEADY: Duration = Duration::from_secs(3_600);
 
 /// The state of the attempts to reach members that this boot has never heard from.
@@ -128,9 +128,8 @@ impl Gossip {
         }
     }
 
-    /// Keeps links to `count` live peers until the next call, because pending writes need that many acknowledgements
-    /// and these only come over links. Each new link is sent the recent batches and the awaited batches from `oldest`
-    /// on.
+    /// Keeps links to `count` live peers until the next call. Pending writes need that many acknowledgements, which
+    /// arrive only over links. Each new link gets the recent batches, and the unacknowledged batches from `oldest` on.
     pub fn await_copies(&mut self, now: Instant, count: usize, oldest: Option<Hlc>) {
         self.ack_links.oldest = oldest;
         if count == self.ack_links.links {
@@ -176,10 +175,10 @@ impl Gossip {
         self.has_tree() && self.ack_links.links > OUTGOING && is_one_more && self.successor() != Some(peer)
     }
 
-    /// Dials down members that this boot has never heard from, one per round, or several if this node is alone. Such a
-    /// member may not know our admission, if the admitting node died before spreading it. It then ignores our packets,
-    /// and only a dial can deliver the admission. Some rounds include members that were heard, because they may have
-    /// forgotten this node since.
+    /// Dials down members that this boot has never heard from: one per round, or several if this node is alone. Such a
+    /// member may lack our admission, if the admitting node died before spreading the record. The member then ignores
+    /// our packets, and only a dial can deliver the admission. Some rounds also include members that were heard,
+    /// because they may have forgotten this node since.
     fn dial_unheard(&mut self, out: &mut GossipOutputs) {
         let shared = UNHEARD_PAUSE * self.membership.retry_factor();
         let (pause, most) = if self.membership.alive() == 1 { (UPKEEP_PERIOD, OUTGOING) } else { (shared, 1) };
@@ -308,7 +307,7 @@ impl Gossip {
     }
 
     /// Closes a link to a peer whose hello reported no state, so that another peer is dialled. When a whole cluster
-    /// starts at once, all neighbours may have been empty too, and they would never be queried again.
+    /// starts at once, all neighbours may report no state, and this node would otherwise never ask for a copy again.
     fn replace_empty_peer(&mut self, out: &mut GossipOutputs) {
         let was_empty = |link: &Link| link.empty && link.up + EMPTY_PEER_TIMEOUT <= self.now;
         let stale = self.links.greeted().find(|(_, link)| was_empty(link)).map(|(id, _)| id);
@@ -331,7 +330,7 @@ impl Gossip {
             self.schedule_upkeep(due);
             return;
         }
-        // A brief difference has been resolved by pushes since.
+        // The root hashes differed only briefly, and pushes have resolved the difference.
         if self.differed_at < seen + timing.settle / 2 {
             self.differs_since = None;
             return;
@@ -360,9 +359,9 @@ impl Gossip {
         if let Some(record) = self.state.settle() {
             self.persist_own(Vec::from([record]), None, out);
         }
-        // A fast clock would close hours that have not started, and this node could never write in them. So a node that
-        // knows no other clock closes no hours, which cannot settle without the others anyway. A sole member has no
-        // other clock to compare with, so it requires a steady clock instead.
+        // A fast clock would close hours that have not started, and this node could never write in them. So a node
+        // closes hours only once it knows a peer's clock; no hour can settle without the peers anyway. A sole member
+        // has no other clock to compare with, so it requires a steady clock instead.
         let wall = self.time_to_stamp(wall);
         let is_steady = self.membership.size() == 1 && self.wall_clock.steady_since + STEADY <= self.now;
         let is_dated = is_steady || self.membership.median_offset().is_some();

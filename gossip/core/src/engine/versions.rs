@@ -21,7 +21,7 @@ pub(super) struct WireStats {
 }
 
 impl Gossip {
-    /// The newest wire version shared with a node, based on its newest generation known to membership.
+    /// The newest wire version that both this node and `node` support, for the newest known boot of `node`.
     pub(super) fn version_for(&self, node: NodeId) -> WireVersion {
         // This runs for every packet, so skip the lookup if only one version is possible.
         if self.config.wire == WireVersion::FIRST {

@@ -33,7 +33,7 @@ impl Gossip {
         self.membership.generation_of(node)
     }
 
-    /// The number of rostered nodes that were not removed, including this one.
+    /// The number of nodes in the roster that were not removed, including this one.
     #[must_use]
     pub fn roster_size(&self) -> usize {
         self.membership.size()
@@ -51,8 +51,8 @@ impl Gossip {
         self.config.timing.probe_period
     }
 
-    /// Every rostered node that was not removed, including this one, ordered by id. A node that this boot has not heard
-    /// of yet is suspect.
+    /// Every node in the roster that was not removed, including this one, ordered by id. A node that this boot has not
+    /// heard of yet is suspect.
     pub fn members(&self) -> impl Iterator<Item = (NodeId, MemberState)> {
         let me = self.config.me;
         let lower = self.membership.others().take_while(move |(node, _)| *node < me);
@@ -111,7 +111,7 @@ impl Gossip {
         self.links.greeted().map(|(id, link)| (id, link.peer))
     }
 
-    /// How often this boot was declared down by members that it had not lost itself.
+    /// How often this boot was declared down by a member that this node considered alive.
     #[must_use]
     pub fn flaps(&self) -> u64 {
         self.membership.flaps

@@ -1,9 +1,9 @@
 //! Anti-entropy walks over links: continues truncated walks and decides when this node has caught up.
 //!
-//! A walk has a size limit, and repeating a truncated walk would skip the same records again. So the node that started
-//! it continues with its parts. A returning node walks all parts with one peer before it counts as caught up. Any other
-//! sync covers as many parts as fit in one walk and leaves the rest to the next sync. Lasting differences, such as
-//! tombstones that others have already collected, thus hide nothing and cost at most one walk per sync.
+//! A walk has a size limit, and repeating a truncated walk would skip the same records again. So the initiator splits
+//! it into parts and walks those. A returning node walks all parts with one peer before it counts as caught up. Any
+//! other sync covers as many parts as fit in one walk and leaves the rest to the next sync. A lasting difference, such
+//! as tombstones that peers have collected, thus hides no other difference and costs at most one walk per sync.
 //!
 //! A node does not rely on its peer to continue a walk, because older versions do not.
 
@@ -118,13 +118,13 @@ impl Gossip {
 
     pub(super) fn on_walk_end(&mut self, link: LinkId, peer: NodeId, out: &mut GossipOutputs) {
         let Some(entry) = self.links.get_mut(link) else { return };
-        // `WalkEnd` does not identify the walk, so ours counts as finished only after all of the peer's.
+        // `WalkEnd` does not say which walk ended, so count ours as finished only after all of the peer's walks.
         if entry.progress.peer_walks > 0 && self.walk.is_some_and(|walk| walk.link == link) {
             entry.progress.peer_walks -= 1;
             return;
         }
         let (progress, was_up_before) = (core::mem::take(&mut entry.progress), entry.synced);
-        // This many record frames exhaust the peer's byte budget.
+        // More record frames than this mean that the peer used up its byte budget and truncated the walk.
         let was_truncated = progress.truncated || progress.record_frames > WALK_BUDGET / MAX_FRAME;
         let is_catching_up = self.catch_up == CatchUp::Sync;
         let own = self.walk.take_if(|walk| walk.link == link);

@@ -15,9 +15,9 @@ use crate::time::{Duration, Instant, Wall};
 use crate::wire::message::{Head, frame};
 use crate::wire::{Kind, Record, RecordId, rehearsal};
 
-/// The most recent batches that are kept for links that come up later.
+/// The maximum number of recent batches that are kept for links that come up later.
 const MAX_RECENT: usize = 16;
-/// The most batches that are kept while writers wait for their acknowledgements.
+/// The maximum number of batches that are kept while writers wait for their acknowledgements.
 const MAX_AWAITED: usize = 64;
 /// How long a batch counts as recent.
 const RECENT: Duration = Duration::from_secs(30);
@@ -233,8 +233,8 @@ impl Gossip {
         Ok(())
     }
 
-    /// Updates the current time. If the wall clock jumped, the peers' recorded clock offsets are stale and are
-    /// discarded. In a cluster of hundreds they would otherwise outvote the new offsets for minutes.
+    /// Updates the current time. If the wall clock jumped, discards the peers' recorded clock offsets. In a cluster of
+    /// hundreds, these stale offsets would otherwise outvote the new ones for minutes.
     pub(super) fn keep_time(&mut self, now: Instant, wall: Wall) {
         self.now = now.max(self.now);
         if self.wall_clock.detect_jump(now, wall) {

@@ -36,8 +36,8 @@ const ALIVE: u8 = 0;
 const SUSPECT: u8 = 1;
 const DOWN: u8 = 2;
 
-/// The most deaths that a node can plausibly miss, or an eighth of the live members if that is more. A list that
-/// declares more of our live members down comes from the other side of a partition.
+/// The most down reports that a node can plausibly miss; the limit is an eighth of the live members if that is more. A
+/// list that declares more of our live members down comes from the other side of a partition.
 const MAX_MISSED_DEATHS: usize = 32;
 
 impl Membership {
@@ -89,7 +89,7 @@ impl Membership {
         }
     }
 
-    /// True if the entry declares a member down that is alive here. A goodbye does not count: the member sent it.
+    /// True if the entry reports a member as down that is alive here. A member that left voluntarily does not count.
     fn declares_down(&self, entry: &MemberEntry) -> bool {
         let boot = Boot::new(entry.generation, entry.renewals);
         let lives = |peer: Peer| peer.state == MemberState::Alive && peer.boot == Some(boot);

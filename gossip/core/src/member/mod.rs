@@ -71,7 +71,7 @@ struct Refusal {
     since: Instant,
     /// The member's agent has been heard since, directly or indirectly. The next refusal starts a new window.
     contradicted: bool,
-    /// Other members have reached it since, so a firewall is refusing. Refusals are ignored until the member replies.
+    /// Other members have reached the member, so a firewall sent the refusal. Refusals are ignored until it replies.
     vouched: bool,
 }
 
@@ -104,7 +104,7 @@ pub(crate) struct Membership {
     probe_number: u8,
     /// The current probe.
     probe: Option<Probe>,
-    /// The previous probe, if it failed without enough nacks. They may still arrive.
+    /// The previous probe, if it failed without enough nacks. The missing nacks may still arrive.
     unproven: Option<Probe>,
     health: Health,
     nacks: PendingNacks,
@@ -124,10 +124,10 @@ pub(crate) struct Membership {
     pub(crate) outbox: Outbox,
     /// How often this boot had to renew its identity.
     pub(crate) renewals: u64,
-    /// Renewals caused by a member that we had neither lost nor suspected: the fault was this node's, not a partition.
+    /// Renewals caused by a member that was alive here. They indicate a fault of this node, not a partition.
     pub(crate) flaps: u64,
-    /// Members that were lost or suspect here and have returned. They may have lost us too, so they stay in this set
-    /// until they address us as alive.
+    /// Members that were lost or suspect here and have returned. They may have marked this node down too, so they stay
+    /// in this set until a packet from them treats this node as alive.
     reunited: BTreeSet<u64>,
 }
 
@@ -277,7 +277,7 @@ impl Membership {
         self.table.get(node.short()).filter(|peer| peer.node == node).map(|peer| peer.state)
     }
 
-    /// Every rostered node except this one, ordered by id. A short id is a prefix of the id, so both orders agree.
+    /// Every other node in the roster, ordered by id. A short id is a prefix of the id, so both orders agree.
     pub(crate) fn others(&self) -> impl Iterator<Item = (NodeId, MemberState)> {
         self.table.iter().map(|peer| (peer.node, peer.state))
     }
@@ -316,7 +316,7 @@ impl Membership {
         self.table.has_contact(node.short())
     }
 
-    /// The number of rostered nodes, including this one.
+    /// The number of nodes in the roster, including this one.
     pub(crate) fn size(&self) -> usize {
         self.table.len() + 1
     }
@@ -336,8 +336,8 @@ impl Membership {
     }
 
     /// The median of the live members' clocks (including ours) minus our clock; `None` until a member was heard. For an
-    /// even count this picks the earlier middle clock. All nodes then agree on the median, and of two nodes the slower
-    /// one keeps writing, because its timestamps are not in the future.
+    /// even count this picks the earlier of the two middle clocks, so all nodes agree on the median. In a cluster of
+    /// two, the node with the slower clock keeps writing, because its timestamps are not in the future.
     pub(crate) fn median_offset(&self) -> Option<i64> {
         let mut offsets: Vec<i64> = self.table.offsets().chain([0]).collect();
         offsets.sort_unstable();

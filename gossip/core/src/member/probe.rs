@@ -1,8 +1,8 @@
 //! The current probe, the choice of relays, and the nacks that this node owes as a relay.
 //!
-//! A failed probe leads to a suspicion only with witnesses: at least half as many nacks as there were recently heard
-//! relays. Otherwise the fault is more likely in this node's own network. Late nacks still count. This module only
-//! collects the evidence and does not start suspicions.
+//! A failed probe leads to a suspicion only if enough relays confirm it with a nack: at least half as many as there
+//! were recently heard relays. Otherwise the fault is more likely in this node's own network. Late nacks still count.
+//! This module only collects the evidence and does not start suspicions.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;

@@ -105,7 +105,7 @@ impl Suspicion {
 
     /// The timeout, measured from the start of the suspicion.
     pub(super) fn timeout(&self, shortest: Duration) -> Duration {
-        // A member that reports the suspect as down has already waited for it.
+        // A down report counts as full confirmation, because its sender has already waited for the suspect.
         let confirmations = if self.reported_down { self.enough } else { self.witnesses.len() - 1 };
         timeout(shortest, confirmations, self.enough)
     }

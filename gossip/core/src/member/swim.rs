@@ -65,8 +65,8 @@ impl Membership {
             return;
         }
         if to_earlier && header.message != Message::Announce {
-            // Send our current identity. A sender that missed the rumour probes the previous one and would declare us
-            // down. Without this reply, two nodes that both renewed would never accept each other's packets.
+            // Send our current identity. A sender that missed our renewal probes the previous identity and would
+            // declare us down. Without this reply, two nodes that both renewed would never accept each other's packets.
             return self.send(sender, Message::Gossip);
         }
         let mut is_behind = false;
@@ -274,7 +274,7 @@ impl Membership {
         Header { boot: self.boot, incarnation: self.incarnation, to, message }.put(&mut self.outbox.bytes);
     }
 
-    /// Queues the outbox bytes from `start` on as a packet, marked with the suspicion if we suspect this boot.
+    /// Queues the outbox bytes from `start` on as a packet. If we suspect the receiver, the packet reports that.
     fn enqueue(&mut self, peer: Peer, boot: Option<Boot>, start: usize) {
         let is_suspect =
             peer.state == MemberState::Suspect && peer.boot.is_some() && peer.boot == boot && !peer.local_only;
@@ -300,8 +300,8 @@ impl Membership {
         self.names = names;
     }
 
-    /// Appends a view: a few down members, then as many active members as fit. A node that was cut off while a death
-    /// was gossiped would otherwise learn of it only by its own probes, which takes minutes in a large cluster.
+    /// Appends a view: a few down members, then as many active members as fit. Without the down members, a node that
+    /// missed a down rumour would have to find out by its own probes, which takes minutes in a large cluster.
     fn put_view(&mut self, start: usize, receiver: u64) {
         let room = self.room(start);
         let mut bytes = core::mem::take(&mut self.outbox.bytes);

@@ -1,8 +1,8 @@
-//! The member table: every rostered node and its state, indexed by short id.
+//! The member table: every node in the roster and its state, indexed by short id.
 //!
 //! The table is nearly identical on all nodes, so it is stored in copy-on-write pages. Only the data from direct
-//! contact is private to a node. Simulated nodes with the same start share one table, which stays in the CPU cache. The
-//! table includes its owner, so that all copies are equal, and lookups skip that entry.
+//! contact is private to a node. Simulated nodes with the same initial state share one table, which stays in the CPU
+//! cache. The table includes the local node (its owner), so that all copies are equal. Lookups skip that entry.
 //!
 //! This module also defines SWIM's precedence between two updates about a member.
 
@@ -21,7 +21,7 @@ const PAGE: usize = 32;
 /// How far around a guessed index a lookup searches first. That suffices for a few thousand members.
 const NEAR: usize = 32;
 
-/// The known state of one rostered node.
+/// The known state of one node in the roster.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Peer {
     pub(super) node: NodeId,
@@ -29,7 +29,7 @@ pub(super) struct Peer {
     pub(super) boot: Option<Boot>,
     pub(super) incarnation: u16,
     pub(super) state: MemberState,
-    /// This node inferred the state while it heard no member. It is not gossiped, and any report overrides it.
+    /// True if this node assumed the state while cut off. Such a state is not gossiped, and any report overrides it.
     pub(super) local_only: bool,
 }
 
@@ -101,7 +101,7 @@ impl Contact {
     const NOTHING: Self = Self(i32::MIN);
     /// The member was heard, but its offset is unknown. Frames carry no clock.
     const NO_OFFSET: Self = Self(i32::MIN + 1);
-    /// The clocks are more than three weeks apart.
+    /// The offset exceeds three weeks, so it is stored in `far`.
     const FAR: Self = Self(i32::MIN + 2);
 }
 

@@ -14,9 +14,9 @@ use crate::time::{Duration, Instant};
 
 /// How many suspects are rechecked at a time, and through how many relays each.
 const RECHECKED: usize = 3;
-/// This many retries per period are enough for a lost member. In larger clusters each node retries less often.
+/// A lost member needs this many retries per period from the whole cluster. In larger clusters each node sends fewer.
 const ENOUGH_TRIES: usize = 16;
-/// The largest factor by which retries slow down, because this node may be the only one that lost the member.
+/// The largest factor by which retries slow down. It is capped because no other node may have lost the member.
 const MAX_RETRY_FACTOR: usize = 15;
 
 impl Membership {
@@ -173,7 +173,7 @@ impl Membership {
         }
     }
 
-    /// Pings some of the suspects again. This node is responsible for letting them know of the suspicion.
+    /// Pings some of the suspects again, because this node must notify them of the suspicion.
     fn recheck(&mut self, now: Instant) {
         let suspects = self.suspicions.iter().filter(|(_, suspicion)| suspicion.pinged_since.is_some());
         let mut suspects: Vec<u64> = suspects.map(|(short, _)| *short).collect();

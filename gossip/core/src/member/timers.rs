@@ -31,7 +31,7 @@ const SLOTS: [Slot; 6] = [Slot::Probe, Slot::Gossip, Slot::Recheck, Slot::Nack, 
 pub(super) enum Due {
     /// The member's time to refute a suspicion is over.
     SuspicionEnds(u64),
-    /// Contact a member whose host refused a packet again, directly and through relays.
+    /// Ping a member again, directly and through relays, after its host refused a packet.
     RecheckRefused(u64),
     /// The restart window after a refusal ends.
     WindowEnds(u64),

@@ -134,9 +134,9 @@ impl Membership {
         let rebooted = peer.boot.is_none_or(|held| held.generation() != boot.generation());
         let was_lost = match peer.state {
             MemberState::Alive => false,
-            // A member that left, or restarted within its window, has not lost contact with us.
+            // A member that left, or restarted within its restart window, has not lost contact with us.
             MemberState::Suspect | MemberState::Left => !rebooted,
-            // Its agent may have restarted on the other side of a partition, where all consider us down.
+            // The member may have restarted on the other side of a partition, where all nodes consider us down.
             MemberState::Down => true,
         };
         if was_lost && !peer.local_only && status != Status::Down {
@@ -286,8 +286,8 @@ impl Membership {
         self.timers.add(now + window, Due::WindowEnds(short));
         if let Some(update) = suspect {
             self.apply(now, update, MemberReason::Refusal, true);
-            // Ping through relays first, so they learn of the suspicion. Otherwise a refused relay would start its own
-            // indirect pings.
+            // Ping through relays first, so they learn of the suspicion. Otherwise a relay whose ping is refused would
+            // start its own indirect pings.
             self.ping_via_relays(update.id);
             self.gossip();
         }
@@ -315,11 +315,11 @@ impl Membership {
         self.refusals.remove(&short);
         let Some(peer) = self.table.get(short).filter(|peer| peer.state == MemberState::Suspect) else { return };
         if refusal.contradicted {
-            // The member was heard after all. It will refute, fail a probe or refuse again.
+            // The member was heard after the refusal, so keep it. A later probe or refusal can still mark it down.
             return;
         }
-        // Relays were pinged. If no member was heard, a rejecting firewall may have cut off this node instead. In a
-        // cluster of two, neither node can know.
+        // If no member was heard, not even the pinged relays, a rejecting firewall may have cut off this node instead.
+        // In a cluster of two, neither node can tell.
         let is_cut_off = self.table.len() > 1 && self.heard_any + self.timing.restart_window / 2 <= now;
         if is_cut_off && peer.boot.is_some() {
             self.suspicions.remove(&short);
@@ -369,7 +369,7 @@ impl Membership {
         }
         match state {
             MemberState::Suspect => {}
-            // Keep the refusal so that relays can still vouch for the member, but disarm its window.
+            // Keep the refusal, so that relays can still reveal a firewall, but cancel its restart window.
             MemberState::Alive if !rebooted => {
                 self.refusals.entry(short).and_modify(|refusal| refusal.contradicted = true);
             }
@@ -390,9 +390,9 @@ impl Membership {
     }
 }
 
-/// True if a down report must be verified. It then counts as the last confirmation of a suspicion, and the member is
-/// pinged and gets the shortest time to refute. After a partition, each side still reports the other side as down. A
-/// goodbye (incarnation `LEFT`) comes from the member itself and needs no verification.
+/// True if a down report must be verified, because after a partition each side still reports the other side as down.
+/// The report then counts as the last confirmation of a suspicion: the member is pinged and gets the shortest time to
+/// refute. A goodbye (incarnation `LEFT`) comes from the member itself and needs no verification.
 fn needs_verification(peer: &Peer, update: &Update) -> bool {
     let is_hearsay = update.status == Status::Down && update.incarnation != LEFT && !planted(Bug::HearsayBelieved);
     is_hearsay && peer.boot == Some(update.id.boot) && !peer.local_only && peer.active().is_some()

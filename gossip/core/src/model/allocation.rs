@@ -119,7 +119,7 @@ pub enum Reach {
     Cluster,
 }
 
-/// A port with the numbers that it actually has.
+/// A port of an allocation, with the port numbers that were assigned to it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct PublishedPort {
     /// The port's name in its specification.
@@ -188,10 +188,10 @@ pub struct Allocation {
     pub detail: String,
     /// The pids, disk space and devices that count against the node in addition to `reservation`.
     pub held: Option<Box<ExtraReservation>>,
-    /// The allocation that it replaces, if its node took it to rebalance.
+    /// The allocation that this one replaces, if this node took over the replica to rebalance the cluster.
     pub relieves: Option<Box<RebalanceSource>>,
-    /// The part of `reservation` that the node learnt from usage, not from the specification. The node gives it up for
-    /// a replica that fits nowhere else.
+    /// The part of `reservation` that the node derived from measured usage, not from the specification. The node
+    /// releases this part for a replica that fits nowhere else.
     pub learnt: Resources,
     /// The address of its container in the service network.
     pub address: Option<Ipv4Addr>,
@@ -221,7 +221,7 @@ impl Allocation {
         }
     }
 
-    /// True while its reservation counts against the node, which is until it has finally exited or failed.
+    /// True while the reservation counts against the node: until the allocation has exited or failed for good.
     #[must_use]
     pub fn holds_resources(&self) -> bool {
         match self.phase {
@@ -263,7 +263,7 @@ pub enum RefusalReason {
     PortTaken(u16),
     /// The node lacks the required driver.
     NoDriver,
-    /// This replica of higher priority preempted it.
+    /// The given replica, which has a higher priority, preempted it.
     Preempted(ReplicaKey),
 }
 

@@ -129,15 +129,15 @@ pub enum ContainerOption {
     IpcMode(String),
     /// The container mounts everything that these peers mount.
     VolumesFrom(Vec<VolumesFrom>),
-    /// Other containers mount this one's volumes, so a restart keeps the anonymous ones.
+    /// Other containers mount this container's volumes, so a restart keeps its anonymous volumes.
     SharesVolumes,
     /// The files and folders that are shipped with the container from the deploying host.
     Shipments(Vec<Shipment>),
-    /// For mounts of volumes, by target: the path inside the volume that is mounted instead of all of it.
+    /// Subpaths of volume mounts, by mount target. Only that path inside the volume is mounted.
     Subpaths(BTreeMap<String, String>),
     /// No node pulls its image: `pull_policy: never`.
     NeverPull,
-    /// Variables that the container does not have, although its image may set them.
+    /// Environment variables to unset, even if the image sets them.
     UnsetVariables(Vec<String>),
 }
 

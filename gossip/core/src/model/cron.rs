@@ -29,7 +29,7 @@ pub struct Cron {
     pub deadline: Option<Duration>,
     /// The number of runs whose results are kept. An older run is never started again.
     pub history: u16,
-    /// The job settings of each run. Runs that were due up to its `since` belong to an earlier deploy.
+    /// The job settings of each run. Runs that were due at or before `job.since` belong to an earlier deploy.
     pub job: Job,
 }
 
@@ -173,7 +173,7 @@ fn write_field(f: &mut fmt::Formatter<'_>, set: u64, least: u32, most: u32, star
 /// Formats as a cron expression. Equivalent expressions give the same text.
 impl fmt::Display for Calendar {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Two numbers are easier to read than a step, so a star needs three values unless it changes the meaning.
+        // A list of two values reads better than `*/n`, so use `*/n` from three values on, unless the meaning needs it.
         let short = Some(3);
         let (days, weekdays) = (u64::from(self.days), u64::from(self.weekdays));
         let both = days & 0xffff_fffe != 0xffff_fffe && weekdays & 0x7f != 0x7f;

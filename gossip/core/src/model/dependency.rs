@@ -11,7 +11,7 @@ pub struct Dependency {
     pub service: ServiceName,
     /// The condition that it must meet.
     pub until: StartCondition,
-    /// Its revision, with `restart: true`. A new revision of it then gives the dependent service a new revision too.
+    /// The dependency's revision, set with `restart: true`. Changing it gives the dependent service a new revision.
     pub revision: Option<RevisionId>,
 }
 

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Content;
 
-/// A command that runs inside a container when that starts or stops.
+/// A command that runs inside a container when the container starts or stops.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Hook {
     /// The program and its arguments.
@@ -17,7 +17,7 @@ pub struct Hook {
     pub user: Option<String>,
     /// The command has all capabilities.
     pub privileged: bool,
-    /// None for the container's working directory.
+    /// The working directory. `None` means the container's.
     pub working_dir: Option<String>,
     /// Variables in addition to the container's.
     pub environment: BTreeMap<String, Content>,
@@ -64,7 +64,7 @@ pub struct EngineDevices {
     pub count: i32,
     /// The devices, by the driver's names for them.
     pub ids: Vec<String>,
-    /// The driver must have all of these.
+    /// The capabilities that the driver must have.
     pub capabilities: Vec<String>,
     /// Options of the driver.
     pub options: BTreeMap<String, String>,

@@ -1,4 +1,4 @@
-//! Host addresses: those that a node has and those that a service's ports request. Also the holder of a taken port.
+//! Host addresses: the addresses of a node, the addresses that a service's ports request, and the holder of a port.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -13,9 +13,9 @@ use super::{Constraint, ConstraintOp, NodeHeader};
 /// The addresses of a node's host.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct HostAddresses {
-    /// All except loopback and link-local ones, in order, at most [`Self::MAX`].
+    /// All addresses except loopback and link-local ones, in order, at most [`Self::MAX`].
     pub all: Vec<IpAddr>,
-    /// Public addresses that published ports leave closed by default. Empty if the operator chose `--publish-on`.
+    /// Public addresses on which ports are not published by default. Empty if the operator set `--publish-on`.
     pub closed: Vec<IpAddr>,
 }
 
@@ -55,7 +55,7 @@ impl HostIps {
 
 impl Constraint {
     /// The attribute of a constraint on a host's addresses. Unlike other attributes it has several values on one node.
-    /// An agent of an earlier version never meets it.
+    /// An agent of an earlier version never satisfies such a constraint.
     pub const ADDRESS: &'static str = "node.address";
 
     /// The constraint that a node's host has this address.

@@ -122,7 +122,7 @@ name! {
     NodeName
 }
 
-/// The user or token that requested a write, as the writing node knew them. Empty for a node's own writes.
+/// The user or token that requested a write, as named by the writing node. Empty for a node's own writes.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Requester(Arc<str>);
 

@@ -11,8 +11,8 @@ pub struct DnsPolicy {
 
 impl DnsPolicy {
     /// The longest TTL that a deploy may request, in seconds. A stopping replica keeps running for clients that have
-    /// cached its address. Nodes need up to 2 s more to drop it from their answers, so each step of a deploy or drain
-    /// takes at most a minute.
+    /// cached its address. Nodes need up to 2 s more to drop the address from their answers. With this limit, each step
+    /// of a deploy or drain waits at most a minute.
     pub const MAX_TTL: u32 = 58;
 }
 

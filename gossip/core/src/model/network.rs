@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::{ServiceName, StackName};
 use crate::time::Wall;
 
-/// The name of a Compose network in the whole cluster. It is Docker's: `<stack>_<key>`, unless the file gives a name.
+/// The cluster-wide name of a Compose network. As in Docker, it is `<stack>_<key>`, unless the file gives a name.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct NetworkName(Arc<str>);
 
@@ -98,9 +98,9 @@ pub struct ServiceNetworks {
     pub attachments: Vec<Attachment>,
     /// `container_name`, in lower case: one more name in all of its networks.
     pub container_name: Option<String>,
-    /// `links`: names that only this service uses for others of its stack, in lower case.
+    /// `links`: lower-case aliases for other services of the stack. Only this service can resolve them.
     pub links: BTreeMap<String, ServiceName>,
-    /// `external_links`: names that only this service uses, each for another name of its networks. All in lower case.
+    /// `external_links`: aliases for other names in the service's networks, all in lower case and private to it.
     pub external_links: BTreeMap<String, String>,
     /// The kind of address to which its name resolves.
     pub endpoint_mode: EndpointMode,
@@ -113,7 +113,7 @@ pub struct SubnetClaim {
     pub subnet: Ipv4Net,
     /// When the node claimed it, by its own clock.
     pub since: Wall,
-    /// True once a container has had an address in it. It never goes back.
+    /// True once a container has had an address in the subnet. It is never cleared.
     pub was_used: bool,
 }
 
@@ -122,7 +122,7 @@ pub struct SubnetClaim {
 pub enum TunnelKind {
     /// The kernel's device.
     Kernel,
-    /// A process of dunlin behind a TUN device.
+    /// A user-space dunlin process with a TUN device.
     UserSpace,
 }
 
@@ -137,7 +137,7 @@ pub struct TunnelInfo {
     pub kind: TunnelKind,
 }
 
-/// The part of a node's header that the service network needs. A node without it takes no part.
+/// The part of a node's header that the service network needs. A node without it is not in that network.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct NodeNetwork {
     /// Its tunnel. The agent sets this.
@@ -146,7 +146,7 @@ pub struct NodeNetwork {
     pub subnets: Vec<SubnetClaim>,
 }
 
-/// The range from which a cluster takes both of its pools.
+/// The address range that contains both of a cluster's pools: container subnets and virtual addresses.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct PoolChoice {
     /// The first address of the range.
@@ -166,8 +166,8 @@ pub struct AddressClaim {
     pub address: Ipv4Addr,
     /// When the service claimed it. The older of two claims wins.
     pub since: Wall,
-    /// True if the service's last deploy knew no service network. Its published port numbers then work at the address.
+    /// True if the service was last deployed without a service network. Its published ports then work at this address.
     pub has_port_aliases: bool,
-    /// When the service was found to be removed. The address is not reused for a day from then.
+    /// When a node noticed that the service was removed. The address is not reused for a day after that.
     pub freed: Option<Wall>,
 }

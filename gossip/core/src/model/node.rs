@@ -69,21 +69,21 @@ pub struct NodeHeader {
     pub version: String,
     /// The state of its certificate.
     pub certificate: CertificateInfo,
-    /// The allocations that this boot adopted. Once a peer holds the header and all of these at this generation, the
-    /// records of older generations are void.
+    /// The allocations that this boot adopted. Once a peer has the header and all these allocations at this generation,
+    /// the records of older generations are void.
     pub adopted: Vec<AllocId>,
     /// The pids, disk space and devices that its allocations may reserve.
     pub supply: ExtraCapacity,
     /// The epoch at which the node joined. It is set while the node still takes over replicas to rebalance the cluster.
     /// A restarted agent continues from it.
     pub rebalancing_since: Option<Epoch>,
-    /// An address of the other family than `service_address`, at which its workloads' ports can be reached too.
+    /// A second address for its workloads' ports: IPv6 if `service_address` is IPv4, and vice versa.
     pub second_address: Option<IpAddr>,
     /// Its recent outages. Placement avoids a node that fails repeatedly.
     pub flaps: Flaps,
     /// The addresses of its host. An agent of an earlier version reports none.
     pub host_addresses: HostAddresses,
-    /// Its part in the service network; none if it takes no part.
+    /// Its tunnel and subnets. `None` if it is not in the service network.
     pub network: Option<NodeNetwork>,
 }
 

@@ -1,6 +1,6 @@
 //! Where a stack was deployed from.
 //!
-//! It has its own register, because older builds refuse to scale a stack whose manifest has an unknown field.
+//! The origin has its own register, because older builds refuse to scale a stack whose manifest has an unknown field.
 
 use alloc::string::String;
 

@@ -27,7 +27,7 @@ pub struct VolumesFrom {
 /// The part of a peer that a container uses.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SharedPart {
-    /// A namespace, which ends with the peer's current run.
+    /// A namespace, which disappears when the peer's container stops.
     Namespace,
     /// Volumes, which last as long as the peer's allocation.
     Volumes,

@@ -59,7 +59,7 @@ impl Affinity {
 pub struct Skew {
     /// The node label.
     pub label: String,
-    /// The most replicas by which one value may exceed the value with the fewest.
+    /// The maximum difference in replica count between any two values of the label.
     pub most: u32,
 }
 

@@ -93,9 +93,9 @@ pub struct ServiceSpec {
     pub placing: PlacementRules,
     /// The most processes and threads of a replica; zero means no limit.
     pub pids_limit: u64,
-    /// The author stated the reserved CPU, although it equals the default. Nodes do not learn another amount.
+    /// True if the author explicitly reserved the default CPU. Nodes then do not adjust it to measured usage.
     pub firm_cpu: bool,
-    /// The author stated the reserved memory, although it equals the default. Nodes do not learn another amount.
+    /// True if the author explicitly reserved the default memory. Nodes then do not adjust it to measured usage.
     pub firm_memory: bool,
     /// Ports whose number the node chooses from a given range.
     pub port_ranges: Vec<PortRange>,

@@ -26,7 +26,7 @@ pub struct Shipment {
 pub enum Purpose {
     /// The node keeps a copy in its data directory, and mounts that copy in place of the path.
     Copy,
-    /// The node fills the folder at the same path with it, if that folder is missing or empty.
+    /// The node copies the content into the host folder at the same path, if that folder is missing or empty.
     Seed,
 }
 

@@ -64,8 +64,8 @@ impl fmt::Display for VolumeName {
 
 /// The value of a volume's register: the node that holds its data.
 ///
-/// Among concurrent values the least is in force. A home with data beats a vacant one. Next the earliest wins, because
-/// it has seen the most use.
+/// Among concurrent values the smallest wins. A home with data beats a vacant one. Otherwise the earliest home wins,
+/// because it has been in use the longest.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Home {
     /// When the node became the home.
@@ -109,12 +109,12 @@ impl Constraint {
 }
 
 impl ServiceSpec {
-    /// The volumes on whose home the replicas must run, for a service of this stack.
+    /// The volumes that pin the replicas to their home node, for a service of this stack.
     pub fn data<'a>(&'a self, stack: &'a StackName) -> impl Iterator<Item = VolumeName> {
         self.constraints.iter().filter_map(Constraint::data).map(move |volume| VolumeName::resolve(volume, stack))
     }
 
-    /// The mounted volumes that somebody else creates.
+    /// The mounted volumes that are created outside dunlin.
     pub fn external_volumes<'a>(&'a self, stack: &'a StackName) -> impl Iterator<Item = VolumeName> {
         self.workload.mounts().iter().filter_map(|mount| match &mount.source {
             MountSource::Volume(Volume { name: Some(name), external: true, .. }) => {

@@ -33,23 +33,23 @@ impl VoterList {
     }
 
     /// Starts over with a single voter, because too few of the old voters are left to decide on the next list. The
-    /// version is the current time in milliseconds, which no count of changes reaches.
+    /// version is the current time in milliseconds, which exceeds any version reached by counting changes.
     #[must_use]
     pub fn reset(node: NodeId, version: u64) -> Self {
         Self { version, ..Self::first(node) }
     }
 
-    /// True for a list from [`VoterList::reset`]. It may be unknown under which lists earlier leases were granted.
+    /// True for a list from [`VoterList::reset`]. The lists under which earlier leases were granted may be unknown.
     #[must_use]
     pub fn is_reset(&self) -> bool {
         self.version > 1 && self.previous.is_empty()
     }
 
-    /// The nodes of which a majority decides on the next list: the voters, except one whose addition has just made
-    /// their number even. So two voters lose their quorum no sooner than one did, and four no sooner than three.
+    /// The deciders: the nodes whose majority chooses the next list. These are the voters, without a newly added voter
+    /// that makes their number even. So growing from one voter to two, or from three to four, never costs the quorum.
     ///
-    /// Any two majorities of the deciders share a voter. Each also shares a voter with every majority of this list, by
-    /// which earlier builds decide, and with every majority of the previous list. So no node gets a lease under the
+    /// Any two majorities of the deciders share a voter. A majority of the deciders also overlaps every majority of
+    /// this list (which earlier builds use to decide) and of the previous list. So no node gets a lease under the
     /// previous list once a majority of the deciders knows this one.
     #[must_use]
     pub fn deciders(&self) -> &[NodeId] {

@@ -11,9 +11,9 @@ use crate::contract::LinkId;
 use crate::time::{Duration, Instant};
 use crate::wire::Record;
 
-/// The most arrivals per table. Beyond that the oldest are forgotten, so a neighbour's late digest looks like news and
-/// makes its link eager during the burst. At 10,000 arrivals a second each is known for 1.6 s, which is longer than a
-/// change takes to reach all nodes over slow links.
+/// The most arrivals per table. Beyond that the oldest are forgotten. A neighbour's late digest then seems to list new
+/// records, which makes its link eager during the burst. At 10,000 arrivals a second, each arrival is known for 1.6 s.
+/// That is longer than a change takes to reach all nodes over slow links.
 const MAX_FRESH: usize = 16_384;
 /// The capacity, in arrivals, that an idle table may keep.
 const KEPT: usize = 512;

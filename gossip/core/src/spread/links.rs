@@ -60,8 +60,8 @@ pub(crate) struct Link {
 }
 
 impl Link {
-    /// Queues a frame. A full queue drops frames, newest first and including this one: sync frames, then pushes, then
-    /// control frames. Drops are counted in `dropped`, and a later sync recovers them.
+    /// Queues a frame. A full queue drops sync frames first, then pushes, then control frames, each newest first. That
+    /// may include this frame. Drops are counted in `dropped`, and a later sync recovers the records.
     fn queue(&mut self, class: FrameClass, frame: Frame, dropped: &mut [u64; 3]) {
         self.queued += frame.bytes().len();
         self.queues[class as usize].push_back(frame);
@@ -281,8 +281,8 @@ impl Links {
         }
     }
 
-    /// Defers a batch if the link's queue lacks room for all of it, because the frame that requests the acknowledgement
-    /// would be dropped first. Returns false if there is room.
+    /// Defers a batch if the link's queue lacks room for all of it, because a full queue would drop the last frame,
+    /// which requests the acknowledgement. Returns false if there is room.
     pub(crate) fn defer_batch(&mut self, id: LinkId, frames: &[Vec<Record>], want: Hlc) -> bool {
         let Some(link) = self.links.get_mut(&id) else { return false };
         if link.queued + frames.len() * MAX_FRAME <= MAX_LINK_QUEUE {
@@ -369,8 +369,8 @@ impl Links {
         best == id
     }
 
-    /// Closes dialled links in excess of `wanted`. Lazy links close first, so the tree stays intact, and among them the
-    /// oldest. Busy links and the link to `keep` stay open.
+    /// Closes dialled links in excess of `wanted`. Lazy links close first, oldest first, so the tree stays intact. Busy
+    /// links and the link to `keep` stay open.
     pub(crate) fn trim(
         &mut self,
         keep: NodeId,

@@ -20,7 +20,7 @@ const BATCH_COST: u64 = 4 * 1024;
 const RECORD_COST: u64 = 256;
 /// The most time that one batch is charged, however large it is.
 const LONGEST: Duration = Duration::from_secs(60);
-/// The forwarding limit per origin. It is far above the write limit, because allocation records count too.
+/// The forwarding limit per author. It is far above the write limit, because allocation records count too.
 const ORIGIN_RATE: u64 = 4 * WRITE_RATE;
 const ORIGIN_AHEAD: Duration = Duration::from_secs(16);
 /// A writer that exceeded its limit within this time is reported as recent.
@@ -86,7 +86,7 @@ impl RateLimiter {
         }
     }
 
-    /// Charges an own batch. If refused, returns the time to wait and whether the refusal should be reported.
+    /// Charges a batch of this node. If refused, returns the time to wait and whether to report the refusal.
     pub(crate) fn write(&mut self, now: Instant, records: usize, bytes: usize) -> Result<(), (Duration, bool)> {
         let cost = BATCH_COST + RECORD_COST * records as u64 + bytes as u64;
         self.own.charge(now, cost, WRITE_RATE, WRITE_AHEAD).map_err(|wait| {
@@ -99,7 +99,7 @@ impl RateLimiter {
         })
     }
 
-    /// Charges another node's record. `Err` means do not forward it, and holds whether that should be reported.
+    /// Charges another node's record. On `Err`, do not forward it. The error says whether to report the limit.
     pub(crate) fn forward(&mut self, now: Instant, origin: NodeId, bytes: usize) -> Result<(), bool> {
         let found = self.others.binary_search_by_key(&origin, |(node, _)| *node);
         let (Ok(at) | Err(at)) = found;

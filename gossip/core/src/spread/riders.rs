@@ -8,7 +8,7 @@ use crate::limits::{MAX_PACKET, MAX_RIDER};
 use crate::time::{Duration, Instant};
 use crate::wire::{Class, Kind, Record};
 
-/// The most records in each queue. Beyond that the oldest is dropped; links and syncs carry it too.
+/// The most records in each queue. Beyond that the oldest is dropped; links and syncs still deliver it.
 const MAX_WAITING: usize = 64;
 
 #[derive(Debug)]
@@ -31,7 +31,7 @@ pub(crate) struct Riders {
     filled: Instant,
 }
 
-/// The record's queue (0 is most urgent), if it may ride. Allocations and the roster are urgent; specs can wait.
+/// The record's queue (0 is most urgent), or `None` if it is never piggybacked. Allocations and refusals go first.
 fn urgency(record: &Record) -> Option<usize> {
     let id = record.id();
     match (id.class, id.kind) {

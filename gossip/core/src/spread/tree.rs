@@ -19,8 +19,8 @@ use crate::contract::LinkId;
 use crate::small_map::SmallMap;
 use crate::time::{Duration, Instant};
 
-/// How long each end of a link collects hashes for a digest. The slower end usually receives the same hashes first and
-/// need not send them.
+/// How long each end of a link collects hashes for a digest. The end with the longer delay usually receives the same
+/// hashes first, and then need not send them.
 const DIGEST_DELAY: [Duration; 2] = [Duration::from_millis(50), Duration::from_millis(150)];
 /// A digest with this many hashes is sent at once.
 const MAX_DIGEST: usize = 256;
@@ -34,7 +34,7 @@ const MAX_SOURCES: usize = 4;
 const SETTLE: Duration = Duration::from_millis(250);
 /// The fewest duplicates that justify pruning a link.
 const MIN_DUPLICATES: u32 = 8;
-/// Pruning needs more than one duplicate in this many records. Links on a long cycle see fewer and stay as spares.
+/// A link is pruned only if it duplicates over one in this many records. Links on a long cycle stay eager as spares.
 const DUPLICATE_RATIO: u32 = 2;
 /// After this many records, the counts are halved.
 const WINDOW: u32 = 128;

@@ -1,8 +1,8 @@
 //! Merges actual state. The node named in the key is the only writer, and the highest (generation, sequence) wins.
 //!
-//! **Voiding.** The records of a node's older generations become void once the first publication of a newer generation
-//! is complete here. It is complete when the state has the header and every allocation that the header lists as
-//! adopted, at that generation or a later one. Until then the old claims stay valid.
+//! **Voiding.** A node's older generations become void once this state has the complete first publication of a newer
+//! generation. That publication is the header plus every allocation that the header lists as adopted, at that
+//! generation or a later one. Until then the old claims stay valid.
 //!
 //! The *floor* is the newest complete generation. It must be a function of the stored records, or two nodes that heard
 //! of boots in a different order would differ permanently. So a header register keeps the newest header of *each*

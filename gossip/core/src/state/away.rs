@@ -1,8 +1,8 @@
 //! Decides which nodes have been down for so long that the cluster forgets them.
 //!
-//! Each node counts how long it has itself been running while another node was down, and reports the nodes that it has
-//! missed for the whole term. A node is forgotten once more than half of the roster reports it. So a cluster that is
-//! switched off forgets no node, because none is counting. A minority partition forgets none either.
+//! Each node counts how long another node has been down while it was running itself. It reports the nodes that were
+//! down for the whole term (`Timing::forget`). A node is forgotten once more than half of the roster reports it. So
+//! neither a switched-off cluster, where no node is counting, nor a minority partition forgets any node.
 //!
 //! The engine does the counting. This module only evaluates the counts.
 
@@ -35,7 +35,7 @@ impl State {
         self.value(&away_id(node)).and_then(Record::read_as).unwrap_or_default()
     }
 
-    /// The nodes that more than half of the roster has missed for at least `term`, in order.
+    /// The nodes that more than half of the roster has seen down for at least `term`, in order.
     #[must_use]
     pub fn overdue(&self, term: Duration) -> Vec<NodeId> {
         // Usually no node is missing.

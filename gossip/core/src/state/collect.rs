@@ -1,5 +1,5 @@
 //! Garbage collection. It drops the tombstones of settled hours and the records of departed nodes, so that the state's
-//! size follows what exists. [`hours`] decides when a tombstone may be dropped.
+//! size depends on live data, not on history. [`hours`] decides when a tombstone may be dropped.
 //!
 //! **Departed nodes.** A removal is kept forever and beats everything: it voids the node's admission and its records. A
 //! forgotten node's admission becomes a tombstone, which is kept for a year. During that year the node's records are
@@ -67,7 +67,7 @@ impl State {
     /// the tombstones collected. There are three signs:
     ///
     /// - The cluster has forgotten this node.
-    /// - An earlier boot of this node made a publication that its disk does not remember.
+    /// - An earlier boot of this node published hourly digests that the disk has no record of.
     /// - Hours after this node's admission have settled, although it never published them.
     ///
     /// Records that arrive during a first copy never count.
@@ -97,15 +97,15 @@ impl State {
     /// True if the record shows that this node's first copy was stale. Call it only if [`Self::is_left_behind_by`] is
     /// false.
     ///
-    /// The record is then a settled fact with hours that this node neither knew as settled nor closed. They ended
-    /// before its admission, and the node that it copied from did not know of them. An hour that settled at the moment
-    /// of the copy looks the same.
+    /// Such a record reports hours as settled that this node has neither closed nor known as settled. These hours ended
+    /// before the node's admission, and the source of its copy did not know that they had settled. An hour that settles
+    /// during the copy causes a false positive.
     pub(crate) fn reveals_stale_copy(&self, record: &Record) -> bool {
         let known = || self.ledger.closed().max(self.ledger.settled());
         record.is_settled_fact() && !self.copying && record.hlc().hour() > known()
     }
 
-    /// Keeps the stored publication as a proof if `record` comes from a later boot that does not remember it.
+    /// Keeps the stored publication as proof of a stale disk, if `record` is from a later boot that has lost it.
     pub(super) fn compare_boots(&mut self, held: Option<Record>, record: &Record) {
         let Some(held) = held.filter(|_| record.id().class == Class::OneWriter) else { return };
         if actual::generation(&held) < actual::generation(record) && hours::has_forgotten(&held, record) {
@@ -113,8 +113,8 @@ impl State {
         }
     }
 
-    /// Takes the publications that later boots of their authors do not remember. These authors have stale disks and
-    /// must be notified.
+    /// Takes the publications that later boots of their authors have lost. These authors have stale disks and must be
+    /// notified.
     pub(crate) fn take_proofs(&mut self) -> Vec<Record> {
         core::mem::take(&mut self.proofs)
     }

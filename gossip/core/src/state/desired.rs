@@ -1,9 +1,9 @@
 //! Merges desired state. Each key is a multi-value register, and each record carries its own causal context.
 //!
-//! A record supersedes the records that its author had seen. So a register keeps the maximal records of all that ever
-//! reached it, in any order of arrival. These are dotted version vectors (Preguiça, Baquero et al., 2010): a record is
-//! one dot, and its context lists the dots that it covers. Each merge rebuilds the register from its records, because
-//! their unmodified bytes are the only state.
+//! A record supersedes the records that its author had seen. So a register keeps exactly the received records that no
+//! other record supersedes, in any order of arrival. These are dotted version vectors (Preguiça, Baquero et al., 2010):
+//! a record is one dot (actor, counter), and its context lists the dots that it covers. Each merge rebuilds the
+//! register from its records, because their unmodified bytes are the only state.
 //!
 //! Nodes agree even if a faulty writer sends contexts that contradict each other. A record yields only to one that is
 //! greater by (HLC, author, bytes), so records cannot supersede each other in a cycle.

@@ -6,25 +6,25 @@
 //! digests then include every author's records of that hour. So all nodes had the same tombstones, and none can bring a
 //! deleted record back. A node refuses a record of a settled hour that it does not have already.
 //!
-//! **The same roster.** The node that settles an hour must know every node that any publisher knew. So a publication
-//! counts for a node only if that node had the publisher's roster: when the publication arrived, just before, or at a
-//! later check. It need not be the current roster. Otherwise each join would block settling while a node is down and
+//! **The same roster.** The node that settles an hour must know every node that any publisher knew. So a node accepts a
+//! publication only if its own roster matched the publisher's: on arrival, just before, or at a later check. The
+//! matching roster need not be the current one. Otherwise each join would block settling while a node is down and
 //! cannot publish again, and a cluster with constant churn would never settle.
 //!
 //! Settled hours are a prefix of time, so one number describes them: all hours *below* it are settled. This number is a
 //! replicated fact without an author. Its bytes depend only on the number, and its stamp is the number, so the highest
 //! wins.
 //!
-//! Unlike the hash of promise P1, digests include tombstones: an hour must not settle while a node lacks one.
+//! Unlike the convergence hash (`State::root`), digests include tombstones: no hour may settle while a node lacks one.
 //!
-//! One-writer tombstones are collected by the same settled hours, but digests leave them out. They also vanish with
-//! their writer's boot, at different times on different nodes, so digests with them would never match those of nodes
-//! that went down earlier. If a node brings a deleted one-writer record back, only its writer can know that, and
-//! deletes it again.
+//! One-writer tombstones are also collected once their hour has settled, but digests leave them out. Such tombstones
+//! also disappear when their writer reboots, at different times on different nodes. Digests that included them would
+//! never match the digests of nodes that went down earlier. If a node brings a deleted one-writer record back, only the
+//! record's writer can notice, and it deletes the record again.
 //!
-//! **Left behind.** No hour settles without every node's own publication of it. So if a node hears of a settled hour
-//! that its disk does not remember publishing, its disk is stale or the cluster has forgotten it. Its records may have
-//! been deleted since, and the tombstones collected. The node drops them and copies the whole state again.
+//! **Left behind.** An hour settles only after every node has published it. So if a node hears of a settled hour that
+//! it never published according to its disk, the disk is stale or the cluster has forgotten the node. Its records may
+//! have been deleted since, and the tombstones collected. The node drops its records and copies the whole state again.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -42,10 +42,10 @@ use crate::wire::{Class, Kind, Record, RecordId, Stamp, codec};
 
 /// How long tombstones of settled hours are kept, to cover records that are still in flight.
 pub(super) const GRACE: Duration = Duration::from_secs(600);
-/// No hour settles while a node is down, so publications grow. With more than this many open hours that have records, a
-/// publication is extended only once a day. In between, only a late record causes a new one. A guess: two days.
+/// No hour settles while a node is down, so publications grow. Beyond this many unsettled hours with records (two days,
+/// a guess), a node extends its publication only once a day. In between, it republishes only after a late record.
 const SHORT_LIST: usize = 48;
-/// Most hours with records that a publication extends over. This is longer than it takes to forget a node that is down.
+/// The most non-empty hours that a publication covers. A down node is forgotten before this many hours pass.
 const MAX_HOURS: usize = 1_024;
 /// The hard limit on listed hours. The list exceeds [`MAX_HOURS`] if other nodes write into hours that were empty when
 /// they were published.
@@ -171,13 +171,13 @@ impl Ledger {
         self.settled_before..self.settled
     }
 
-    /// Takes the hours published so far as this boot's starting point. Their publication may lack later records.
+    /// Records how far the published hours reach at the start of this boot. Their digests may lack later records.
     pub(super) fn begin(&mut self) {
         self.remembers = self.published;
         self.late = self.published > self.settled;
     }
 
-    /// True if a publication of an earlier boot of this node reaches beyond what the disk remembered.
+    /// True if an earlier boot of this node published more hours than the disk recorded.
     pub(super) fn is_unremembered(&self, record: &Record) -> bool {
         read(record).is_some_and(|hours| hours.below > self.remembers)
     }
@@ -225,13 +225,13 @@ impl Ledger {
         let mut digests: Vec<(u64, u64)> = self.digests.range(..open).map(|(h, d)| (*h, *d)).collect();
         let below = digests.get(SHORT_LIST).map_or(open, |(hour, _)| (*hour).max(open - open % 24));
         let below = digests.get(MAX_HOURS).map_or(below, |(hour, _)| below.min(*hour));
-        // Never publish fewer hours than before: a peer with the earlier publication would take a later boot's disk for
-        // stale.
+        // Never publish fewer hours than before: a peer with the earlier publication would conclude that a later boot
+        // has a stale disk.
         let below = below.max(self.published);
         digests.retain(|(hour, _)| *hour < below);
         let listed = digests.len();
         let hours = Hours { roster, remembers: self.remembers, from, below, digests };
-        // Clear the flag even if there are too many hours to list. Otherwise none of them would ever settle.
+        // Clear the flag even if there are too many hours to list. Otherwise no hour would ever settle.
         let is_late = core::mem::take(&mut self.late);
         let is_published = |last: &Hours| {
             let reaches_as_far = (last.from, last.below) == (from, below);
@@ -250,7 +250,7 @@ impl Ledger {
         hours.below > self.settled
     }
 
-    /// The first hour on which these publications do not all agree. `None` unless that settles at least one more hour.
+    /// The first hour on which these publications do not all agree. `None` if no further hour can settle.
     pub(super) fn find_agreed_hour(&self, published: &[Hours]) -> Option<u64> {
         let fits = |h: &Hours| h.from <= self.settled;
         let reference = published.first()?;

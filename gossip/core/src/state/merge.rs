@@ -51,8 +51,8 @@ impl fmt::Display for MergeRefusal {
 }
 
 impl State {
-    /// Loads a record from disk at boot. It causes no disk write and no notification. The clock follows its stamp
-    /// without a bound, until it is given the wall time.
+    /// Loads a record from disk at boot. It causes no disk write and no notification. The clock advances to the
+    /// record's stamp without limit, because the wall time is not known yet.
     pub fn restore(&mut self, record: Record) {
         self.clock = Clock::starting_after(self.clock.last().max(record.hlc()));
         let forgotten = planted(Bug::BootForgetsDesired) && record.id().class == Class::ManyWriters;
@@ -230,8 +230,8 @@ impl State {
         }
     }
 
-    /// Replaces the records of a register and appends the disk operations. A disk slot holds the last of its records in
-    /// canonical order.
+    /// Replaces the records of a register and appends the disk operations. If several records share a disk slot, the
+    /// last in canonical order is stored.
     pub(super) fn replace(&mut self, id: &RecordId, position: u64, records: &[Record], persist: &mut Vec<PersistOp>) {
         if id.class != Class::ManyWriters {
             // All records of such a register share one slot.
@@ -270,7 +270,7 @@ fn is_void(record: &Record, floor: Generation) -> bool {
 /// How to treat a record of a settled hour that is not in the state.
 #[derive(Clone, Copy)]
 enum OnSettledHour {
-    /// Accept it. It comes from the disk or a first copy, or is an own write, which no settled digest can have missed.
+    /// Accept it. It comes from the disk or a first copy, or this node wrote it, so it is not a deleted record.
     Ignore,
     /// Refuse it.
     Refuse,

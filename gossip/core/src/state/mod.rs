@@ -74,11 +74,11 @@ pub struct State {
     copying: bool,
     /// Nodes that were removed or forgotten. Their one-writer records are void.
     departed: BTreeSet<NodeId>,
-    /// The hash of each node's publication, if this node had the publication's roster on arrival or at a later check.
+    /// The hash of each node's publication, if it was made under a roster that this node has had too.
     vouched: PagedMap<NodeId, u64>,
     /// The hashes of the current roster (computed on demand) and of the previous one.
     rosters: [Option<u64>; 2],
-    /// Publications that a later boot of their author did not remember. The engine sends them to that author.
+    /// Publications that a later boot of their author has lost. The engine sends them back as proof of a stale disk.
     proofs: Vec<Record>,
 }
 

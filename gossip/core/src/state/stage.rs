@@ -123,7 +123,7 @@ impl State {
         for (node, hash) in news {
             self.vouched.insert(node, hash);
         }
-        // Check the own publication first: it is the most likely to show that no further hour has ended.
+        // Check this node's publication first: it is the most likely to show that no further hour has ended.
         let is_own = |node: &NodeId| *node == self.me.node;
         let own = nodes.iter().copied().filter(is_own);
         let all = own

@@ -9,8 +9,8 @@
 //! A clone costs one reference count. A change copies only the path that a snapshot still shares. The depth is bounded,
 //! whatever positions an adversary chooses.
 //!
-//! The trie keeps two sums. `live` excludes tombstones, and promise P1 compares it. `full` includes them, and a walk
-//! compares it, because a deletion that only some nodes know must be repaired too.
+//! The trie keeps two sums. `live` excludes tombstones, and the convergence check (promise P1) compares it. `full`
+//! includes tombstones, and a walk compares it, because a deletion that only some nodes know must be repaired too.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;

@@ -209,7 +209,7 @@ impl<'a> ReplyBuilder<'a> {
         }
     }
 
-    /// Pushes records while the budget lasts. The record that exceeds it is still pushed, so a large one cannot starve.
+    /// Pushes records until the budget is used up. The last record may exceed it, so that large ones are sent too.
     fn push(&mut self, records: &'a [Record]) {
         for record in records {
             if self.budget == 0 {

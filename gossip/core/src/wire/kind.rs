@@ -57,7 +57,7 @@ impl Kind {
     pub const REFUSAL: Self = Self(34);
     /// A node's digests of its unsettled hours.
     pub const HOURS: Self = Self(35);
-    /// The nodes that a node has missed for too long ([`AwayReport`](crate::state::AwayReport)).
+    /// The nodes that a node has seen down for too long ([`AwayReport`](crate::state::AwayReport)).
     pub const AWAY: Self = Self(36);
     /// The wire version that a node supports, if it is not the first ([`DeclaredVersion`](super::DeclaredVersion)).
     pub const DECLARED: Self = Self(37);
@@ -68,7 +68,7 @@ impl Kind {
     /// It shares its number with [`Self::VERDICT`]. The registers differ: this key is a node's id, and a verdict's key
     /// is longer. A node removes this record at boot, so it never reaches the state or a peer.
     pub const OWED_COPY: Self = Self(38);
-    /// A local-only record of how long a node has missed each other node ([`AwayReport`](crate::state::AwayReport)).
+    /// A local-only record of the downtime of each other node ([`AwayReport`](crate::state::AwayReport)).
     pub const MISSED: Self = Self(39);
     /// The next list of voters that a node has accepted ([`Accepted`](crate::model::Accepted)), until it is known to be
     /// chosen.

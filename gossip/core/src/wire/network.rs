@@ -20,7 +20,7 @@ impl RecordId {
         Self::new(Class::ManyWriters, Kind::VIRTUAL_ADDRESS, alloc::format!("{service}").as_bytes())
     }
 
-    /// A subnet that nobody may claim yet; the key is its CIDR text.
+    /// A removed node's subnet, which no node may claim yet; the key is its CIDR text.
     #[must_use]
     pub fn resting_subnet(subnet: Ipv4Net) -> Self {
         Self::new(Class::ManyWriters, Kind::RESTING_SUBNET, alloc::format!("{subnet}").as_bytes())

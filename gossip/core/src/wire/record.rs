@@ -464,7 +464,7 @@ mod tests {
     use super::*;
     use crate::model::{NodeName, Platform, Requester, Resources};
 
-    /// Otherwise each record would store its key twice.
+    /// A separate copy of the key would make each record store its key twice.
     #[test]
     fn key_is_slice_of_record_bytes() {
         let long = [7; SHORT_KEY + 50];
@@ -477,7 +477,7 @@ mod tests {
         }
     }
 
-    /// Every record in the cluster pays for each additional byte.
+    /// The size matters because each additional byte is multiplied by the number of records in the cluster.
     #[test]
     fn parsed_envelope_stays_small() {
         assert!(size_of::<Parsed>() <= 88, "{} bytes", size_of::<Parsed>());

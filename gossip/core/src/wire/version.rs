@@ -58,7 +58,7 @@ pub enum Coverage {
 
 /// Returns the bytes after the known fields of an editable value. `None` for other kinds and unreadable payloads.
 pub(super) fn unknown_suffix(kind: Kind, payload: &[u8]) -> Option<&[u8]> {
-    // The decoder reads beyond the known fields to find their end, so only encoding them again tells their length.
+    // The decoder reads past the known fields, so re-encode them to find their length.
     fn rest<T: Serialize + DeserializeOwned>(payload: &[u8]) -> Option<&[u8]> {
         let (known, _) = codec::decode_known::<T>(payload).ok()?;
         payload.get(codec::encode(&known).len()..)

@@ -36,7 +36,7 @@ fn refusal(first: &[u8]) -> Vec<u8> {
     [&header[..], &frame, tag.as_ref()].concat()
 }
 
-/// Covers a forged close before the member replies. A test in `conn` covers the time until the dialler sends data.
+/// Covers a forged close before the member replies. A test in `conn` covers one sent before the dialler's first data.
 #[tokio::test]
 async fn forged_removal_alert_does_not_expel_the_node() {
     let mut nodes = start_cluster(2).await;

@@ -143,7 +143,7 @@ fn node_that_copied_from_stale_disk_copies_again() {
     world.boot(3);
     world.run(Duration::from_secs(2));
     assert!(world.value(3, "gone").is_some(), "the stale record was copied");
-    // The first peer to report the settled hours had no state at the time of its hello.
+    // The first peer to report the settled hours had no state when it sent its hello.
     let settled = RecordId::new(Class::GrowOnly, Kind::SETTLED, &[]);
     let fact = world.gossip(1).state().value(&settled).expect("hours are settled").clone();
     world.act(3, |gossip, _, wall, out| {
@@ -344,7 +344,7 @@ fn records_after_wipe_are_not_persisted() {
     world.run(Duration::from_secs(12));
     let newest = world.gossip(2).generation();
     let earlier = Stamp::Sequence { generation: Generation(newest.0 - 1), sequence: 0 };
-    // This record proves that the disk is stale: an earlier boot published hours that the disk does not know.
+    // This record proves that the disk is stale: an earlier boot published hours that the disk has no record of.
     let (roster, remembers, from, below, digests) = (7_u64, 0_u64, 0_u64, 5_u64, Vec::<(u64, u64)>::new());
     let hours = codec::encode(&(roster, remembers, from, below, digests));
     let proof = Record::write(RecordId::new(Class::OneWriter, Kind::HOURS, &node(2).0), earlier, Hlc(7), Some(&hours));

@@ -174,7 +174,7 @@ fn node_with_only_empty_neighbours_dials_other_peers() {
     world.run(Duration::from_secs(11));
     world.put(1, "web", b"v1");
     world.run(Duration::from_secs(1));
-    // All other nodes start at once without state, so some get only empty neighbours.
+    // All other nodes start at once without state, so some link only to neighbours that have no state either.
     (2..=60).for_each(|n| world.boot(n));
     world.run(Duration::from_secs(6));
     let waiting: Vec<u8> = (1..=60).filter(|n| !world.gossip(*n).is_synced()).collect();

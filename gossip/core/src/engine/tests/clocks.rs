@@ -15,7 +15,7 @@ fn publish_header(world: &mut World, n: u8) {
 fn timestamps_from_a_clock_jump_do_not_affect_later_writes() {
     let mut world = World::running(3, 18);
     world.ahead.insert(1, DAY);
-    // Node 1 has not heard another clock since the jump.
+    // Node 1 has not received another node's time since its clock jumped.
     publish_header(&mut world, 1);
     assert!(world.put(1, "web", b"1").wall() > world.wall().plus(MAX_CLOCK_AHEAD));
     world.run(Duration::from_millis(20));
@@ -56,7 +56,7 @@ fn node_with_fast_clock_stamps_with_median_time() {
     }
 }
 
-/// Most peers have not been heard since the jump. Their stale offsets must not outvote the new ones.
+/// Most peers have not been heard since the clock jumped. Their stale offsets must not outvote the new ones.
 #[test]
 fn clock_jump_is_detected_from_the_first_peers_heard() {
     let mut world = World::running(24, 20);

@@ -3,7 +3,7 @@
 use super::*;
 use crate::wire::message::{Head, with_records};
 
-/// Longer than hours take to be published and settled.
+/// Enough time for nodes to publish and settle an hour.
 const HOURS: Duration = Duration::from_secs(2 * 3_600 + 1_800);
 
 impl World {

@@ -76,7 +76,7 @@ fn node_isolated_by_rejecting_firewall_causes_no_renewals() {
     assert_eq!(renewals, [0; 7]);
 }
 
-/// Without the recheck before the window ends, a node that missed an agent's return would sometimes mark it down.
+/// Without the recheck near the end of the restart window, a node could miss an agent's return and mark it down.
 #[test]
 fn rolling_agent_restart_marks_no_node_down() {
     for seed in 1..=4 {
@@ -185,7 +185,7 @@ fn large_cluster_reconnects_after_partition() {
     assert!((1..=40).all(|n| degree(n) <= 20), "{:?}", (1..=40).map(degree).collect::<Vec<_>>());
 }
 
-/// The whole cluster dials a dead host about as often as a small cluster does.
+/// Each node of a large cluster dials a dead host less often, so the total is about that of a small cluster.
 #[test]
 fn dead_host_is_dialled_less_often_in_a_larger_cluster() {
     // This id matches the example member entry, which reports it as down.

@@ -88,7 +88,7 @@ fn record_is_grafted_when_eager_links_fail() {
     let mut cut_off = 0;
     for seed in 0..3 {
         let mut world = pruned_world(910 + seed);
-        // Partition a node that has a lazy link from all its eager peers. The links still appear to be up.
+        // Pick a node with a lazy link and cut it off from all its eager peers. The links still appear to be up.
         let spare = |n: &u8| {
             let gossip = world.gossip(*n);
             let (lazy, eager): (Vec<_>, Vec<_>) = gossip.links().partition(|(link, _)| gossip.tree.is_lazy(*link));

@@ -133,7 +133,7 @@ fn refusals_are_ignored_while_only_relays_reach_the_member() {
     assert_eq!(refused(&mut one), Some(MemberState::Suspect));
 }
 
-/// This also holds if one of the two agents restarted during the partition.
+/// Covers both cases: the agent kept running during the partition, or it restarted.
 #[test]
 fn mutual_loss_does_not_count_as_flap() {
     for generation in [7, 8] {
@@ -231,7 +231,7 @@ fn retry_interval_grows_with_ratio_of_live_to_lost_members() {
     }
 }
 
-/// A packet to a suspect carries the suspicion, so the reply may refute it before it declares the sender down.
+/// A packet to a suspect carries the suspicion, so the suspect may refute first and then declare the sender down.
 #[test]
 fn being_declared_down_by_a_suspect_is_not_a_flap() {
     for suspect in [None, Some(0)] {

@@ -1,7 +1,7 @@
 //! Uses unmodified foca 2.0.0, an independent SWIM implementation, as a test oracle.
 //!
 //! foca has no Lifeguard, believes down reports at once, and runs the suspicion timer only on the member whose probe
-//! failed. So single updates are compared below those rules, and clusters are compared by their outcomes.
+//! failed. So tests of single updates bypass those rules, and tests of clusters compare only the outcomes.
 
 use alloc::vec::Vec;
 use core::num::{NonZeroU8, NonZeroUsize};

@@ -403,14 +403,14 @@ fn node_is_left_behind_by_hours_that_settled_without_it() {
         state.end_restore();
         state
     };
-    // A current disk is not left behind, a disk from before those hours is, and a node in its first copy is not.
+    // Only a node with a disk from before those hours is left behind, and only if it is not in its first copy.
     assert!(!boot(&contents(&states[2]), 2).is_left_behind_by(&fact));
     let mut old = boot(&disk, 2);
     assert!(old.is_left_behind_by(&fact));
     old.begin_first_copy();
     assert!(!old.is_left_behind_by(&fact));
-    // If a stale node publishes before it hears of the settled hours, its earlier publication reveals it to itself and
-    // to its peers.
+    // A stale node may publish before it hears of the settled hours. Its earlier publication then shows both the node
+    // and its peers that the disk is stale.
     let mut hasty = boot(&disk, 2);
     let hours = hasty.publish_hours(Wall(NOW.0 + 9 * HOUR)).unwrap();
     merge_all(&mut hasty, [&hours]);

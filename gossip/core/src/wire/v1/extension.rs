@@ -17,8 +17,8 @@ use serde::{Serialize, Serializer};
 
 use crate::wire::codec::{self, DecodeError};
 
-/// Padding before [`START`]. Each absent tail consumes one byte to find that it is absent, and a reader looks for at
-/// most two tails beyond the last one that is present. No tail begins with this byte or with `START`.
+/// Padding before [`START`]. A reader consumes one byte for each absent tail, and tries at most two tails after the
+/// last one that is present. No tail begins with this byte or with `START`.
 const PADDING: u8 = 0xee;
 /// The last byte before the entries.
 const START: u8 = 0xef;
@@ -29,7 +29,7 @@ const MARKER: [u8; 3] = [PADDING, PADDING, START];
 pub(super) struct Section(Vec<(u16, Vec<u8>)>);
 
 impl Section {
-    /// The sequence elements that [`Self::read`] takes at most.
+    /// The most sequence elements that [`Self::read`] consumes.
     pub(super) const ELEMENTS: usize = MARKER.len() + 1;
 
     /// Appends a field unless it has its default value.

@@ -7,7 +7,7 @@
 //! 2. [`tail`]s: nested groups of fields, each omitted while it has its default. They are frozen.
 //! 3. The [`extension`] section: tagged fields. **New fields go here**, see `docs/src/design/versions.md`.
 //!
-//! The JSON of a specification has the nesting of its tails, because the API was released with that shape.
+//! The JSON of a specification nests its fields as the tails do, because the API was released with that shape.
 
 mod allocation;
 mod extension;

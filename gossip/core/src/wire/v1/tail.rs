@@ -70,7 +70,7 @@ impl<'de, T: Deserialize<'de> + Default + PartialEq> Visitor<'de> for End<T> {
 #[derive(PartialEq, Default)]
 pub(super) struct Behind<T>(pub(super) T);
 
-/// Precede a [`Behind`]. An absent [`Tail`] before it consumes the first of the two.
+/// The marker bytes before a [`Behind`]. If the preceding [`Tail`] is absent, its reader consumes the first byte.
 const BEHIND: [u8; 2] = [3, 4];
 
 impl<T: Serialize + Default + PartialEq> Serialize for Behind<T> {
