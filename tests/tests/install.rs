@@ -151,6 +151,31 @@ fn repeated_install_keeps_node_and_configuration() {
 }
 
 #[test]
+fn repeated_install_keeps_an_upgraded_binary() {
+    let host = Host::new();
+    host.run("install --advertise 127.0.0.1:7400", 0);
+    let binary = host.path("usr/local/bin/dunlin");
+    fs::write(&binary, "a newer build").expect("a binary");
+
+    let printed = host.run("install", 0);
+    assert!(printed.contains("dunlin upgrade FILE"), "{printed}");
+    assert_eq!(read(&binary), "a newer build");
+}
+
+#[test]
+fn uninstall_with_hand_written_unit_fails_unless_it_keeps_state() {
+    let host = Host::new();
+    host.run("install --advertise 127.0.0.1:7400", 0);
+    fs::create_dir_all(host.path("etc/systemd/system")).expect("a folder");
+    fs::write(host.path("etc/systemd/system/dunlin.service"), "[Service]\n").expect("a unit");
+    let before = host.list();
+
+    assert!(host.run("uninstall --yes", 2).contains("did not write"));
+    assert_eq!(host.list(), before);
+    host.run("uninstall --yes --keep-state", 0);
+}
+
+#[test]
 fn invalid_options_write_nothing() {
     let host = Host::new();
     let before = host.list();

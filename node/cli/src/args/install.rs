@@ -28,7 +28,7 @@ pub(crate) struct Install {
     pub(crate) join: Vec<String>,
     /// Join with this token [default: $DUNLIN_TOKEN]
     ///
-    /// The token is not stored. Other users of the host can see the command line while the command runs.
+    /// Prefer --token-file, because sudo logs the command line and other users of the host can see it.
     #[arg(long, value_name = "TOKEN")]
     pub(crate) token: Option<String>,
     /// Read the join token from a file

@@ -26,7 +26,12 @@ pub(super) fn connect(cli: &Cli, data_dir: &Path) -> Result<Client, Failure> {
     if addresses.is_empty() {
         return Ok(Client::new(agent_dir(data_dir)));
     }
-    Remote::connect(addresses).map(Client::remote)
+    let mut remote = Remote::connect(addresses)?;
+    // An upgrade restarts its coordinator, and only that node has the run's lease and the uploaded file.
+    if matches!(cli.command, Command::Upgrade(_)) {
+        remote.pin_address();
+    }
+    Ok(Client::remote(remote))
 }
 
 /// Returns the addresses to try; none for this machine. Options come first, then variables, then the current context.

@@ -68,6 +68,11 @@ impl Remote {
         Ok(Self { addresses, current: Mutex::new(Arc::new(login)), backoff: Mutex::new(None) })
     }
 
+    /// Forgets all addresses but the one in use, so that a reconnect never moves to another host.
+    pub(crate) fn pin_address(&mut self) {
+        self.addresses = vec![self.address()];
+    }
+
     /// The address that is in use.
     pub(crate) fn address(&self) -> Address {
         lock(&self.current).address.clone()

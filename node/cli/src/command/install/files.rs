@@ -20,6 +20,7 @@ const LOCAL: &str = "/usr/local";
 /// The manifest, below the prefix. Each line is a path below the prefix, and those of folders end with a slash.
 const MANIFEST: &str = "share/dunlin/manifest";
 const BINARY: &str = "bin/dunlin";
+const OWN_BINARY: &str = "/proc/self/exe";
 
 const UNITS: [(&str, &str); 2] = [
     (AGENT_UNIT, include_str!("../../../../../packaging/systemd/dunlin.service")),
@@ -61,10 +62,24 @@ pub(super) fn reject_overriding_units(layout: &Layout) -> Result<(), Failure> {
     Err(Failure::usage(format!("{} is a unit that `dunlin install` did not write", unit.display()), remedy))
 }
 
+/// True if `dunlin install` has put files below `/usr/local`.
+pub(super) fn has_manifest(layout: &Layout) -> bool {
+    layout.path(LOCAL).join(MANIFEST).exists()
+}
+
+/// True if the file exists and its content differs from the running binary.
+pub(super) fn is_other_binary(path: &Path) -> Result<bool, Failure> {
+    if !path.exists() {
+        return Ok(false);
+    }
+    let own = Path::new(OWN_BINARY);
+    Ok(fs::read(path).map_err(io_failure("read", path))? != fs::read(own).map_err(io_failure("read", own))?)
+}
+
 /// Installs this binary and its files. Returns true if the binary or a unit has changed.
 pub(super) fn install(layout: &Layout) -> Result<bool, Failure> {
     let prefix = layout.path(LOCAL);
-    let own = Path::new("/proc/self/exe");
+    let own = Path::new(OWN_BINARY);
     let mut files = generate(LOCAL)?;
     files.push((BINARY.to_owned(), fs::read(own).map_err(io_failure("read", own))?));
 

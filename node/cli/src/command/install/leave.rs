@@ -1,5 +1,6 @@
 //! Takes this node out of its cluster before an uninstall: drains it, and has a peer remove it.
 
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use dunlin_agent::api::types::{OrderNodeBody, OrderWord, OrderedNode, WhatIfBody, default_timeout_ms};
@@ -7,7 +8,7 @@ use dunlin_core::contract::Ack;
 use dunlin_core::query::ask::Change;
 use serde_json::{Value, json};
 
-use super::POLL_INTERVAL;
+use super::{POLL_INTERVAL, is_agent_running};
 use crate::client::Client;
 use crate::command::node_edit::remaining_replicas;
 use crate::failure::{Failure, Kind};
@@ -25,7 +26,13 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(70);
 ///
 /// # Errors
 /// The node is still a member.
-pub(super) fn leave(client: &Client, me: &NodeRow, nodes: &[NodeRow], timeout: Duration) -> Result<(), Failure> {
+pub(super) fn leave(
+    client: &Client,
+    data_dir: &Path,
+    me: &NodeRow,
+    nodes: &[NodeRow],
+    timeout: Duration,
+) -> Result<(), Failure> {
     if !nodes.iter().any(is_live_peer) {
         return Err(Failure::failed("no other node is up"));
     }
@@ -35,13 +42,17 @@ pub(super) fn leave(client: &Client, me: &NodeRow, nodes: &[NodeRow], timeout: D
         // A removed agent may exit before it answers.
         Ok(_) | Err(_) => {}
     }
-    let has_exited = || client.get::<Value>("status").is_err();
+    let has_exited = || is_agent_running(data_dir).map(|is_running| !is_running);
     let is_removal = |event: &Value| event["reason"] == "self-removed";
-    let is_removed = || client.get::<Vec<Value>>("events").map_or(true, |events| events.iter().any(is_removal));
-    if !wait_until(REMOVAL_TIMEOUT, || Ok(is_removed()))? {
+    let is_removed = || match client.get::<Vec<Value>>("events") {
+        Ok(events) => Ok(events.iter().any(is_removal)),
+        // A removed agent exits. One that does not answer may only be slow.
+        Err(_) => has_exited(),
+    };
+    if !wait_until(REMOVAL_TIMEOUT, is_removed)? {
         return Err(Failure::failed("no other node has removed it; they may run an older version"));
     }
-    wait_until(EXIT_TIMEOUT, || Ok(has_exited()))?;
+    wait_until(EXIT_TIMEOUT, has_exited)?;
     render::print_line(&format!("node {} has left the cluster", me.name))
 }
 

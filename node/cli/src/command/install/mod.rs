@@ -14,6 +14,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use dunlin_agent::identity::lock::{DataLock, LockError};
 use serde_json::Value;
 
 pub(super) use files::write_package_files;
@@ -43,7 +44,7 @@ pub(super) fn run(args: &Install, data_dir: &Path) -> CommandResult {
     let membership = membership::create_or_join(&layout, args)?;
     render::print_line(&membership.to_string())?;
 
-    let started = set_up_service(&layout, &config);
+    let started = set_up_service(&layout, &config, &membership);
     // The token exists only in this process, so print it even if the agent has not started.
     if let Membership::Created { join_command, .. } = &membership {
         let hours = membership::TOKEN_HOURS;
@@ -52,15 +53,9 @@ pub(super) fn run(args: &Install, data_dir: &Path) -> CommandResult {
     started.map(|()| ExitCode::SUCCESS)
 }
 
-fn set_up_service(layout: &Layout, config: &str) -> Result<(), Failure> {
+fn set_up_service(layout: &Layout, config: &str, membership: &Membership) -> Result<(), Failure> {
     let mut has_changed = files::write_if_changed(&layout.config(), config.as_bytes(), 0o644)?;
-    if !layout.is_packaged() {
-        has_changed |= files::install(layout)?;
-        render::print_line(&format!(
-            "installed {} with units, manual pages and completions",
-            layout.binary().display()
-        ))?;
-    }
+    has_changed |= if layout.is_packaged() { switch_to_package(layout)? } else { install_program(layout, membership)? };
     if !layout.is_this_host() {
         return Ok(());
     }
@@ -69,6 +64,48 @@ fn set_up_service(layout: &Layout, config: &str) -> Result<(), Failure> {
     wait_for_agent(&Client::new(&layout.data_dir()))?;
     render::print_line(&format!("the agent is running, configured by {}", layout.config().display()))?;
     render::print_line(&format!("to use dunlin without sudo: usermod -aG {} USER, and log in again", system::GROUP))
+}
+
+/// Installs the program below `/usr/local`. Returns true if the agent needs a restart.
+///
+/// A member keeps the build that it has, with that build's units. Replacing it could undo a `dunlin upgrade`.
+fn install_program(layout: &Layout, membership: &Membership) -> Result<bool, Failure> {
+    let binary = layout.binary();
+    let is_repeated = matches!(membership, Membership::Existing(_)) && files::has_manifest(layout);
+    if is_repeated && files::is_other_binary(&binary)? {
+        eprintln!("warning: kept {}, which is another build than this one", binary.display());
+        eprintln!("  to replace it, run: dunlin upgrade FILE");
+        return Ok(false);
+    }
+    let needs_restart = files::install(layout)?;
+    render::print_line(&format!("installed {} with units, manual pages and completions", binary.display()))?;
+    Ok(needs_restart)
+}
+
+/// Removes an installation below `/usr/local`, which hides the package. Returns true if the agent needs a restart.
+///
+/// Only the package's own build does this, so that repeating the command with another build changes no version.
+fn switch_to_package(layout: &Layout) -> Result<bool, Failure> {
+    if !files::has_manifest(layout) {
+        return Ok(false);
+    }
+    if files::is_other_binary(&layout.path("/usr/bin/dunlin"))? {
+        eprintln!("warning: {} hides the package", layout.binary().display());
+        eprintln!("  to switch to the package, run: /usr/bin/dunlin install");
+        return Ok(false);
+    }
+    files::remove(layout)?;
+    render::print_line(&format!("removed {} and its files, which hid the package", layout.binary().display()))?;
+    Ok(true)
+}
+
+/// True if a process holds the lock of the data directory. An agent holds it even while it does not answer.
+fn is_agent_running(data_dir: &Path) -> Result<bool, Failure> {
+    match DataLock::take(data_dir) {
+        Ok(_) => Ok(false),
+        Err(LockError::Held { .. }) => Ok(true),
+        Err(error @ LockError::Io { .. }) => Err(Failure::failed(error.to_string())),
+    }
 }
 
 fn wait_for_agent(client: &Client) -> Result<(), Failure> {

@@ -3,13 +3,13 @@
 use std::io::{IsTerminal as _, stdin};
 use std::path::Path;
 use std::process::ExitCode;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use dunlin_agent::uninstall::{UninstallError, delete_state, remove_workloads_and_network};
 use dunlin_net::{Credentials, NodeKeys};
 
 use super::layout::{AGENT_UNIT, Layout, PROCESSES_UNIT};
-use super::{files, leave, system};
+use super::{POLL_INTERVAL, START_TIMEOUT, files, is_agent_running, leave, system};
 use crate::args::Uninstall;
 use crate::client::Client;
 use crate::command::CommandResult;
@@ -17,9 +17,15 @@ use crate::failure::{Failure, Kind};
 use crate::render;
 use crate::rows::{NodeRow, VolumeRow};
 
+/// How often the lock must be free before the agent counts as stopped. A restart frees it for well under a second.
+const FREE_LOCK_POLLS: u32 = 20;
+
 pub(crate) fn run(args: &Uninstall, data_dir: &Path) -> CommandResult {
     let layout = Layout::new(args.root.as_deref(), data_dir)?;
     let data_dir = layout.data_dir();
+    if !args.keep_state {
+        files::reject_overriding_units(&layout)?;
+    }
     if !args.yes {
         confirm(args)?;
     }
@@ -79,7 +85,7 @@ fn leave_cluster(data_dir: &Path, timeout: Duration) -> Result<(), Failure> {
         eprintln!("  if other nodes still list it, run this on one of them: dunlin node rm {}", keys.id());
     };
     let client = Client::new(data_dir);
-    let nodes: Vec<NodeRow> = client.get("nodes").unwrap_or_default();
+    let nodes = read_nodes(&client, data_dir)?.unwrap_or_default();
     let Some(me) = nodes.iter().find(|node| node.me) else {
         warn("its agent is not running");
         return render::print_line("kept all mounted folders, and all volumes: see `docker volume ls`");
@@ -94,10 +100,32 @@ fn leave_cluster(data_dir: &Path, timeout: Duration) -> Result<(), Failure> {
     if nodes.iter().all(|node| node.me || node.state == "left") {
         return render::print_line(&format!("{} is the last node, so its cluster ends", me.name));
     }
-    if let Err(failure) = leave::leave(&client, me, &nodes, timeout) {
+    if let Err(failure) = leave::leave(&client, data_dir, me, &nodes, timeout) {
         warn(failure.message());
     }
     Ok(())
+}
+
+/// Asks the agent for all nodes, and waits for one that is slow or restarts. Returns `None` if no agent runs.
+fn read_nodes(client: &Client, data_dir: &Path) -> Result<Option<Vec<NodeRow>>, Failure> {
+    let deadline = Instant::now() + START_TIMEOUT;
+    // The polls need not be consecutive: systemd restarts the agent of a removed node again and again.
+    let mut free_polls = 0;
+    while free_polls < FREE_LOCK_POLLS {
+        let error = match client.get("nodes") {
+            Ok(nodes) => return Ok(Some(nodes)),
+            Err(error) => error,
+        };
+        if !is_agent_running(data_dir)? {
+            free_polls += 1;
+        } else if Instant::now() > deadline {
+            let message = format!("the agent is running, but does not answer: {}", error.message());
+            let remedy = "repeat the command; to uninstall without leaving, first run `systemctl stop dunlin`";
+            return Err(Failure::new(Kind::TimedOut, message, remedy));
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    Ok(None)
 }
 
 /// Deletes the node's state, its configuration and the group.
