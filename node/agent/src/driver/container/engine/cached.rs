@@ -17,7 +17,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _};
 use tokio::time::timeout;
 
 use super::pulls::{Queue, STALL_TIMEOUT};
-use super::stored::{give_to_engine, has_image};
+use super::stored::{check_architecture, give_to_engine, has_image};
 use super::{Engine, call, text};
 use crate::driver::Drivers;
 use crate::images::{ANSWER_WITHIN, ImageStore, PullAnswer};
@@ -64,6 +64,7 @@ impl Engine {
             let installed = async {
                 // Fetch outside the queue: two nodes could otherwise fill their queues waiting for each other.
                 let Some(copy) = store.fetch_cached(&image, &progress).await? else { return Ok(false) };
+                check_architecture(&image, &copy)?;
                 queue.run(give_to_engine(&store, &docker, &copy, tagged)).await.map(|()| true)
             };
             installed.await.unwrap_or_else(|why: String| {

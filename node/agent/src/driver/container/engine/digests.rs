@@ -126,6 +126,24 @@ impl Engine {
         }
     }
 
+    /// Removes the Compose file's tag from an earlier image, after `image` came from the cache. A deploy from this node
+    /// could otherwise pin the earlier one. The tag is never taken from an image without a retention tag.
+    pub(super) async fn remove_stale_plain_tag(&self, image: &str) {
+        let Reference { repository, tag: Some(tag), digest: Some(_) } = Reference::parse(image) else { return };
+        let (Ok(docker), Some(current)) = (self.client(), self.retention_tag(image)) else { return };
+        let (plain, suffix) = (format!("{repository}:{tag}"), self.tag_suffix());
+        let Ok(found) = call(docker.inspect_image(&plain)).await else { return };
+        let names = found.repo_tags.unwrap_or_default();
+        let is_retained = names.len() > 1 && names.iter().any(|name| name.ends_with(&suffix));
+        let is_current = names.iter().any(|name| name.ends_with(&current));
+        if is_retained
+            && !is_current
+            && let Err(error) = call(docker.remove_image(&plain, None::<RemoveImageOptions>, None)).await
+        {
+            tracing::warn!(image = plain, %error, "the engine kept a stale tag, so a deploy may pin an earlier image");
+        }
+    }
+
     async fn tag_image(&self, image: &str, tag: &str) {
         let Ok(docker) = self.client() else { return };
         let options = TagImageOptionsBuilder::default().repo(Reference::parse(image).repository).tag(tag).build();

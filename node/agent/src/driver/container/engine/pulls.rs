@@ -166,6 +166,8 @@ impl Engine {
         if self.find_name(&docker, image).await == image {
             self.retain_image(image).await;
             self.move_plain_tag(image).await;
+        } else {
+            self.remove_stale_plain_tag(image).await;
         }
         Ok(())
     }

@@ -75,12 +75,18 @@ pub(super) async fn install(
     let digest = parse_digest(&image.digest).map_err(|problem| Problem::from(problem).to_string())?;
     let _shown_as_on_its_way = store.track(&digest);
     let entry = store.fetch(&image.name, &digest, 0).await.map_err(|problem| problem.to_string())?;
+    check_architecture(&image.name, &entry)?;
+    give_to_engine(&store, &docker, &entry, local_name).await
+}
+
+/// Fails if an image of the store is for another CPU architecture than this host's.
+pub(super) fn check_architecture(name: &str, image: &Entry) -> Result<(), String> {
     let offered = host::platform().arch;
-    if let Some(built_for) = entry.architecture.clone().filter(|built_for| *built_for != offered) {
-        let problem = ImageProblem::WrongArchitecture { name: image.name, built_for, offered };
+    if let Some(built_for) = image.architecture.clone().filter(|built_for| *built_for != offered) {
+        let problem = ImageProblem::WrongArchitecture { name: name.to_owned(), built_for, offered };
         return Err(Problem::from(problem).to_string());
     }
-    give_to_engine(&store, &docker, &entry, local_name).await
+    Ok(())
 }
 
 /// Gives an image of the store to the engine under `local_name`.
