@@ -22,13 +22,15 @@ pub(crate) enum Kind {
 #[derive(Clone, Debug)]
 pub(crate) struct Failure {
     pub(crate) kind: Kind,
+    /// True if the agent refused a stream because it has too many open.
+    pub(crate) is_at_stream_limit: bool,
     message: String,
     remedy: String,
 }
 
 impl Failure {
     pub(crate) fn new(kind: Kind, message: impl Into<String>, remedy: impl Into<String>) -> Self {
-        Self { kind, message: message.into(), remedy: remedy.into() }
+        Self { kind, is_at_stream_limit: false, message: message.into(), remedy: remedy.into() }
     }
 
     pub(crate) fn failed(message: impl Into<String>) -> Self {
@@ -52,7 +54,8 @@ impl Failure {
             "timed-out" => Kind::TimedOut,
             _ => Kind::Failed,
         };
-        Self::new(kind, body.error, body.remedy)
+        let is_at_stream_limit = body.reason.as_deref() == Some("too-many-streams");
+        Self { kind, is_at_stream_limit, message: body.error, remedy: body.remedy }
     }
 
     /// The message without the suggested fix, for callers that report the failure and continue.

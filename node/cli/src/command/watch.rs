@@ -1,7 +1,7 @@
 //! Gives a command that waits the current rows of some listings, and wakes it when they change.
 //!
 //! The first read is a plain listing, so a command that has nothing to wait for opens no stream. The first wait opens
-//! the stream of changes. If the agent is too old for that, the listings are polled.
+//! the stream of changes. If the agent is too old for that or has too many streams open, the listings are polled.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
@@ -15,7 +15,7 @@ use crate::client::{Client, percent_encode};
 use crate::failure::{Failure, Kind};
 use crate::rows::FromJson;
 
-/// The shortest and the longest pause between two polls of an older agent.
+/// The shortest and the longest pause between two polls.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(100);
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 /// How long a command sleeps at most before it checks its own timeouts.
@@ -29,7 +29,8 @@ enum Link {
     Opening,
     Open,
     Lost(Failure),
-    Unsupported,
+    /// The agent is too old for the stream, or has too many streams open.
+    Polling,
 }
 
 /// The rows as of the last `synced` event.
@@ -82,7 +83,7 @@ impl Watch {
 
     /// True if each read is a request to the agent.
     pub(super) fn is_polling(&self) -> bool {
-        self.shared.as_deref().is_none_or(|shared| matches!(lock(shared).link, Link::Unsupported))
+        self.shared.as_deref().is_none_or(|shared| matches!(lock(shared).link, Link::Polling))
     }
 
     /// The current rows of a topic.
@@ -124,7 +125,7 @@ impl Watch {
             let left = longest.saturating_sub(began.elapsed());
             let is_overdue = mirror.synced_at.elapsed() > RESTART_TIMEOUT;
             let timeout = match &mirror.link {
-                Link::Unsupported => break,
+                Link::Polling => break,
                 Link::Lost(failure) if is_overdue => return Err(failure.clone()),
                 // A command that was suspended gives its stream some time to catch up.
                 Link::Opening | Link::Open if is_overdue && began.elapsed() > LONGEST_PAUSE => {
@@ -157,7 +158,7 @@ impl Watch {
     }
 }
 
-/// Applies the stream to the mirror, until the watch is dropped or the agent turns out to be too old.
+/// Applies the stream to the mirror, until the watch is dropped or the agent refuses the stream.
 fn follow(mut changes: Changes, shared: &Weak<Shared>, filter: &Filter) {
     let (mut is_reset, mut edits) = (false, Vec::new());
     loop {
@@ -172,8 +173,8 @@ fn follow(mut changes: Changes, shared: &Weak<Shared>, filter: &Filter) {
                 continue;
             }
             Message::Synced { .. } => Link::Open,
-            Message::Lost(failure) => Link::Lost(failure),
-            Message::Unsupported(_) => Link::Unsupported,
+            Message::Lost(failure) if !failure.is_at_stream_limit => Link::Lost(failure),
+            Message::Lost(_) | Message::Unsupported(_) => Link::Polling,
         };
         let Some(shared) = shared.upgrade() else { return };
         let mut mirror = lock(&shared);
@@ -182,7 +183,7 @@ fn follow(mut changes: Changes, shared: &Weak<Shared>, filter: &Filter) {
         }
         mirror.link = link;
         shared.1.notify_all();
-        if matches!(mirror.link, Link::Unsupported) {
+        if matches!(mirror.link, Link::Polling) {
             return;
         }
     }
@@ -225,6 +226,21 @@ mod tests {
         assert!(watch.wait(Duration::ZERO).expect("an answer") && watch.is_polling());
         assert_eq!(names(&mut watch), ["oslo"]);
         assert!(requests.recv().expect("a request").contains("/v1/nodes?at_least=7 "));
+    }
+
+    #[test]
+    fn agent_with_too_many_streams_is_polled() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let socket = UnixListener::bind(dir.path().join("dunlin.sock")).expect("a socket");
+        let agent = std::thread::spawn(move || {
+            let (mut stream, _) = socket.accept().expect("a connection");
+            BufReader::new(&stream).lines().map_while(Result::ok).take_while(|line| !line.is_empty()).for_each(drop);
+            let body = r#"{"error": "busy", "kind": "too-many", "reason": "too-many-streams"}"#;
+            write!(stream, "HTTP/1.1 429 Too Many Requests\r\n\r\n{body}").expect("room");
+        });
+        let mut watch = Watch::new(&Client::new(dir.path()), &[Topic::Nodes], None);
+        assert!(watch.wait(Duration::ZERO).expect("an answer") && watch.is_polling());
+        agent.join().expect("a request");
     }
 
     /// Answers one request with these events. Returns the request line and the open connection.
