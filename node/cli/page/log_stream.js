@@ -19,13 +19,20 @@ export class LogStream {
   #sentIds = null;
   #isSending = false;
   #stop = new AbortController();
+  #connection = null;
+  #wake = () => {};
 
   constructor() {
+    // A hidden tab disconnects, because all tabs share the browser's six connections.
+    const onChange = () => (document.hidden ? this.#connection?.abort() : this.#wake());
+    document.addEventListener('visibilitychange', onChange, { signal: this.#stop.signal });
     this.#receive();
   }
 
   close() {
     this.#stop.abort();
+    this.#connection?.abort();
+    this.#wake();
   }
 
   /**
@@ -49,8 +56,13 @@ export class LogStream {
   }
 
   async #receive() {
-    const { signal } = this.#stop;
-    while (!signal.aborted) {
+    while (!this.#stop.signal.aborted) {
+      if (document.hidden) {
+        await new Promise((resolve) => (this.#wake = resolve));
+        continue;
+      }
+      this.#connection = new AbortController();
+      const { signal } = this.#connection;
       try {
         for await (const batch of readLines('/logs', signal)) {
           for (const line of batch) if (line) this.#add(JSON.parse(line));
@@ -60,7 +72,7 @@ export class LogStream {
         // The stream of changes fails too, and the page reports that.
       }
       this.#view = null;
-      await sleep(RETRY_MS);
+      if (!signal.aborted) await sleep(RETRY_MS);
     }
   }
 

@@ -17,8 +17,10 @@ use crate::failure::{Failure, Kind};
 
 /// The maximum number of open connections. Further ones are closed immediately.
 const MAX_CONNECTIONS: usize = 64;
-/// The timeout for each read from the browser and each write to it.
-const TIMEOUT: Duration = Duration::from_secs(30);
+/// The time in which a browser must send its whole request. A slow sender would otherwise hold a connection for long.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout for each write to the browser.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The pause after a failed `accept`, which would fail again at once while descriptors are short.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
@@ -91,13 +93,14 @@ impl Server {
     }
 
     fn answer(&self, browser: &mut TcpStream) -> io::Result<()> {
-        browser.set_read_timeout(Some(TIMEOUT))?;
-        browser.set_write_timeout(Some(TIMEOUT))?;
+        let deadline = Instant::now() + REQUEST_TIMEOUT;
+        browser.set_read_timeout(Some(REQUEST_TIMEOUT))?;
+        browser.set_write_timeout(Some(WRITE_TIMEOUT))?;
         browser.set_nodelay(true)?;
         // Browsers open spare connections. One that stays silent gets no response, which a later request would read.
         browser.peek(&mut [0])?;
-        let Some(request) = Request::read(&*browser) else {
-            return send_error(browser, 400, "the request is malformed or too large");
+        let Some(request) = Request::read(DeadlineReader { browser, deadline }) else {
+            return send_error(browser, 400, "the request is malformed, too large or too slow");
         };
         if !is_same_origin(request.header("host"), request.header("origin")) {
             return send_error(browser, 403, "only the page itself, at 127.0.0.1 or localhost, may send requests");
@@ -146,6 +149,23 @@ impl Server {
             Ok(document) => send_json(browser, 200, &document),
             Err(failure) => send_error(browser, if failure.kind == Kind::Usage { 400 } else { 502 }, failure.message()),
         }
+    }
+}
+
+/// Reads from a browser, and fails once the deadline has passed.
+struct DeadlineReader<'a> {
+    browser: &'a mut TcpStream,
+    deadline: Instant,
+}
+
+impl io::Read for DeadlineReader<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let left = self.deadline.saturating_duration_since(Instant::now());
+        if left.is_zero() {
+            return Err(io::ErrorKind::TimedOut.into());
+        }
+        self.browser.set_read_timeout(Some(left))?;
+        io::Read::read(self.browser, buffer)
     }
 }
 
