@@ -47,6 +47,11 @@ fn wait_for_problem(viewer: &Viewer, reason: &str, subject: &str, count: u64) ->
     })
 }
 
+fn wait_for_no_problems(viewer: &Viewer) {
+    viewer
+        .until("no problems", |received| received.rows("problems").first().map_or(Ok(()), |row| Err(row.to_string())));
+}
+
 fn read_log(cluster: &Cluster, problem: &Value) -> String {
     let words: Vec<&str> = problem["remedy"].as_str().expect("a remedy").split(' ').skip(1).collect();
     text(&cluster.nodes[0].run(&words).stdout)
@@ -64,7 +69,8 @@ fn stream_equals_the_listings_after_each_kind_of_change() {
         ]
     };
     deploy(&cluster, &services(1), &["--wait"]);
-    assert_eq!(wait_until_equal(&cluster, &viewer, "a deploy").rows("problems"), [] as [Value; 0]);
+    wait_until_equal(&cluster, &viewer, "a deploy");
+    wait_for_no_problems(&viewer);
     deploy(&cluster, &services(2), &["--wait"]);
     wait_until_equal(&cluster, &viewer, "an update");
     for command in ["scale shop/web=5", "node label n2 rack=7", "node drain n2 --wait", "node undrain n2"] {
@@ -135,8 +141,7 @@ fn each_fault_of_a_service_is_one_problem_that_leads_to_its_log() {
     assert!(listed.as_array().expect("a list").is_sorted_by_key(|row| row["rank"].as_u64()), "{listed}");
     assert!(!listed.to_string().contains("shop/fine"), "{listed}");
     deploy(&cluster, &services[6..], &[]);
-    viewer
-        .until("no problems", |received| received.rows("problems").first().map_or(Ok(()), |row| Err(row.to_string())));
+    wait_for_no_problems(&viewer);
 }
 
 #[test]

@@ -114,6 +114,8 @@ fn follower_survives_a_lost_session_and_a_lost_agent() {
         return;
     }
     let (sshd, mut cluster) = (Sshd::start(), Cluster::start(2));
+    // With two hosts, each first gets one second, which a busy machine can miss. `ssh` uses an option's first value.
+    sshd.write_ssh_wrapper("-oConnectTimeout=60");
     assert!(cluster.deploy(0, &ticking_stack(1, "n2"), &["--wait"]).status.success());
     let dirs = [0, 1].map(|n| cluster.nodes[n].dir.clone());
     let follower = Follower::start(&sshd, &dirs.each_ref().map(|dir| address("oslo", dir)).join(","));
@@ -140,7 +142,7 @@ fn context_skips_dead_hosts_and_does_not_affect_local_commands() {
     let (sshd, cluster) = (Sshd::start(), Cluster::start(1));
     let run = |code, args: &[&str]| expect_exit(code, &mut laptop(&sshd, args));
     // The kernel accepts connections to this port, and nothing ever answers.
-    let silent = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let silent = TcpListener::bind((sshd::ip_address(), 0)).expect("a port");
     let dead = format!("ssh://oslo:{}", silent.local_addr().expect("its address").port());
 
     run(0, &["context", "create", "prod", &dead, &address("oslo", &cluster.nodes[0].dir)]);

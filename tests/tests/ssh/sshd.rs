@@ -1,10 +1,11 @@
 //! A real `sshd` on loopback, with its own keys, configuration and users, and the laptop that logs in to it.
 
 use std::fs::{self, File, Permissions};
-use std::net::TcpListener;
+use std::net::Ipv4Addr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicU16, Ordering};
 
 use dunlin_tests::cluster::TIMEOUT;
 use dunlin_tests::env::{dunlin, has_namespaces, has_program, skip_test};
@@ -21,6 +22,15 @@ const PASSWORD_HASH: &str =
 const START: &str = r#"set -e; mount -t tmpfs -o mode=755 tmpfs /run; mkdir /run/sshd
 mount --bind passwd /etc/passwd; mount --bind shadow /etc/shadow; mount --bind "$1" server/dunlin
 exec "$0" -D -e -f "$PWD/sshd_config""#;
+
+/// The port of the next server. It is below the ephemeral range, so the kernel gives it to no other socket.
+static NEXT_PORT: AtomicU16 = AtomicU16::new(12_200);
+
+/// The loopback address of this process's servers.
+pub(crate) fn ip_address() -> Ipv4Addr {
+    let [.., high, low] = std::process::id().to_be_bytes();
+    Ipv4Addr::new(127, 99, high, low)
+}
 
 /// True if this machine can run [`Sshd`]. If not, it records the test as skipped.
 pub(crate) fn can_run(test: &str) -> bool {
@@ -49,15 +59,15 @@ impl Sshd {
             let made = Command::new("ssh-keygen").args(["-q", "-t", "ed25519", "-N", "", "-f"]).arg(path(key)).status();
             assert!(made.expect("ssh-keygen").success());
         }
-        let port = TcpListener::bind("127.0.0.1:0").and_then(|free| free.local_addr()).expect("a port").port();
+        let (ip, port) = (ip_address(), NEXT_PORT.fetch_add(1, Ordering::Relaxed));
         let server = format!(
-            "ListenAddress 127.0.0.1:{port}\nHostKey {at}/host_key\nAuthorizedKeysFile {at}/user_key.pub\n\
+            "ListenAddress {ip}:{port}\nHostKey {at}/host_key\nAuthorizedKeysFile {at}/user_key.pub\n\
              PidFile none\nStrictModes no\nUsePAM no\nPermitRootLogin yes\nDisableForwarding yes\nMaxSessions 1\n\
              SetEnv PATH={at}/server\n"
         );
         // The cheap key exchange saves a second of processor time per test.
         let client = format!(
-            "HostName 127.0.0.1\nPort {port}\nUser root\nIdentityFile {at}/user_key\nIdentitiesOnly yes\n\
+            "HostName {ip}\nPort {port}\nUser root\nIdentityFile {at}/user_key\nIdentitiesOnly yes\n\
              IdentityAgent none\nUserKnownHostsFile {at}/known_hosts\nGlobalKnownHostsFile /dev/null\n\
              HostKeyAlias oslo\nKexAlgorithms curve25519-sha256\nRequestTTY force\nRemoteCommand false\n"
         );
@@ -72,8 +82,7 @@ impl Sshd {
         command.args(["--mount", "sh", "-c", START, SSHD]).arg(dunlin()).current_dir(&dir);
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(File::create(path("log")).expect("a log"));
         let sshd = Self { server: command.spawn().expect("sshd"), dir };
-        // `ssh` finds its configuration through the password file, not through `HOME`.
-        sshd.write_script("laptop/ssh", &format!("exec /usr/bin/ssh -F {} \"$@\"", sshd.path("ssh_config").display()));
+        sshd.write_ssh_wrapper("");
         until("sshd", TIMEOUT, || if sshd.log().contains("Server listening") { Ok(()) } else { Err(sshd.log()) });
         sshd
     }
@@ -81,6 +90,13 @@ impl Sshd {
     /// A path in the server's folder. The folders `server` and `laptop` are on the `PATH` of those machines.
     pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
+    }
+
+    /// Writes the laptop's `ssh`, which puts these options before those of its caller.
+    pub(crate) fn write_ssh_wrapper(&self, options: &str) {
+        // `ssh` finds its configuration through the password file, not through `HOME`.
+        let config = self.path("ssh_config");
+        self.write_script("laptop/ssh", &format!("exec /usr/bin/ssh -F {} {options} \"$@\"", config.display()));
     }
 
     pub(crate) fn write_script(&self, name: &str, script: &str) {
