@@ -73,7 +73,7 @@ async fn remove(context: &Context, by: &Requester, body: RemoveNodeBody) -> Resu
 /// A peer that removes the node drops its connection instead of replying. So the response only names the peers that
 /// were asked, and the event `self-removed` or the agent's exit confirms the removal.
 pub(super) async fn leave(context: &Context) -> Result<Answer, Problem> {
-    let peers: Vec<NodeId> = context.net.quic_stats().rtt.into_iter().map(|(peer, _)| peer).take(LEAVE_PEERS).collect();
+    let peers: Vec<NodeId> = context.net.quic_stats().rtt.into_keys().take(LEAVE_PEERS).collect();
     let names = context.handle.names(peers.clone()).await?;
     join_all(peers.into_iter().map(|peer| relay::request_removal(&context.net, peer))).await;
     json(StatusCode::OK, &names)

@@ -112,7 +112,8 @@ impl App {
 
     /// Runs the text after `:`. A name in the cluster wins over the abbreviation of a list, but not over its full name.
     pub(super) fn run_command(&mut self, text: &str) {
-        let (word, name) = text.trim().split_once(' ').map_or((text.trim(), ""), |(word, name)| (word, name.trim()));
+        let text = text.trim();
+        let (word, name) = text.split_once(' ').map_or((text, ""), |(word, name)| (word, name.trim()));
         if word == "whatif" && name.contains('=') {
             self.go_to_first_view();
             return self.open_whatif(name.to_owned());
