@@ -2,12 +2,12 @@
 //! systemd and the Debian package.
 
 use std::fs;
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use dunlin_tests::cluster::{Cluster, TIMEOUT, kill9, processes_in, text};
-use dunlin_tests::env::dunlin;
+use dunlin_tests::env::{dunlin, is_root, skip_test};
 use dunlin_tests::wait::until;
 use tempfile::TempDir;
 
@@ -188,6 +188,51 @@ fn invalid_options_write_nothing() {
         assert!(host.run(words, 2).contains(message), "{words}");
     }
     assert_eq!(host.list(), before);
+}
+
+#[test]
+fn unprivileged_install_sets_the_user_of_both_units_and_refuses_upgrades() {
+    let host = Host::new();
+    host.run("install --advertise 127.0.0.1:7400 --unprivileged", 0);
+    // A provisioning tool may repeat the command without the option.
+    host.run("install", 0);
+    for unit in ["dunlin", "dunlin-processes"] {
+        let drop_in = read(&host.path(&format!("etc/systemd/system/{unit}.service.d/dunlin-user.conf")));
+        assert!(drop_in.contains("\nUser=dunlin\n"), "{drop_in}");
+    }
+    assert!(read(&host.path("etc/dunlin.toml")).contains("upgrades = \"off\""));
+    host.run("uninstall --yes", 0);
+    assert!(!host.list().iter().any(|path| path.contains("dunlin")), "{:?}", host.list());
+}
+
+#[test]
+fn unprivileged_install_fails_after_an_agent_has_run_as_root() {
+    let host = Host::new();
+    host.run("install --advertise 127.0.0.1:7400", 0);
+    fs::write(host.path("var/lib/dunlin/state.redb"), "").expect("a file");
+    assert!(host.run("install --unprivileged", 2).contains("has run as root"));
+    assert!(!host.path("etc/systemd").exists());
+}
+
+#[test]
+fn unprivileged_uninstall_follows_no_link_to_files_of_root() {
+    if !is_root() {
+        return skip_test("unprivileged_uninstall_follows_no_link_to_files_of_root", "changing users needs root");
+    }
+    let host = Host::new();
+    fs::set_permissions(host.root.path(), fs::Permissions::from_mode(0o755)).expect("a mode");
+    host.run("install --advertise 127.0.0.1:7400 --unprivileged", 0);
+    fs::create_dir(host.path("precious")).expect("a folder");
+    fs::write(host.path("precious/file"), "kept").expect("a file");
+    std::os::unix::fs::symlink(host.path("precious"), host.path("var/lib/dunlin/allocs")).expect("a link");
+    let chown = Command::new("chown").args(["--recursive", "65534"]).arg(host.path("var/lib/dunlin")).status();
+    assert!(chown.expect("chown").success());
+
+    assert!(host.run("uninstall --yes", 1).contains("Permission denied"));
+    assert_eq!(read(&host.path("precious/file")), "kept");
+    fs::remove_file(host.path("var/lib/dunlin/allocs")).expect("the link");
+    host.run("uninstall --yes", 0);
+    assert!(!host.path("var/lib/dunlin").exists());
 }
 
 #[test]

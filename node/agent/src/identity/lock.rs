@@ -44,7 +44,8 @@ impl DataLock {
         let fail = |source| LockError::Io { data: data.to_owned(), source };
         fs::DirBuilder::new().recursive(true).mode(0o750).create(data).map_err(fail)?;
         let mut options = OpenOptions::new();
-        options.read(true).write(true).create(true).truncate(false).mode(0o600);
+        // Root may lock the directory of an unprivileged agent, whose workloads could put a link here.
+        options.read(true).write(true).create(true).truncate(false).mode(0o600).custom_flags(libc::O_NOFOLLOW);
         let file = options.open(data.join("dunlin.lock")).map_err(fail)?;
         let mut file = match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
             Ok(file) => file,
@@ -66,6 +67,15 @@ impl DataLock {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn lock_does_not_write_through_a_link() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join("other"), "kept").unwrap();
+        std::os::unix::fs::symlink("other", dir.path().join("dunlin.lock")).unwrap();
+        assert!(matches!(DataLock::take(dir.path()), Err(LockError::Io { .. })));
+        assert_eq!(fs::read_to_string(dir.path().join("other")).unwrap(), "kept");
+    }
 
     #[test]
     fn second_lock_fails_and_names_the_holder() {

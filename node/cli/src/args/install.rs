@@ -13,7 +13,8 @@ use clap::{Args, Subcommand};
 ///
 /// Without --join, a host that belongs to no cluster creates one and prints the command that joins other hosts.
 ///
-/// The agent runs as root. Members of the group `dunlin` can use it without sudo, which makes them root on every node.
+/// The agent runs as root, or with --unprivileged as the user `dunlin`. Members of the group `dunlin` can use it
+/// without sudo, which makes them root on every node.
 ///
 /// The command is safe to repeat. It keeps the node and its configuration, and restarts the agent only if a file has
 /// changed. It adds --join, --name, --advertise, --zone and --label to the configuration if they are not set there.
@@ -46,7 +47,15 @@ pub(crate) struct Install {
     /// Set a label on this node (repeatable)
     #[arg(long, value_name = "KEY=VALUE")]
     pub(crate) label: Vec<String>,
-    /// Write all files below this directory, and leave this host's groups and services alone
+    /// Create the system user `dunlin`, and run the agent and its processes as that user
+    ///
+    /// The node then has no service network, and refuses `dunlin upgrade`. Its processes have no resource limits, use
+    /// the host's resolver, and can read the node's keys.
+    ///
+    /// The user joins the group `docker` if that exists. Only a first installation can choose this.
+    #[arg(long)]
+    pub(crate) unprivileged: bool,
+    /// Write all files below this directory, and leave this host's users, groups and services alone
     ///
     /// The node is still created or joined, so do not copy the directory to several hosts.
     #[arg(long, value_name = "DIR")]
@@ -59,7 +68,7 @@ pub(crate) struct Install {
 /// command prints how to remove the node later.
 ///
 /// Then stops the remaining workloads, and removes their containers and cgroups, the service network with its firewall
-/// rules, the node's keys and state, the configuration, the group `dunlin`, and the files that `dunlin install` wrote.
+/// rules, the node's keys and state, the configuration, and the user, group and files that `dunlin install` created.
 /// Files of the Debian package are left to `apt purge dunlin`. Needs root.
 ///
 /// Prints the volumes and folders that it keeps. Uninstalling the last node deletes the cluster.
@@ -77,7 +86,7 @@ pub(crate) struct Uninstall {
     /// Wait at most this many seconds for replicas to move to other nodes
     #[arg(long, default_value_t = 60, value_name = "SECONDS", conflicts_with = "keep_state")]
     pub(crate) timeout: u32,
-    /// Remove an installation below this directory, and leave this host's groups and services alone
+    /// Remove an installation below this directory, and leave this host's users, groups and services alone
     #[arg(long, value_name = "DIR")]
     pub(crate) root: Option<PathBuf>,
 }

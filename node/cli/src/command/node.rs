@@ -35,7 +35,8 @@ pub(super) fn run(client: &Client, args: &Node, data_dir: &Path) -> CommandResul
             Ok(ExitCode::SUCCESS)
         }
         Node::StopProcesses => {
-            dunlin_agent::stop_processes(data_dir).map_err(|error| Failure::failed(error.to_string()))?;
+            let stop = || dunlin_agent::stop_processes(data_dir).map_err(|error| Failure::failed(error.to_string()));
+            super::install::as_owner_of(data_dir, stop)?;
             Ok(ExitCode::SUCCESS)
         }
     }

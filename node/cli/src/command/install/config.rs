@@ -31,7 +31,10 @@ pub(super) fn merge(path: &Path, args: &Install) -> Result<String, Failure> {
         ("zone", args.zone.clone().map(Value::from)),
         ("label", list(args.label.clone())),
     ];
-    for (key, value) in options.into_iter().filter_map(|(key, value)| Some((key, value?))) {
+    // An unprivileged agent cannot replace its binary. With `off`, `dunlin upgrade --all` still upgrades the other nodes.
+    let upgrades = (args.unprivileged && !existing.contains_key("upgrades")).then(|| Value::from("off"));
+    let options = options.into_iter().chain([("upgrades", upgrades)]);
+    for (key, value) in options.filter_map(|(key, value)| Some((key, value?))) {
         match existing.get(key) {
             None => {
                 let line_break = if text.is_empty() || text.ends_with('\n') { "" } else { "\n" };

@@ -29,7 +29,7 @@ impl Layout {
         Ok(Self { root: root.map(Path::to_owned) })
     }
 
-    /// True without `--root`. Only then may a command touch groups and services.
+    /// True without `--root`. Only then may a command touch users, groups and services.
     pub(super) const fn is_this_host(&self) -> bool {
         self.root.is_none()
     }
@@ -55,6 +55,16 @@ impl Layout {
 
     pub(super) fn data_dir(&self) -> PathBuf {
         self.path(ROOT_DATA_DIR)
+    }
+
+    /// True if the agent runs as the user `dunlin`.
+    pub(super) fn is_unprivileged(&self) -> bool {
+        self.unprivileged_drop_in(AGENT_UNIT).exists()
+    }
+
+    /// The drop-in that makes a unit run as the user `dunlin`.
+    pub(super) fn unprivileged_drop_in(&self, unit: &str) -> PathBuf {
+        self.admin_unit(&format!("{unit}.d")).join("dunlin-user.conf")
     }
 
     /// A unit file or drop-in folder among those of the administrator.

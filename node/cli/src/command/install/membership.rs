@@ -15,6 +15,7 @@ use dunlin_net::{Credentials, JoinToken};
 
 use super::config;
 use super::layout::Layout;
+use super::unprivileged::as_agent_user;
 use crate::args::{Agent, Install};
 use crate::command::agent::{settings, setup_failure};
 use crate::failure::Failure;
@@ -56,15 +57,19 @@ pub(super) fn create_or_join(layout: &Layout, args: &Install) -> Result<Membersh
         ..Agent::default()
     };
     let settings = settings(&agent, &layout.data_dir())?;
+    as_agent_user(layout, || load_or_set_up(&settings))
+}
+
+fn load_or_set_up(settings: &Settings) -> Result<Membership, Failure> {
     let credentials = Credentials::load(&settings.data_dir).map_err(|error| setup_failure(&error.into()))?;
     match (credentials, &settings.token) {
         (Some(credentials), token) => check_token(credentials.cluster, token.as_deref()),
-        (None, None) if settings.join.is_empty() => create(&settings),
+        (None, None) if settings.join.is_empty() => create(settings),
         (None, None) => Err(Failure::usage("joining needs --token", "run `dunlin token create` on any node")),
         (None, Some(_)) if settings.join.is_empty() => {
             Err(Failure::usage("a join token needs --join", "name any node of the cluster with --join HOST"))
         }
-        (None, Some(_)) => join(&settings),
+        (None, Some(_)) => join(settings),
     }
 }
 

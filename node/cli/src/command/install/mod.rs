@@ -9,6 +9,7 @@ mod leave;
 mod membership;
 mod system;
 mod uninstall;
+mod unprivileged;
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -39,12 +40,15 @@ pub(super) fn run(args: &Install, data_dir: &Path) -> CommandResult {
         system::require_systemd()?;
     }
     files::reject_overriding_units(&layout)?;
+    if args.unprivileged {
+        unprivileged::reject_root_node(&layout)?;
+    }
     let config = config::merge(&layout.config(), args)?;
     // Join before anything is written, so that a wrong address or token does not end up in the configuration.
     let membership = membership::create_or_join(&layout, args)?;
     render::print_line(&membership.to_string())?;
 
-    let started = set_up_service(&layout, &config, &membership);
+    let started = set_up_service(&layout, args, &config, &membership);
     // The token exists only in this process, so print it even if the agent has not started.
     if let Membership::Created { join_command, .. } = &membership {
         let hours = membership::TOKEN_HOURS;
@@ -53,16 +57,30 @@ pub(super) fn run(args: &Install, data_dir: &Path) -> CommandResult {
     started.map(|()| ExitCode::SUCCESS)
 }
 
-fn set_up_service(layout: &Layout, config: &str, membership: &Membership) -> Result<(), Failure> {
+/// Runs `work` as the user `dunlin` if this is the data directory of an unprivileged installation.
+pub(super) fn as_owner_of<T>(data_dir: &Path, work: impl FnOnce() -> Result<T, Failure>) -> Result<T, Failure> {
+    match Layout::new(None, data_dir) {
+        Ok(layout) if layout.data_dir() == data_dir => unprivileged::as_agent_user(&layout, work),
+        Ok(_) | Err(_) => work(),
+    }
+}
+
+fn set_up_service(layout: &Layout, args: &Install, config: &str, membership: &Membership) -> Result<(), Failure> {
     let mut has_changed = files::write_if_changed(&layout.config(), config.as_bytes(), 0o644)?;
     has_changed |= if layout.is_packaged() { switch_to_package(layout)? } else { install_program(layout, membership)? };
+    if layout.is_this_host() {
+        has_changed |= system::grant_group(&layout.data_dir())?;
+    }
+    if args.unprivileged || layout.is_unprivileged() {
+        has_changed |= unprivileged::set_up(layout)?;
+    }
     if !layout.is_this_host() {
         return Ok(());
     }
-    has_changed |= system::grant_group(&layout.data_dir())?;
     system::start_agent(has_changed)?;
     wait_for_agent(&Client::new(&layout.data_dir()))?;
-    render::print_line(&format!("the agent is running, configured by {}", layout.config().display()))?;
+    let user = if layout.is_unprivileged() { system::USER } else { "root" };
+    render::print_line(&format!("the agent is running as {user}, configured by {}", layout.config().display()))?;
     render::print_line(&format!("to use dunlin without sudo: usermod -aG {} USER, and log in again", system::GROUP))
 }
 

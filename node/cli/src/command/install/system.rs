@@ -1,11 +1,11 @@
-//! Changes this host's groups and services, through the system's own programs. `--root` never gets here.
+//! Changes this host's users, groups and services, through the system's own programs. `--root` never gets here.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use nix::unistd::Group;
+use nix::unistd::{Group, User};
 
 use super::files::io_failure;
 use super::layout::{AGENT_UNIT, PROCESSES_UNIT};
@@ -13,6 +13,12 @@ use crate::failure::Failure;
 
 /// The group whose members may use the agent's socket.
 pub(super) const GROUP: &str = "dunlin";
+/// The user of an unprivileged agent.
+pub(super) const USER: &str = "dunlin";
+/// The full name of a user that `dunlin install` has created. `packaging/debian/postrm` repeats it.
+const USER_COMMENT: &str = "dunlin agent";
+/// The group that may use Docker's socket.
+const ENGINE_GROUP: &str = "docker";
 /// Where the system's programs are. After a plain `su`, `PATH` lacks the `sbin` folders.
 const PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
 
@@ -37,17 +43,55 @@ fn run(program: &str, arguments: &[&str]) -> Result<String, Failure> {
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
-fn find_group() -> Result<Option<Group>, Failure> {
-    Group::from_name(GROUP).map_err(|error| Failure::failed(format!("cannot look up the group {GROUP}: {error}")))
+fn find_group(name: &str) -> Result<Option<Group>, Failure> {
+    Group::from_name(name).map_err(|error| Failure::failed(format!("cannot look up the group {name}: {error}")))
+}
+
+fn find_user() -> Result<Option<User>, Failure> {
+    User::from_name(USER).map_err(|error| Failure::failed(format!("cannot look up the user {USER}: {error}")))
+}
+
+/// Creates the user, and lets it use Docker if that is installed. Returns true if it has joined Docker's group.
+pub(super) fn create_user() -> Result<bool, Failure> {
+    if find_user()?.is_none() {
+        let no_login = ["--no-create-home", "--home-dir", "/nonexistent", "--shell", "/usr/sbin/nologin", USER];
+        run("useradd", &[&["--system", "--gid", GROUP, "--comment", USER_COMMENT], no_login.as_slice()].concat())?;
+    }
+    let lacks_engine = find_group(ENGINE_GROUP)?.is_some_and(|group| !group.mem.iter().any(|name| name == USER));
+    if lacks_engine {
+        run("usermod", &["--append", "--groups", ENGINE_GROUP, USER])?;
+    }
+    Ok(lacks_engine)
+}
+
+/// Makes the user the owner of a directory and of everything in it, unless it owns the directory already.
+pub(super) fn give_to_user(directory: &Path) -> Result<(), Failure> {
+    let owner = fs::metadata(directory).map_err(io_failure("read", directory))?.uid();
+    if find_user()?.is_some_and(|user| user.uid.as_raw() == owner) {
+        return Ok(());
+    }
+    run("chown", &["--recursive", USER, &format!("{}/", directory.display())]).map(drop)
+}
+
+/// Deletes the user if `dunlin install` has created it. Its data goes to root, because another user may get the id.
+pub(super) fn remove_user(data_dir: &Path) -> Result<(), Failure> {
+    if find_user()?.is_none_or(|user| user.gecos.as_bytes() != USER_COMMENT.as_bytes()) {
+        return Ok(());
+    }
+    if data_dir.exists() {
+        run("chown", &["--recursive", "--from", USER, "root:root", &format!("{}/", data_dir.display())])?;
+    }
+    run("userdel", &[USER]).map(drop)
 }
 
 /// Creates the group and gives it the data directory, from which the socket takes its group. Returns true if the
 /// directory had another group.
 pub(super) fn grant_group(data_dir: &Path) -> Result<bool, Failure> {
-    if find_group()?.is_none() {
+    if find_group(GROUP)?.is_none() {
         run("groupadd", &["--system", GROUP])?;
     }
-    let group = find_group()?.ok_or_else(|| Failure::failed(format!("groupadd did not create the group {GROUP}")))?;
+    let group =
+        find_group(GROUP)?.ok_or_else(|| Failure::failed(format!("groupadd did not create the group {GROUP}")))?;
     let grant = || {
         let has_changed = fs::metadata(data_dir)?.gid() != group.gid.as_raw();
         chown(data_dir, None, Some(group.gid.as_raw()))?;
@@ -58,11 +102,16 @@ pub(super) fn grant_group(data_dir: &Path) -> Result<bool, Failure> {
 }
 
 /// Deletes the group. A data directory that stays goes back to root, because another group may get the id.
+///
+/// The group stays if it is the primary group of a user `dunlin` that an administrator has created.
 pub(super) fn remove_group(data_dir: &Path) -> Result<(), Failure> {
+    if find_user()?.zip(find_group(GROUP)?).is_some_and(|(user, group)| user.gid == group.gid) {
+        return Ok(());
+    }
     if data_dir.exists() {
         chown(data_dir, None, Some(0)).map_err(io_failure("change the group of", data_dir))?;
     }
-    find_group()?.map_or(Ok(()), |_| run("groupdel", &[GROUP]).map(drop))
+    find_group(GROUP)?.map_or(Ok(()), |_| run("groupdel", &[GROUP]).map(drop))
 }
 
 /// Starts the agent now and at every boot.

@@ -9,6 +9,7 @@ use dunlin_agent::uninstall::{UninstallError, delete_state, remove_workloads_and
 use dunlin_net::{Credentials, NodeKeys};
 
 use super::layout::{AGENT_UNIT, Layout, PROCESSES_UNIT};
+use super::unprivileged::as_agent_user;
 use super::{POLL_INTERVAL, START_TIMEOUT, files, is_agent_running, leave, system};
 use crate::args::Uninstall;
 use crate::client::Client;
@@ -30,13 +31,13 @@ pub(crate) fn run(args: &Uninstall, data_dir: &Path) -> CommandResult {
         confirm(args)?;
     }
     if !args.keep_state {
-        leave_cluster(&data_dir, Duration::from_secs(args.timeout.into()))?;
+        as_agent_user(&layout, || leave_cluster(&data_dir, Duration::from_secs(args.timeout.into())))?;
     }
     let has_services = layout.is_this_host() && system::has_systemd();
     if has_services {
         system::stop_agent()?;
     }
-    remove_workloads_and_network(&data_dir).map_err(|error| failure(&error))?;
+    as_agent_user(&layout, || remove_workloads_and_network(&data_dir).map_err(|error| failure(&error)))?;
     if args.keep_state {
         if data_dir.exists() {
             render::print_line(&format!("kept {}, and all volumes and folders", data_dir.display()))?;
@@ -128,10 +129,16 @@ fn read_nodes(client: &Client, data_dir: &Path) -> Result<Option<Vec<NodeRow>>, 
     Ok(None)
 }
 
-/// Deletes the node's state, its configuration and the group.
+/// Deletes the node's state, its configuration, the user and the group.
 fn remove_state(layout: &Layout) -> Result<(), Failure> {
-    for path in delete_state(&layout.data_dir()).map_err(|error| failure(&error))? {
+    let data_dir = layout.data_dir();
+    for path in as_agent_user(layout, || delete_state(&data_dir).map_err(|error| failure(&error)))? {
         render::print_line(&format!("kept {}", path.display()))?;
+    }
+    // Only root can remove the directory itself.
+    let _has_data = std::fs::remove_dir(&data_dir);
+    if layout.is_this_host() {
+        system::remove_user(&data_dir)?;
     }
     files::remove_file(&layout.config())?;
     for unit in [AGENT_UNIT, PROCESSES_UNIT] {
@@ -140,5 +147,5 @@ fn remove_state(layout: &Layout) -> Result<(), Failure> {
             std::fs::remove_dir_all(&drop_ins).map_err(files::io_failure("remove", &drop_ins))?;
         }
     }
-    if layout.is_this_host() { system::remove_group(&layout.data_dir()) } else { Ok(()) }
+    if layout.is_this_host() { system::remove_group(&data_dir) } else { Ok(()) }
 }
