@@ -151,5 +151,9 @@ pub(super) fn forget_units() -> Result<(), Failure> {
     for unit in [AGENT_UNIT, PROCESSES_UNIT] {
         let _not_loaded = run("systemctl", &["reset-failed", unit]);
     }
+    // systemd cannot remove the unit's control group while workloads outlive the agent, and may not try again.
+    for hierarchy in ["/sys/fs/cgroup", "/sys/fs/cgroup/unified", "/sys/fs/cgroup/systemd"] {
+        let _absent_or_in_use = fs::remove_dir(Path::new(hierarchy).join("system.slice").join(AGENT_UNIT));
+    }
     run("systemctl", &["daemon-reload"]).map(drop)
 }
