@@ -31,7 +31,7 @@ pub(super) fn merge(path: &Path, args: &Install) -> Result<String, Failure> {
         ("zone", args.zone.clone().map(Value::from)),
         ("label", list(args.label.clone())),
     ];
-    // An unprivileged agent cannot replace its binary. With `off`, `dunlin upgrade --all` still upgrades the other nodes.
+    // An unprivileged agent cannot replace its binary. With `off`, an upgrade of all nodes goes on without it.
     let upgrades = (args.unprivileged && !existing.contains_key("upgrades")).then(|| Value::from("off"));
     let options = options.into_iter().chain([("upgrades", upgrades)]);
     for (key, value) in options.filter_map(|(key, value)| Some((key, value?))) {
