@@ -101,11 +101,12 @@ fn dns_and_ping_reach_every_host_from_every_pool_address() {
     let internal = lab.container("10.200.1.2", &["a"]);
     lab.one.plan.internal.insert(ip("10.200.1.2"));
     lab.apply();
-    for (client, own) in [(&internal, "10.200.1.2"), (&lab.one.net, "10.200.1.1")] {
-        for (host, address) in [(&lab.one.net, "10.200.1.1"), (&lab.two.net, "10.200.2.1")] {
-            let target = format!("{address}:53");
-            assert_eq!(client.open(&target, &host.listen(53)).seen_as, ip(own));
-            assert_eq!(exchange_udp(&client.connect_udp(&target), &host.bind_udp(&target)), ip(own));
+    for (host, address) in [(&lab.one.net, "10.200.1.1"), (&lab.two.net, "10.200.2.1")] {
+        let target = format!("{address}:53");
+        let (listener, socket) = (host.listen(53), host.bind_udp(&target));
+        for (client, own) in [(&internal, "10.200.1.2"), (&lab.one.net, "10.200.1.1")] {
+            assert_eq!(client.open(&target, &listener).seen_as, ip(own));
+            assert_eq!(exchange_udp(&client.connect_udp(&target), &socket), ip(own));
             assert!(client.pings(address));
         }
     }

@@ -1,4 +1,7 @@
 //! Unnamed network namespaces, and sockets in them. A namespace disappears with its test, even if the test fails.
+//!
+//! Bind each port only once per namespace. A closed socket keeps its port while a child process of another test holds
+//! a copy of it, between fork and exec.
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read as _, Write as _};

@@ -110,8 +110,9 @@ fn closed_input_chain_opens_for_the_tunnel_dns_and_members_only() {
         for target in ["192.0.2.1:7401", "192.0.2.1:7402"] {
             exchange_udp(&lab.lan.connect_udp(target), &host.bind_udp(target));
         }
+        let dns = host.bind_udp("10.200.1.1:53");
         for client in [&other, &remote] {
-            exchange_udp(&client.connect_udp("10.200.1.1:53"), &host.bind_udp("10.200.1.1:53"));
+            exchange_udp(&client.connect_udp("10.200.1.1:53"), &dns);
         }
         let process = host.listen(8000);
         member.open("10.200.1.1:8000", &process);

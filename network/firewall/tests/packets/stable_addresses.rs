@@ -73,6 +73,7 @@ fn published_port_numbers_work_at_the_virtual_address() {
     let client = lab.container("10.200.1.2", &["a"]);
     let servers = ["10.200.1.3", "10.200.2.2"].map(|address| lab.container(address, &["a"]));
     let listeners = servers.each_ref().map(|server| server.listen(80));
+    let socket = servers[0].bind_udp("0.0.0.0:80");
     for addresses in [&["10.200.1.3"][..], &["10.200.1.3", "10.200.2.2"]] {
         lab.serve(SERVICE, addresses);
         let aliases =
@@ -83,7 +84,7 @@ fn published_port_numbers_work_at_the_virtual_address() {
             client.open("10.201.0.1:8080", listener);
         }
         client.open("10.201.0.1:80", &listeners[0]);
-        exchange_udp(&client.connect_udp("10.201.0.1:8080"), &servers[0].bind_udp("0.0.0.0:80"));
+        exchange_udp(&client.connect_udp("10.201.0.1:8080"), &socket);
     }
 }
 
@@ -119,13 +120,15 @@ fn udp_flow_moves_when_its_backend_leaves_and_tcp_stays() {
     };
     point_to(&mut lab, "10.200.2.2");
     let sockets = ["10.201.0.1:8125", "172.28.0.5:8125"].map(|target| client.connect_udp(target));
+    let backend = old.bind_udp("0.0.0.0:8125");
     for socket in &sockets {
-        exchange_udp(socket, &old.bind_udp("0.0.0.0:8125"));
+        exchange_udp(socket, &backend);
     }
     let request = client.open("10.201.0.1:80", &old.listen(80));
     point_to(&mut lab, "10.200.2.3");
+    let backend = new.bind_udp("0.0.0.0:8125");
     for socket in &sockets {
-        exchange_udp(socket, &new.bind_udp("0.0.0.0:8125"));
+        exchange_udp(socket, &backend);
     }
     request.exchange().expect("a stopping replica finishes its requests");
 }
@@ -142,8 +145,9 @@ fn udp_flow_started_without_a_backend_reaches_the_first_backend() {
     lab.serve(SERVICE, &["10.200.2.2"]);
     fix(&mut lab, "a", "172.28.0.5", &["10.200.2.2"]);
     lab.apply();
+    let backend = server.bind_udp("0.0.0.0:8125");
     for socket in &sockets {
-        exchange_udp(socket, &server.bind_udp("0.0.0.0:8125"));
+        exchange_udp(socket, &backend);
     }
 }
 
