@@ -8,14 +8,15 @@ use std::process::Command;
 
 use dunlin_agent::disk::Disk;
 use dunlin_gossip::model::{
-    Allocation, Failure, Home, Mode, NodeHeader, NodeOrders, Origin, PortRange, Preemptible, Refusal, Removal, Rollout,
-    RosterEntry, Service, SlotResult, StackManifest, Strategy, Token, VoterList, Workload,
+    AddressClaim, Allocation, Failure, Home, Mode, NodeHeader, NodeOrders, Origin, PoolChoice, PortRange, Preemptible,
+    Refusal, Removal, Rollout, RosterEntry, Service, SlotResult, StackManifest, Strategy, Token, VoterList, Workload,
 };
 use dunlin_gossip::state::AwayReport;
 use dunlin_gossip::state::hours::{Hours, Settled};
 use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{Kind, Record, codec};
 use dunlin_net::{Credentials, NodeKeys};
+use dunlin_store::Store;
 use dunlin_tests::cluster::{Cluster, TIMEOUT};
 use dunlin_tests::env::{has_namespaces, skip_test};
 use dunlin_tests::wait::until;
@@ -28,7 +29,9 @@ use tempfile::TempDir;
 const RELEASED: &str = "395752e";
 /// The last build before the extension section. It added `host_ip`, host addresses and origins.
 const LAST_WITH_TAILS: &str = "412cbeb";
-const FIXTURES: [&str; 2] = [RELEASED, LAST_WITH_TAILS];
+/// Release 0.2.0: format version 1 with extension fields, the image store and the service network.
+const SECOND_RELEASE: &str = "898bf389";
+const FIXTURES: [&str; 3] = [RELEASED, LAST_WITH_TAILS, SECOND_RELEASE];
 
 fn unpack(name: &str) -> TempDir {
     let folder = TempDir::new().unwrap();
@@ -98,6 +101,8 @@ fn every_record_decodes_and_encodes_to_the_same_bytes() {
                 Kind::FINISH => encoded_again::<SlotResult>,
                 Kind::VOLUME => encoded_again::<Home>,
                 Kind::ORIGIN => encoded_again::<Origin>,
+                Kind::NETWORK_POOLS => encoded_again::<PoolChoice>,
+                Kind::VIRTUAL_ADDRESS => encoded_again::<AddressClaim>,
                 Kind::HEADER => encoded_again::<NodeHeader>,
                 Kind::ALLOCATION => encoded_again::<Allocation>,
                 Kind::REFUSAL => encoded_again::<Refusal>,
@@ -170,6 +175,15 @@ fn fields_added_after_the_release_are_decoded() {
     assert_eq!(stored.service("shop/db").spec.host_ips.of("5432"), [address("192.0.2.1")]);
     assert!(stored.first_header().host_addresses.all.contains(&address("192.0.2.2")));
     assert_eq!(stored.only::<Origin>(Kind::ORIGIN).folder, "/srv/shop");
+}
+
+#[test]
+fn image_store_of_the_second_release_has_its_image_whole() {
+    let folder = unpack(SECOND_RELEASE);
+    let store = Store::open(&folder.path().join("data/images"));
+    let [entry] = store.entries().try_into().expect("one image");
+    assert!(entry.name.ends_with("stored:fixture"), "{}", entry.name);
+    assert!(store.verify_image(&entry.digest).unwrap());
 }
 
 #[test]
