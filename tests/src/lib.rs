@@ -7,6 +7,7 @@ pub mod large;
 pub mod netns;
 pub mod parity;
 pub mod query;
+pub mod site;
 pub mod upgrade;
 pub mod viewer;
 pub mod web;

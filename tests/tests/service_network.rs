@@ -9,6 +9,8 @@ mod doctor;
 mod lifecycle;
 #[path = "service_network/nightly_applications.rs"]
 mod nightly_applications;
+#[path = "service_network/power.rs"]
+mod power;
 #[path = "service_network/reach.rs"]
 mod reach;
 #[path = "service_network/support.rs"]

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use serde_json::Value;
@@ -16,17 +17,36 @@ pub struct Container {
     pub id: String,
     /// The container's address in each Docker network, by network name.
     pub networks: BTreeMap<String, Ipv4Addr>,
-    pid: u64,
+    /// The folder of its first process in `/proc`.
+    process: PathBuf,
 }
 
 impl Container {
+    /// Asks an engine for the running container of a replica. `proc` is the `/proc` of the engine's host.
+    pub(crate) fn find(
+        replica: &str,
+        proc: &Path,
+        docker: impl Fn(&[&str]) -> Result<String, String>,
+    ) -> Result<Self, String> {
+        let ids = docker(&["ps", "--quiet", "--filter", &format!("label=dunlin.replica={replica}")])?;
+        let id = ids.lines().next().ok_or_else(|| format!("{replica} does not run"))?;
+        Self::read(&docker(&["inspect", id])?, proc).ok_or_else(|| format!("{replica} has exited"))
+    }
+
     /// Parses the output of `docker inspect`. Returns `None` unless the container is running.
-    pub(super) fn read(inspected: &str) -> Option<Self> {
+    fn read(inspected: &str, proc: &Path) -> Option<Self> {
         let container = &serde_json::from_str::<Value>(inspected).ok()?[0];
         let networks = container["NetworkSettings"]["Networks"].as_object()?.iter();
         let networks = networks.filter_map(|(name, at)| Some((name.clone(), at["IPAddress"].as_str()?.parse().ok()?)));
         let pid = container["State"]["Pid"].as_u64().filter(|pid| *pid > 0)?;
-        Some(Self { id: container["Id"].as_str()?.to_owned(), networks: networks.collect(), pid })
+        let process = proc.join(pid.to_string());
+        Some(Self { id: container["Id"].as_str()?.to_owned(), networks: networks.collect(), process })
+    }
+
+    /// The id of the container's first process, as its host sees it.
+    #[must_use]
+    pub fn pid(&self) -> String {
+        self.process.file_name().unwrap_or_default().display().to_string()
     }
 
     /// The container's address in the service network.
@@ -41,7 +61,10 @@ impl Container {
     /// The program's output, if it failed.
     pub fn run(&self, args: &[&str]) -> Result<String, String> {
         let mut command = Command::new("nsenter");
-        command.args(["--target", &self.pid.to_string(), "--net", "--mount", "--uts", "/bin/busybox"]).args(args);
+        for (option, file) in [("net", "net"), ("mount", "mnt"), ("uts", "uts")] {
+            command.arg(format!("--{option}={}/ns/{file}", self.process.display()));
+        }
+        command.arg("/bin/busybox").args(args);
         output_of(command.env_clear().env("PATH", "/usr/bin:/bin").stdin(Stdio::null()))
     }
 
@@ -69,12 +92,12 @@ impl Container {
     /// # Errors
     /// Any error of `work`.
     pub fn within<T: Send>(&self, work: impl FnOnce() -> std::io::Result<T> + Send) -> std::io::Result<T> {
-        tun::within_file(&format!("/proc/{}/ns/net", self.pid), work)
+        tun::within_file(&format!("{}/ns/net", self.process.display()), work)
     }
 }
 
 /// Runs a command and returns its standard output. On failure, the error holds all output and the exit status.
-pub(super) fn output_of(command: &mut Command) -> Result<String, String> {
+pub(crate) fn output_of(command: &mut Command) -> Result<String, String> {
     let output = command.output().map_err(|error| error.to_string())?;
     let stdout = text(&output.stdout).trim().to_owned();
     if output.status.success() {

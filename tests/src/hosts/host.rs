@@ -201,9 +201,8 @@ impl Host {
     /// # Errors
     /// The replica is not running on this host.
     pub fn container(&self, replica: &str) -> Result<Container, String> {
-        let id = self.docker(&["ps", "--quiet", "--filter", &format!("label=dunlin.replica={replica}")])?;
-        let id = id.lines().next().ok_or_else(|| format!("{replica} does not run on {}", self.name))?;
-        Container::read(&self.docker(&["inspect", id])?).ok_or_else(|| format!("{replica} has exited"))
+        Container::find(replica, Path::new("/proc"), |args| self.docker(args))
+            .map_err(|why| format!("{}: {why}", self.name))
     }
 
     /// The processes on this host outside containers, each with its command line.
@@ -226,24 +225,13 @@ impl Host {
         fs::read_to_string(self.dir.join("engine.log")).unwrap_or_default()
     }
 
-    /// The control groups of this host's containers in all hierarchies, each before its parent.
-    fn cgroups(&self) -> Vec<PathBuf> {
-        let folders = |parent: &Path| {
-            let entries = fs::read_dir(parent).into_iter().flatten().flatten();
-            entries.map(|entry| entry.path()).filter(|path| path.is_dir()).collect::<Vec<_>>()
-        };
-        let hierarchies = folders(Path::new(CGROUPS)).into_iter().chain([CGROUPS.into()]);
-        let parents = hierarchies.map(|hierarchy| hierarchy.join(&self.namespace)).filter(|parent| parent.is_dir());
-        parents.flat_map(|parent| folders(&parent).into_iter().chain([parent])).collect()
-    }
-
     /// Kills the agent, the engine and all workloads. It does not panic, since a failed test calls it too.
     pub(super) fn kill_everything(&mut self) {
         stop_child(&mut self.agent, Signal::SIGKILL);
         stop_child(&mut self.engine, Signal::SIGKILL);
         for _ in 0..500 {
             let members = |group: &PathBuf| fs::read_to_string(group.join("cgroup.procs")).unwrap_or_default();
-            let contained: String = self.cgroups().iter().map(members).collect();
+            let contained: String = list_cgroups(&self.namespace).iter().map(members).collect();
             let left: Vec<Pid> = self.processes().into_iter().map(|(pid, _)| pid).chain(pids(&contained)).collect();
             if left.is_empty() {
                 return;
@@ -257,9 +245,20 @@ impl Host {
 impl Drop for Host {
     fn drop(&mut self) {
         self.kill_everything();
-        self.cgroups().into_iter().for_each(|group| _ = fs::remove_dir(group));
+        list_cgroups(&self.namespace).into_iter().for_each(|group| _ = fs::remove_dir(group));
         run_best_effort("ip", &["netns", "del", &self.namespace]);
     }
+}
+
+/// The control group of this name and its children, in all hierarchies. Each group comes before its parent.
+pub(crate) fn list_cgroups(name: &str) -> Vec<PathBuf> {
+    let folders = |parent: &Path| {
+        let entries = fs::read_dir(parent).into_iter().flatten().flatten();
+        entries.map(|entry| entry.path()).filter(|path| path.is_dir()).collect::<Vec<_>>()
+    };
+    let hierarchies = folders(Path::new(CGROUPS)).into_iter().chain([CGROUPS.into()]);
+    let parents = hierarchies.map(|hierarchy| hierarchy.join(name)).filter(|parent| parent.is_dir());
+    parents.flat_map(|parent| folders(&parent).into_iter().chain([parent])).collect()
 }
 
 /// Parses process ids, one per line. A control group lists a process of another PID namespace as 0.

@@ -16,7 +16,9 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 pub use container::Container;
+pub(crate) use container::output_of;
 pub use host::Host;
+pub(crate) use host::list_cgroups;
 pub use images::write_random;
 
 use crate::cluster::{TIMEOUT, text};
@@ -49,6 +51,13 @@ pub fn can_run(test: &str) -> bool {
         skip_test(test, "it needs root, /dev/net/tun, dockerd, nft, iptables and busybox");
     }
     can
+}
+
+/// Checks that the output of `dunlin nodes` has this many live nodes with an engine. The error holds the rows.
+pub(crate) fn check_all_have_engines(rows: &Value, count: usize) -> Result<(), String> {
+    let has_engine = |row: &&Value| row["state"] == "alive" && row["drivers"].to_string().contains("docker");
+    let alive = rows.as_array().into_iter().flatten().filter(has_engine).count();
+    if alive == count { Ok(()) } else { Err(rows.to_string()) }
 }
 
 impl Hosts {
@@ -120,11 +129,8 @@ impl Hosts {
     pub fn wait_for_engines(&self) {
         for host in &self.all {
             until("all nodes alive", TIMEOUT, || {
-                let rows = host.json(&["nodes"])?;
-                let has_engine =
-                    |row: &&Value| row["state"] == "alive" && row["drivers"].to_string().contains("docker");
-                let alive = rows.as_array().into_iter().flatten().filter(has_engine).count();
-                if alive == self.all.len() { Ok(()) } else { Err(format!("{rows}\n{}", host.log())) }
+                check_all_have_engines(&host.json(&["nodes"])?, self.all.len())
+                    .map_err(|rows| format!("{rows}\n{}", host.log()))
             });
         }
     }

@@ -1,0 +1,232 @@
+//! One machine of a site: its disk, its power, and the commands that run on it.
+
+use std::fs::{self, File};
+use std::io::{self, BufRead as _, BufReader};
+use std::net::Ipv4Addr;
+use std::os::fd::AsRawFd as _;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Output, Stdio};
+
+use serde_json::Value;
+
+use crate::cluster::{TIMEOUT, text};
+use crate::hosts::{Container, GATEWAY, list_cgroups, output_of};
+use crate::netns::{run_checked, tun};
+use crate::wait::until;
+
+/// The size of each disk. The file is sparse.
+const DISK_BYTES: u64 = 8 << 30;
+/// The file that [`Machine::fill_disk`] writes.
+const FILLER: &str = "/filler";
+/// `EXT4_GOING_FLAGS_NOLOGFLUSH`: neither the journal nor any data is written first.
+const WITHOUT_FLUSH: u32 = 2;
+
+nix::ioctl_read!(
+    /// `EXT4_IOC_SHUTDOWN` of linux/ext4.h. Despite its direction, the kernel reads the argument.
+    ext4_shutdown,
+    b'X',
+    125,
+    u32
+);
+
+/// A machine with its own ext4 disk, processes, network and boot id. It sees the test machine's `/usr` and none of its
+/// other files. Dropping it kills everything on it.
+#[derive(Debug)]
+pub struct Machine {
+    /// The host name, which is also the name of its node.
+    pub name: String,
+    /// The address of `eth0`.
+    pub address: Ipv4Addr,
+    /// Extra arguments for each agent that starts from now on.
+    pub agent_args: Vec<String>,
+    /// Extra arguments for each engine that starts from now on.
+    pub engine_args: Vec<String>,
+    /// The name of its containers' control group.
+    pub(super) cgroup: String,
+    /// A folder of the test machine with the disk and the logs.
+    dir: PathBuf,
+    /// Process 1 and its id, while the power is on.
+    init: Option<(Child, u32)>,
+}
+
+impl Machine {
+    /// Formats the disk. The machine is off.
+    pub(super) fn new(name: &str, address: Ipv4Addr, site: &Path) -> Self {
+        let dir = site.join(name);
+        fs::create_dir_all(dir.join("root")).expect("a folder");
+        let disk = dir.join("disk");
+        File::create(&disk).and_then(|file| file.set_len(DISK_BYTES)).expect("a disk");
+        run_checked("mke2fs", &["-q", "-t", "ext4", "-E", "lazy_journal_init=1", &disk.display().to_string()]);
+        let cgroup = format!("{}-{name}", site.file_name().expect("a folder's name").display());
+        Self { name: name.to_owned(), address, agent_args: vec![], engine_args: vec![], cgroup, dir, init: None }
+    }
+
+    /// Boots the machine, without a network. The files in `programs` overlay `/usr`.
+    pub(super) fn power_on(&mut self, programs: &Path) {
+        let disk = self.dir.join("disk");
+        until("the last boot to release the disk", TIMEOUT, || {
+            let loops = run_checked("losetup", &["--associated", &disk.display().to_string()]);
+            if loops.is_empty() { Ok(()) } else { Err(loops) }
+        });
+        let mut command = Command::new("unshare");
+        command.args(["--mount", "--net", "--uts", "--ipc", "--pid", "--fork"]);
+        command.args(["bash", "-c", include_str!("init.sh"), "init", &self.name]);
+        command.arg(disk).arg(programs).arg(self.dir.join("root")).arg(GATEWAY.to_string());
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(self.open_log("init"));
+        let mut init = command.spawn().expect("unshare starts");
+        let mut line = String::new();
+        BufReader::new(init.stdout.take().expect("its output")).read_line(&mut line).expect("a line");
+        let pid = line.trim().parse().unwrap_or_else(|_| panic!("{} did not boot: {}", self.name, self.log("init")));
+        self.init = Some((init, pid));
+    }
+
+    /// Stops all writes to the disk at once, then kills everything. Data that was not synced is lost.
+    pub(super) fn power_off(&mut self) {
+        let folder = File::open(self.path("/etc")).expect("a folder on the disk");
+        let mut flags = WITHOUT_FLUSH;
+        // SAFETY: `flags` is a valid `u32` that outlives the call.
+        unsafe { ext4_shutdown(folder.as_raw_fd(), &raw mut flags) }.expect("the file system shuts down");
+        drop(folder);
+        self.kill_everything();
+    }
+
+    fn kill_everything(&mut self) {
+        if let Some((mut init, _)) = self.init.take() {
+            // `wait` closes the input of process 1, which then exits.
+            let _ended = init.wait();
+        }
+    }
+
+    /// True if the power is on.
+    #[must_use]
+    pub fn is_on(&self) -> bool {
+        self.init.is_some()
+    }
+
+    pub(super) fn pid(&self) -> u32 {
+        self.init.as_ref().unwrap_or_else(|| panic!("{} is off", self.name)).1
+    }
+
+    /// The path under which the test sees an absolute path of this machine, until the next power cut.
+    #[must_use]
+    pub fn path(&self, path: &str) -> PathBuf {
+        format!("/proc/{}/root{path}", self.pid()).into()
+    }
+
+    /// Writes a file at an absolute path, and creates its folders.
+    ///
+    /// # Panics
+    /// If the file cannot be written.
+    pub fn write(&self, path: &str, content: impl AsRef<[u8]>) {
+        let path = self.path(path);
+        fs::create_dir_all(path.parent().expect("a folder")).expect("the folders");
+        fs::write(path, content).expect("a file");
+    }
+
+    /// Builds a command that runs on this machine as root, in the folder `dir`, with a clean environment.
+    #[must_use]
+    pub fn command(&self, dir: &str, program: &str) -> Command {
+        let mut command = Command::new("nsenter");
+        command.args(["--target", &self.pid().to_string(), "--mount", "--net", "--uts", "--ipc", "--pid"]);
+        command.args(["env", "--chdir", dir, program]).stdin(Stdio::null());
+        command.env_clear().env("HOME", "/root").env("PATH", "/usr/local/bin:/usr/sbin:/usr/bin");
+        command
+    }
+
+    /// Runs a program in `/root` and returns its output.
+    ///
+    /// # Errors
+    /// The program's output, if it failed.
+    pub fn run(&self, program: &str, args: &[&str]) -> Result<String, String> {
+        output_of(self.command("/root", program).args(args))
+    }
+
+    /// Runs a shell script in `/root` and returns its output.
+    ///
+    /// # Panics
+    /// If a command of the script fails.
+    pub fn sh(&self, script: &str) -> String {
+        self.run("sh", &["-ec", script]).unwrap_or_else(|output| panic!("{}: {script}: {output}", self.name))
+    }
+
+    /// Runs a `dunlin` command in the folder `dir`.
+    ///
+    /// # Panics
+    /// If `nsenter` cannot be started.
+    #[must_use]
+    pub fn dunlin(&self, dir: &str, args: &[&str]) -> Output {
+        self.command(dir, "dunlin").args(args).output().expect("nsenter starts")
+    }
+
+    /// Runs a `dunlin` command with `--json` and parses its output, whatever its exit code.
+    ///
+    /// # Errors
+    /// The command's error output.
+    pub fn json(&self, args: &[&str]) -> Result<Value, String> {
+        let output = self.dunlin("/root", &[args, &["--json"]].concat());
+        serde_json::from_slice(&output.stdout).map_err(|_| format!("{}: {args:?}: {}", self.name, text(&output.stderr)))
+    }
+
+    /// Writes `/root/STACK/compose.yaml`, deploys it, and waits until it is ready. Returns what the command printed.
+    ///
+    /// # Panics
+    /// If the deploy fails.
+    pub fn deploy(&self, stack: &str, compose: &str) -> String {
+        self.write(&format!("/root/{stack}/compose.yaml"), compose);
+        let output = self.dunlin(&format!("/root/{stack}"), &["deploy", "--wait", "--timeout", "240"]);
+        let printed = text(&output.stdout) + &text(&output.stderr);
+        assert!(output.status.success(), "{printed}\n{:?}", self.run("dunlin", &["ps"]));
+        printed
+    }
+
+    /// The running container of a replica such as `shop/web.1`, as the engine reports it.
+    ///
+    /// # Errors
+    /// The replica is not running on this machine.
+    pub fn container(&self, replica: &str) -> Result<Container, String> {
+        Container::find(replica, &self.path("/proc"), |args| self.run("docker", args))
+            .map_err(|why| format!("{}: {why}", self.name))
+    }
+
+    /// Runs `work` in this machine's network. Sockets that it opens stay there.
+    ///
+    /// # Errors
+    /// Any error of `work`.
+    pub fn within<T: Send>(&self, work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
+        tun::within_file(&format!("/proc/{}/ns/net", self.pid()), work)
+    }
+
+    /// Uses up all free space, including root's reserve.
+    pub fn fill_disk(&self) {
+        // Syncing releases space that ext4 has set aside for delayed writes. `dd` takes the last blocks.
+        self.sh(&format!(
+            "sync -f /; fallocate -l {DISK_BYTES} {FILLER} || true
+             for _ in 1 2; do dd if=/dev/zero of={FILLER} bs=1k oflag=append conv=notrunc || sync -f /; done"
+        ));
+    }
+
+    /// Frees the space that [`Self::fill_disk`] took.
+    pub fn free_disk(&self) {
+        self.sh(&format!("rm {FILLER}; sync -f /"));
+    }
+
+    /// Logs are kept off the machine's disk, so they survive power cuts and a full disk.
+    pub(super) fn open_log(&self, name: &str) -> File {
+        File::options().create(true).append(true).open(self.dir.join(format!("{name}.log"))).expect("a log")
+    }
+
+    /// The output of a daemon such as `agent` or `engine`, from all boots.
+    #[must_use]
+    pub fn log(&self, daemon: &str) -> String {
+        text(&fs::read(self.dir.join(format!("{daemon}.log"))).unwrap_or_default())
+    }
+}
+
+impl Drop for Machine {
+    fn drop(&mut self) {
+        self.kill_everything();
+        for group in list_cgroups(&self.cgroup) {
+            let _best_effort = fs::remove_dir(group);
+        }
+    }
+}

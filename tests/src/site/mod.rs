@@ -1,0 +1,202 @@
+//! A site of machines with their own disks and power switches, for tests of data and of faults.
+//!
+//! ```text
+//! h1 10.79.0.1, h2 10.79.0.2, ... --- switch 10.79.0.254 --- laptop 10.79.0.100
+//! ```
+//!
+//! Each host runs an engine and an agent, at their default paths. The laptop runs neither. The switch is the default
+//! gateway and has no way out. All machines end with the test process, even if it is killed.
+
+mod daemons;
+mod machine;
+
+use std::fs;
+use std::net::Ipv4Addr;
+use std::path::Path;
+
+use tempfile::TempDir;
+
+pub use machine::Machine;
+
+use crate::cluster::TIMEOUT;
+use crate::env::{dunlin, has_program, skip_test};
+use crate::hosts::{GATEWAY, check_all_have_engines};
+use crate::wait::until;
+
+/// The last octet of the laptop's address.
+const LAPTOP: u8 = 100;
+
+/// True if this machine can run a [`Site`]. If not, it records the test as skipped.
+#[must_use]
+pub fn can_run(test: &str) -> bool {
+    if !(["mke2fs", "losetup", "sshd"].into_iter().all(has_program) && Path::new("/dev/loop-control").exists()) {
+        skip_test(test, "it needs loop devices, e2fsprogs and openssh-server");
+        return false;
+    }
+    crate::hosts::can_run(test)
+}
+
+/// Hosts, a laptop and the switch between them. Dropping it kills their processes and removes their disks.
+#[derive(Debug)]
+pub struct Site {
+    /// The hosts, named `h1`, `h2` and so on.
+    pub hosts: Vec<Machine>,
+    /// A machine without an agent. See [`Self::allow_ssh`].
+    pub laptop: Machine,
+    /// The switch and default gateway. Each other machine has a port there, under its name.
+    pub switch: Machine,
+    root: TempDir,
+}
+
+impl Site {
+    /// Starts a cluster of this many hosts. Each engine has the image `busybox`.
+    #[must_use]
+    pub fn start(count: u8) -> Self {
+        let site = Self::new(count);
+        site.form_cluster();
+        site
+    }
+
+    /// Boots the machines and starts nothing on them. A test can then change a host's binary, files or arguments, and
+    /// call [`Self::form_cluster`].
+    ///
+    /// # Panics
+    /// If a machine does not boot.
+    #[must_use]
+    pub fn new(count: u8) -> Self {
+        let root = TempDir::with_prefix("dunlin-site-").expect("a temporary directory");
+        let programs = root.path().join("programs");
+        let binary = programs.join("local/bin/dunlin");
+        fs::create_dir_all(programs.join("local/bin")).expect("a folder");
+        if fs::hard_link(fs::canonicalize(dunlin()).expect("the binary"), &binary).is_err() {
+            fs::copy(dunlin(), &binary).expect("a copy of the binary");
+        }
+        let boot = |name: &str, last_octet: u8| {
+            let [a, b, c, _] = GATEWAY.octets();
+            let mut machine = Machine::new(name, Ipv4Addr::new(a, b, c, last_octet), root.path());
+            machine.power_on(&programs);
+            machine
+        };
+        let hosts = (1..=count).map(|number| boot(&format!("h{number}"), number)).collect();
+        let site = Self { hosts, laptop: boot("laptop", LAPTOP), switch: boot("switch", GATEWAY.octets()[3]), root };
+        site.switch.sh(&format!("ip link add br0 up type bridge; ip address add {GATEWAY}/24 dev br0"));
+        for machine in site.hosts.iter().chain([&site.laptop]) {
+            site.connect(machine);
+        }
+        site
+    }
+
+    /// Gives a freshly booted machine its cable. The MAC address is the same in every boot.
+    fn connect(&self, machine: &Machine) {
+        let port = &machine.name;
+        let mac = format!("02:00:00:00:00:{:02x}", machine.address.octets()[3]);
+        // The port of the last boot disappears some time after the power cut.
+        self.switch.sh(&format!("ip link delete {port} || true"));
+        let (switch, own) = (self.switch.pid(), machine.pid());
+        let link = format!("link add {port} netns {switch} type veth peer name eth0 address {mac} netns {own}");
+        crate::netns::run_checked("ip", &link.split(' ').collect::<Vec<_>>());
+        self.switch.sh(&format!("ip link set {port} up master br0"));
+        let address = machine.address;
+        machine.sh(&format!("ip address add {address}/24 dev eth0; ip link set eth0 up"));
+        machine.sh(&format!("ip route add default via {GATEWAY}"));
+    }
+
+    /// Starts each host's engine with the image `busybox`, and its agent. Waits until all nodes see each other.
+    ///
+    /// # Panics
+    /// If that does not happen in time.
+    pub fn form_cluster(&self) {
+        let busybox = dunlin_test_host::engine::busybox_tree().expect("busybox");
+        std::thread::scope(|scope| {
+            for host in &self.hosts {
+                scope.spawn(|| {
+                    host.start_engine();
+                    host.write("/run/busybox.tar", &busybox);
+                    host.sh("docker import /run/busybox.tar busybox; sync -f /");
+                });
+            }
+        });
+        let seed = format!("{}:7400", self.hosts[0].address);
+        let created = self.hosts[0].json(&["init", "--advertise", &seed]).expect("init");
+        self.hosts[0].start_agent();
+        for host in &self.hosts[1..] {
+            host.start_agent_with(&["--join", &seed, "--token", created["token"].as_str().expect("a token")]);
+        }
+        self.wait_for_engines();
+    }
+
+    /// Waits until every node sees all nodes alive and with an engine.
+    pub fn wait_for_engines(&self) {
+        for host in &self.hosts {
+            until("all nodes alive", TIMEOUT, || check_all_have_engines(&host.json(&["nodes"])?, self.hosts.len()));
+        }
+    }
+
+    /// Lets the laptop log in to the host at this index, until that host's next power cut. Returns the value for
+    /// `dunlin -H`.
+    ///
+    /// # Panics
+    /// If the server does not start.
+    #[must_use]
+    pub fn allow_ssh(&self, n: usize) -> String {
+        let host = &self.hosts[n];
+        self.laptop.write("/root/.ssh/config", "StrictHostKeyChecking accept-new\nLogLevel ERROR\n");
+        let key = self.laptop.sh("cd .ssh; [ -e id_ed25519 ] || ssh-keygen -qt ed25519 -N '' -f id_ed25519; cat *.pub");
+        host.write("/root/.ssh/authorized_keys", key);
+        host.write("/etc/ssh/sshd_config", "UsePAM no\nPidFile none\nPasswordAuthentication no\n");
+        host.sh("mkdir -p /run/sshd; cd /etc/ssh; [ -e key ] || ssh-keygen -qt ed25519 -N '' -f key; sync -f /");
+        host.start_daemon("sshd", &["/usr/sbin/sshd", "-D", "-e", "-h", "/etc/ssh/key"]);
+        let login = format!("root@{}", host.address);
+        until("sshd", TIMEOUT, || self.laptop.run("ssh", &[&login, "true"]).map_err(|why| why + &host.log("sshd")));
+        format!("ssh://{login}")
+    }
+
+    /// Plugs a host's cable in, or pulls it at the switch. The host's own link stays up.
+    pub fn set_link(&self, n: usize, is_up: bool) {
+        self.switch.sh(&format!(
+            "ip link set {} {}",
+            self.hosts[n].name,
+            if is_up { "master br0" } else { "nomaster" }
+        ));
+    }
+
+    /// Drops the packets from one host to another, in that direction only, until [`Self::heal`].
+    pub fn drop_packets(&self, from: usize, to: usize) {
+        let (from, to) = (self.hosts[from].address, self.hosts[to].address);
+        self.switch.sh(&format!(
+            "nft 'add table bridge faults; add chain bridge faults drops {{ type filter hook forward priority 0; }}'
+             nft add rule bridge faults drops ip saddr {from} ip daddr {to} drop"
+        ));
+    }
+
+    /// Ends every [`Self::drop_packets`].
+    pub fn heal(&self) {
+        self.switch.sh("nft flush ruleset");
+    }
+
+    /// Cuts a host's power. Its peers get no last packet, and data that was not synced to its disk is lost.
+    pub fn cut_power(&mut self, n: usize) {
+        self.set_link(n, false);
+        self.hosts[n].power_off();
+    }
+
+    /// Boots a host after a power cut, with the same disk and a new boot id. Starts its engine, then its agent.
+    pub fn boot(&mut self, n: usize) {
+        self.hosts[n].power_on(&self.root.path().join("programs"));
+        self.connect(&self.hosts[n]);
+        self.hosts[n].start_engine();
+        self.hosts[n].start_agent();
+    }
+}
+
+impl Drop for Site {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            for host in &self.hosts {
+                let log = host.log("agent");
+                let lines: Vec<&str> = log.lines().collect();
+                eprintln!("--- the agent of {}\n{}", host.name, lines[lines.len().saturating_sub(40)..].join("\n"));
+            }
+        }
+    }
+}
