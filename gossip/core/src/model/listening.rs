@@ -46,6 +46,13 @@ impl HostIps {
         self.by_port.get(port).map_or(&[], Vec::as_slice)
     }
 
+    /// True if a port may listen at this address of its node. A wildcard covers its own IP family only.
+    #[must_use]
+    pub fn covers(&self, port: &str, address: IpAddr) -> bool {
+        let is_covering = |ip: &IpAddr| *ip == address || ip.is_unspecified() && ip.is_ipv4() == address.is_ipv4();
+        self.of(port).is_empty() || self.of(port).iter().any(is_covering)
+    }
+
     /// The addresses of a port that listens only on specific addresses. `None` if it names none or names a wildcard.
     #[must_use]
     pub fn exclusive(&self, port: &str) -> Option<&[IpAddr]> {

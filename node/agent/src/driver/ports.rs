@@ -7,11 +7,13 @@ mod sockets;
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
+use std::os::fd::AsRawFd as _;
 use std::sync::LazyLock;
 
 use dunlin_core::contract::{AddressReport, DriverEvent, StartFailure, StartSpec};
 use dunlin_dns::Network;
 use dunlin_gossip::model::{Protocol, PublishedPort, Reach};
+use nix::sys::socket::{AddressFamily, SockFlag, SockType, SockaddrStorage, bind, setsockopt, socket, sockopt};
 
 pub(super) use holder::name_holder;
 pub use publish::PublishOn;
@@ -86,7 +88,11 @@ fn required_addresses(spec: &StartSpec, port: &PublishedPort) -> Vec<IpAddr> {
         (None, Reach::Cluster) if spec.workload.is_on_host_network() => {
             vec![spec.address, Ipv4Addr::UNSPECIFIED.into()]
         }
-        (None, Reach::Cluster) => [Some(spec.address), spec.second_address].into_iter().flatten().collect(),
+        (None, Reach::Cluster) => {
+            let own = [Some(spec.address), spec.second_address].into_iter().flatten();
+            let covered: Vec<IpAddr> = own.filter(|ip| spec.host_ips.covers(&port.name, *ip)).collect();
+            if covered.is_empty() { spec.host_ips.of(&port.name).to_vec() } else { covered }
+        }
     }
 }
 
@@ -159,10 +165,22 @@ impl Drivers {
 }
 
 fn try_bind(protocol: Protocol, address: SocketAddr) -> io::Result<()> {
+    if address.ip() == Ipv6Addr::UNSPECIFIED {
+        return try_bind_ipv6_only(protocol, address);
+    }
     match protocol {
         Protocol::Tcp => TcpListener::bind(address).map(drop),
         Protocol::Udp => UdpSocket::bind(address).map(drop),
     }
+}
+
+/// Binds as the engine does. A plain socket on `::` would take the IPv4 port too.
+fn try_bind_ipv6_only(protocol: Protocol, address: SocketAddr) -> io::Result<()> {
+    let kind = if protocol == Protocol::Tcp { SockType::Stream } else { SockType::Datagram };
+    let trial = socket(AddressFamily::Inet6, kind, SockFlag::SOCK_CLOEXEC, None)?;
+    setsockopt(&trial, sockopt::Ipv6V6Only, &true)?;
+    setsockopt(&trial, sockopt::ReuseAddr, &(protocol == Protocol::Tcp))?;
+    Ok(bind(trial.as_raw_fd(), &SockaddrStorage::from(address))?)
 }
 
 #[cfg(test)]

@@ -66,6 +66,18 @@ async fn host_ip_is_the_only_address_of_its_port() {
 }
 
 #[tokio::test]
+async fn ipv6_wildcard_opens_no_ipv4_address_and_needs_none() {
+    let Some(image) = image("ipv6_wildcard_opens_no_ipv4_address_and_needs_none", &[]) else { return };
+    let mut host = Host::new().await;
+    let stranger = TcpListener::bind("127.0.0.1:0").unwrap();
+    let mut web = web(&host, &image.name, stranger.local_addr().unwrap().port()).await;
+    let all = IpAddr::from(std::net::Ipv6Addr::UNSPECIFIED);
+    web.host_ips.by_port.insert("http".into(), vec![all]);
+    host.run(web).await;
+    assert_eq!(published(&mut host).await, [all].into());
+}
+
+#[tokio::test]
 async fn taken_port_names_the_process_container_or_replica_that_holds_it() {
     let Some(image) = image("taken_port_names_the_process_container_or_replica_that_holds_it", &[]) else { return };
     let mut host = Host::new().await;

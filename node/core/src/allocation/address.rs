@@ -38,20 +38,20 @@ impl OwnAllocation {
         }
     }
 
-    /// The ports and the address for a probe. A port with a `host_ip` is probed there.
+    /// The ports and the address for a probe. A port whose `host_ip` excludes the usual address is probed there.
     pub(super) fn probe_target(&self, probe: &Probe, header: &NodeHeader) -> (Vec<PublishedPort>, IpAddr) {
         let mut ports = self.record.ports.clone();
-        let named = match probe {
-            Probe::Http { port, .. } | Probe::Tcp { port } => self.spec().and_then(|s| s.host_ips.exclusive(port)),
-            Probe::Command(_) => None,
-        };
-        if let Some(&address) = named.and_then(<[IpAddr]>::first) {
+        let endpoint = self.record.endpoint.as_ref();
+        let usual = endpoint.map_or(header.service_address, |e| e.instance.unwrap_or(e.node));
+        if let Probe::Http { port, .. } | Probe::Tcp { port } = probe
+            && let Some(spec) = self.spec()
+            && let Some(&named) = spec.host_ips.of(port).first()
+        {
             // The driver always probes a port of `Reach::Node` at 127.0.0.1.
             ports.iter_mut().for_each(|port| port.reach = Reach::Cluster);
-            return (ports, address);
+            return (ports, if spec.host_ips.covers(port, usual) { usual } else { named });
         }
-        let endpoint = self.record.endpoint.as_ref();
-        (ports, endpoint.map_or(header.service_address, |e| e.instance.unwrap_or(e.node)))
+        (ports, usual)
     }
 
     fn find_stale(&self, id: AllocId, spec: &ServiceSpec, report: &AddressReport) -> Option<Stale> {
@@ -60,13 +60,14 @@ impl OwnAllocation {
             return (self.address == AddressState::Changed && !report.is_missing).then_some(Stale::Moved);
         }
         let bindings = report.bindings.get(&(id, self.attempt))?;
-        self.cluster_ports().filter(|port| spec.host_ips.exclusive(&port.name).is_none()).find_map(|port| {
+        let own = report.listens_at;
+        let is_at_node = |name: &str| spec.host_ips.exclusive(name).is_none() && spec.host_ips.covers(name, own);
+        self.cluster_ports().filter(|port| is_at_node(&port.name)).find_map(|port| {
             let bound = || bindings.iter().filter(|at| at.port() == port.outer).map(SocketAddr::ip);
             let follows_node = spec.host_ips.of(&port.name).is_empty();
             if follows_node && !report.allows_wildcard && bound().any(|ip| ip == Ipv4Addr::UNSPECIFIED) {
                 return Some(Stale::TooOpen);
             }
-            let own = report.listens_at;
             let covers = |ip: IpAddr| ip == own || (ip.is_unspecified() && ip.is_ipv4() == own.is_ipv4());
             (!report.is_missing && bound().next().is_some() && !bound().any(covers)).then_some(Stale::Moved)
         })

@@ -157,13 +157,18 @@ impl OwnAllocation {
         let assumed = self.port_scan.as_ref().and_then(|port_scan| port_scan.assumed(before));
         let (node, mut ports) = (header.service_address, self.record.ports.clone());
         let mut instance = instance.or(assumed);
-        // DNS resolves to the node's address, so it omits a port whose `host_ip` is another address.
-        for port in ports.iter_mut().filter(|port| port.reach == Reach::Cluster) {
-            let Some(named) = self.spec().and_then(|spec| spec.host_ips.exclusive(&port.name)) else { continue };
-            if !named.contains(&node) {
-                port.reach = Reach::Node;
-            } else if header.second_address.is_some_and(|second| !named.contains(&second)) {
-                instance = Some(node);
+        let covers = |port: &PublishedPort, at| self.spec().is_none_or(|spec| spec.host_ips.covers(&port.name, at));
+        let all_cover = |at| ports.iter().filter(|port| port.reach == Reach::Cluster).all(|port| covers(port, at));
+        if let Some(second) = header.second_address.filter(|second| all_cover(*second) && !all_cover(node)) {
+            instance = Some(second);
+        } else {
+            // DNS resolves to the node's address, so it omits a port whose `host_ip` excludes that address.
+            for port in ports.iter_mut().filter(|port| port.reach == Reach::Cluster) {
+                if !covers(port, node) {
+                    port.reach = Reach::Node;
+                } else if header.second_address.is_some_and(|second| !covers(port, second)) {
+                    instance = Some(node);
+                }
             }
         }
         self.record.endpoint = Some(Endpoint { instance, node, ports });

@@ -16,7 +16,7 @@ pub(super) fn endpoints(view: &View, alloc: &Allocation) -> Vec<String> {
     let Some(endpoint) = &alloc.endpoint else { return Vec::new() };
     let service = view.at_revision(&alloc.replica.service, alloc.revision);
     let text = |port: &PublishedPort| {
-        let named = service.as_ref().and_then(|service| service.spec.host_ips.exclusive(&port.name)?.first());
+        let named = service.as_ref().and_then(|service| service.spec.host_ips.of(&port.name).first());
         let address = match port.reach {
             Reach::Node => named.copied().unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST)),
             Reach::Cluster => endpoint.instance.unwrap_or(endpoint.node),

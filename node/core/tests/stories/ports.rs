@@ -1,6 +1,6 @@
 //! Published ports and the addresses of hosts.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use dunlin_core::contract::{Ack, AddressReport, DriverEvent, Input, Reply, Request};
@@ -31,7 +31,7 @@ fn web() -> Service {
 fn web_at(address: IpAddr) -> Service {
     let mut web = web();
     web.spec.host_ips.by_port.insert("http".into(), vec![address]);
-    web.spec.constraints.extend((address != ALL).then(|| Constraint::on_address(address)));
+    web.spec.constraints.extend((!address.is_unspecified()).then(|| Constraint::on_address(address)));
     web
 }
 
@@ -211,4 +211,13 @@ fn every_node_names_holder_of_taken_port() {
     let reports =
         |f: &Cluster, n| f.ps(n).iter().any(|row| row.detail.contains("2 nodes") && row.detail.contains(expected));
     cluster.until("both nodes name the holder", 20, |f| reports(f, 0) && reports(f, 1));
+}
+
+#[test]
+fn port_on_the_ipv6_wildcard_of_an_ipv4_node_is_shown_there_and_causes_no_restart() {
+    let all = IpAddr::V6(Ipv6Addr::UNSPECIFIED);
+    let mut cluster = running(web_at(all));
+    report(&mut cluster, 0, all, |_| {});
+    assert_eq!(cluster.ps(0)[0].endpoint, ["[::]:80/tcp"]);
+    assert_eq!(cluster.hosts[0].starts.len(), 1);
 }
