@@ -30,9 +30,9 @@ const fn net(first: u8, second: u8, prefix_len: u8) -> Ipv4Net {
 /// The ranges that are not routed on the internet.
 const PRIVATE: [Ipv4Net; 5] = [net(10, 0, 8), net(172, 16, 12), net(192, 168, 16), net(100, 64, 10), net(198, 18, 15)];
 /// The default ranges, in the order in which a cluster tries them. They avoid the defaults of Docker, Podman and
-/// Kubernetes.
-const CANDIDATES: [Ipv4Net; 5] =
-    [net(10, 64, 11), net(10, 160, 11), net(10, 192, 11), net(100, 96, 11), net(198, 18, 15)];
+/// Kubernetes. They also avoid 100.64.0.0/10: Tailscale takes its addresses from there, and drops that range on all
+/// other devices.
+const CANDIDATES: [Ipv4Net; 4] = [net(10, 64, 11), net(10, 160, 11), net(10, 192, 11), net(198, 18, 15)];
 
 /// Why a range cannot hold the pools.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -209,8 +209,21 @@ mod tests {
     fn default_pools_avoid_the_routes_of_the_host() {
         let range = |routes: &[Ipv4Net]| Pools::avoiding(routes).map(|pools| pools.range());
         assert_eq!(range(&[cidr("10.80.3.0/24")]), Some(cidr("10.160.0.0/11")));
-        assert_eq!(range(&[cidr("10.0.0.0/8")]), Some(cidr("100.96.0.0/11")));
+        assert_eq!(range(&[cidr("10.0.0.0/8")]), Some(cidr("198.18.0.0/15")));
         assert_eq!(range(&PRIVATE), None);
+    }
+
+    #[test]
+    fn range_of_tailscale_is_no_default() {
+        assert_eq!(Pools::avoiding(&[cidr("10.0.0.0/8"), cidr("198.18.0.0/15")]), None);
+    }
+
+    #[test]
+    fn cluster_that_has_a_former_default_range_keeps_it() {
+        let stored =
+            PoolChoice { first: Ipv4Addr::new(100, 96, 0, 0), prefix_len: 11, since: Wall(1), is_requested: false };
+        let expected = Pools { containers: cidr("100.96.0.0/12"), services: cidr("100.112.0.0/16") };
+        assert_eq!(Pools::from_choice(&stored), Some(expected));
     }
 
     #[test]
