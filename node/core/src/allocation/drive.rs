@@ -434,9 +434,25 @@ impl OwnAllocation {
     }
 }
 
+/// Cuts the middle out of a long message. Its start says what failed, and an engine puts the cause at the end.
 pub(super) fn shorten(text: &str) -> String {
-    let mut all = text.chars().map(|c| if c.is_control() { ' ' } else { c });
-    let mut short: String = all.by_ref().take(MAX_DETAIL).collect();
-    short.extend(all.next().map(|_| '…'));
-    short
+    let all = || text.chars().map(|c| if c.is_control() { ' ' } else { c });
+    let length = all().count();
+    if length <= MAX_DETAIL {
+        return all().collect();
+    }
+    all().take(MAX_DETAIL / 2).chain(['…']).chain(all().skip(length - MAX_DETAIL / 2)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_message_keeps_its_start_and_the_cause_at_its_end() {
+        let short = shorten(&alloc::format!("the engine refused: {}: no such chain", "x".repeat(500)));
+        assert!(short.starts_with("the engine refused: "));
+        assert!(short.ends_with(": no such chain"));
+        assert_eq!(short.chars().count(), MAX_DETAIL + 1);
+    }
 }
