@@ -5,6 +5,8 @@
 mod application;
 #[path = "service_network/doctor.rs"]
 mod doctor;
+#[path = "service_network/faults.rs"]
+mod faults;
 #[path = "service_network/lifecycle.rs"]
 mod lifecycle;
 #[path = "service_network/nightly_applications.rs"]

@@ -615,6 +615,18 @@ fn network_of_a_node_keeps_its_bytes() {
 }
 
 #[test]
+fn network_faults_of_a_node_keep_their_bytes() {
+    let faults = NetworkFaults {
+        unreachable: vec![NodeId([0x22; 16])],
+        relayed: vec![NodeId([0x33; 16])],
+        failure: Some("a".into()),
+        lacks_engine_rules: true,
+    };
+    let expected = format!("eeeeef01022601{}01{}01016101", "22".repeat(16), "33".repeat(16));
+    extends(&header(), &[|h| h.flaps.count = 1], |h| h.network_faults = faults.clone(), &expected);
+}
+
+#[test]
 fn address_of_an_allocation_keeps_its_bytes() {
     let tails: [fn(&mut Allocation); 3] = [
         |a| a.held = ExtraReservation { further: ExtraResources { pids: 1, disk_bytes: 0 }, devices: vec![] }.boxed(),

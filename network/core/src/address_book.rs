@@ -2,10 +2,15 @@
 //!
 //! Other hosts learn of a container's exit with a delay, and clients may cache its address for even longer. So a new
 //! container gets the address that has been free for longest, and never one that was freed within the last minute.
+//!
+//! A host whose agent is away learns nothing at all, and keeps sending to the addresses that it knew. Those addresses
+//! are *pinned* until that agent is back: a container gets one only if no other is left.
 
 use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
 use core::net::Ipv4Addr;
 
+use dunlin_gossip::id::NodeId;
 use dunlin_gossip::time::{Duration, Instant};
 use ipnet::Ipv4Net;
 
@@ -19,6 +24,8 @@ pub const ADDRESS_REST: Duration = Duration::from_secs(60);
 pub struct AddressBook {
     used: BTreeSet<Ipv4Addr>,
     freed: BTreeMap<Ipv4Addr, Instant>,
+    /// For each absent node, the addresses that its host's rules may still lead to.
+    pinned: BTreeMap<NodeId, Vec<Ipv4Addr>>,
     /// The last byte of the most recently allocated address. Addresses with no recorded use are allocated in order,
     /// starting after this byte.
     cursor: u8,
@@ -37,6 +44,21 @@ impl AddressBook {
         self.used = used;
     }
 
+    /// Sets the nodes whose agents are away. A node that is new among them pins the addresses that are in use, and
+    /// those whose release it may have missed. A node that is back needs time to replace its rules, so the quarantine
+    /// of its free addresses starts again.
+    pub fn set_absent(&mut self, nodes: &BTreeSet<NodeId>, now: Instant) {
+        for (_, addresses) in self.pinned.extract_if(.., |node, _| !nodes.contains(node)) {
+            let free = addresses.into_iter().filter(|address| !self.used.contains(address));
+            self.freed.extend(free.map(|address| (address, now)));
+        }
+        for node in nodes {
+            let resting = self.freed.iter().filter(|(_, freed)| now < **freed + ADDRESS_REST);
+            let known = self.used.iter().chain(resting.map(|(address, _)| address));
+            self.pinned.entry(*node).or_insert_with(|| known.copied().collect());
+        }
+    }
+
     /// True if an address of this subnet is in use.
     #[must_use]
     pub fn uses(&self, subnet: Ipv4Net) -> bool {
@@ -48,9 +70,10 @@ impl AddressBook {
     pub fn take(&mut self, subnets: impl IntoIterator<Item = Ipv4Net>, now: Instant) -> Option<Ipv4Addr> {
         let of_subnet = |subnet: Ipv4Net| subnet.hosts().filter(move |address| *address != gateway(subnet));
         let free = subnets.into_iter().flat_map(of_subnet).filter(|address| !self.used.contains(address));
+        let pinned: BTreeSet<&Ipv4Addr> = self.pinned.values().flatten().collect();
         let rank = |address: &Ipv4Addr| {
             let [.., last] = address.octets();
-            (self.freed.get(address).copied(), last.wrapping_sub(self.cursor).wrapping_sub(1))
+            (pinned.contains(address), self.freed.get(address).copied(), last.wrapping_sub(self.cursor).wrapping_sub(1))
         };
         let address = free.min_by_key(rank)?;
         if self.freed.get(&address).is_some_and(|freed| now < *freed + ADDRESS_REST) {
@@ -64,8 +87,6 @@ impl AddressBook {
 
 #[cfg(test)]
 mod tests {
-    use alloc::vec::Vec;
-
     use super::*;
     use crate::subnet_of;
 
@@ -86,6 +107,33 @@ mod tests {
         assert_eq!(book.take(subnet, Instant::from_millis(60_999)), None);
         assert_eq!(book.take(subnet, Instant::from_millis(70_000)), Some(address(200)));
         assert_eq!(book.take(subnet, Instant::from_millis(70_000)), Some(address(7)));
+    }
+
+    #[test]
+    fn address_that_an_absent_node_knew_is_taken_last() {
+        let mut book = AddressBook::default();
+        let subnet = [subnet_of(address(0))];
+        let later = Instant::ZERO + ADDRESS_REST * 2;
+        book.set_used([address(2)].into(), Instant::ZERO);
+        book.set_absent(&[NodeId([1; 16])].into(), Instant::ZERO);
+        book.set_used(BTreeSet::new(), Instant::ZERO);
+        book.set_used((3..=254).map(address).collect(), Instant::ZERO);
+        book.set_used((4..=254).map(address).collect(), Instant::from_millis(1_000));
+        assert_eq!(book.take(subnet, later), Some(address(3)));
+        assert_eq!(book.take(subnet, later), Some(address(2)));
+    }
+
+    #[test]
+    fn pinned_address_rests_for_a_minute_after_the_node_is_back() {
+        let mut book = AddressBook::default();
+        let subnet = [subnet_of(address(0))];
+        let back = Instant::ZERO + ADDRESS_REST * 2;
+        book.set_used((2..=254).map(address).collect(), Instant::ZERO);
+        book.set_absent(&[NodeId([1; 16])].into(), Instant::ZERO);
+        book.set_used((3..=254).map(address).collect(), Instant::ZERO);
+        book.set_absent(&BTreeSet::new(), back);
+        assert_eq!(book.take(subnet, back), None);
+        assert_eq!(book.take(subnet, back + ADDRESS_REST), Some(address(2)));
     }
 
     #[test]

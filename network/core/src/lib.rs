@@ -15,6 +15,7 @@ mod map;
 mod names;
 mod plan;
 mod pools;
+mod reachability;
 
 pub use address_book::{ADDRESS_REST, AddressBook};
 pub use claims::{AddressTable, SubnetTable, merge_claims};
@@ -22,3 +23,4 @@ pub use map::{Host, Location, Membership, NetworkMap, Pools, PortAlias, Readines
 pub use names::{Asker, NetworkNames, Resolved};
 pub use plan::{Backends, HostPlan, Network, Peer};
 pub use pools::{PoolError, overlapping_route, subnet_of, winning_choice};
+pub use reachability::{PROBE_PORT, PROBE_TIMEOUT, Reachability};

@@ -55,6 +55,9 @@ pub struct Host {
     pub lost_subnets: Vec<Ipv4Net>,
     /// True if the node is down or has left.
     pub is_down: bool,
+    /// True if the host does not answer this host through the tunnel. The core sends no probes, and assumes that of
+    /// the hosts that are down. [`Reachability`](crate::Reachability) corrects it.
+    pub is_silent: bool,
 }
 
 impl Host {
@@ -84,6 +87,8 @@ pub struct Service {
     pub port_aliases: Vec<PortAlias>,
     /// The allocations that have not ended, sorted by slot and node. Allocations on down hosts are omitted.
     pub replicas: Vec<Replica>,
+    /// The allocations that down hosts had last. They still run if only the host's agent is away.
+    pub stranded: Vec<Replica>,
 }
 
 /// A service's membership in one network.
@@ -124,6 +129,9 @@ pub struct Replica {
     /// True if the replica's node is suspect. The replica then gets clients only if no equally ready replica runs on a
     /// node that is not suspect.
     pub is_suspect: bool,
+    /// True if the replica's container is on a host that does not answer this host. The replica then gets this host's
+    /// clients only if no other replica runs.
+    pub is_cut_off: bool,
 }
 
 /// How a replica is attached to the network.
@@ -196,10 +204,16 @@ impl Service {
     /// The fallback is for etcd, MongoDB and Galera, whose members become healthy only after they have found each
     /// other.
     pub fn serving(&self) -> impl Iterator<Item = &Replica> {
-        let rank = |replica: &Replica| (replica.readiness == Readiness::Ready, !replica.is_suspect);
+        let rank =
+            |replica: &Replica| (!replica.is_cut_off, replica.readiness == Readiness::Ready, !replica.is_suspect);
         let running = || self.replicas.iter().filter(|replica| replica.is_running());
         let best = running().map(rank).max();
         running().filter(move |replica| Some(rank(replica)) == best)
+    }
+
+    /// Puts the replicas into their documented order.
+    pub fn sort_replicas(&mut self) {
+        self.replicas.sort_unstable_by_key(|replica| (replica.slot, replica.node, replica.alloc));
     }
 
     /// True if all of its networks are internal.

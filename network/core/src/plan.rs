@@ -22,8 +22,8 @@ pub struct HostPlan {
     pub subnets: Vec<Ipv4Net>,
     /// The other hosts with a tunnel.
     pub peers: Vec<Peer>,
-    /// The networks that have a member on this host. Other networks are not needed, because the sender's host does the
-    /// filtering.
+    /// The networks that have a member on this host. Other networks are not needed, because no packet of theirs
+    /// may start or end here.
     pub networks: BTreeMap<NetworkName, Network>,
     /// This host's containers whose networks are all internal. Such a container reaches only members of its networks.
     pub internal: BTreeSet<Ipv4Addr>,
@@ -47,6 +47,8 @@ pub struct Peer {
     pub subnets: Vec<Ipv4Net>,
     /// True if its node is down.
     pub is_down: bool,
+    /// True if its host does not answer through the tunnel.
+    pub is_silent: bool,
 }
 
 /// One Compose network, as one host sees it.
@@ -142,6 +144,21 @@ impl HostPlan {
     pub fn permits(&self, from: Ipv4Addr, to: Ipv4Addr) -> bool {
         self.networks.values().any(|network| network.senders.contains(&from) && network.members.contains(&to))
     }
+
+    /// True if this host accepts a connection from the tunnel to one of its addresses.
+    ///
+    /// The sender's host has checked the connection already, but its plan may be stale. A sender that this host has
+    /// not heard of is accepted unless its node is down: it started a moment ago, or while this host's agent was away.
+    #[must_use]
+    pub fn admits(&self, from: Ipv4Addr, to: Ipv4Addr) -> bool {
+        let is_known = self.live.contains(&from) || self.down_subnets().any(|subnet| subnet.contains(&from));
+        !is_known || self.permits(to, from)
+    }
+
+    /// The subnets of the peers whose nodes are down.
+    pub fn down_subnets(&self) -> impl Iterator<Item = Ipv4Net> {
+        self.peers.iter().filter(|peer| peer.is_down).flat_map(|peer| &peer.subnets).copied()
+    }
 }
 
 impl Peer {
@@ -155,6 +172,7 @@ impl Peer {
             endpoints: host.addresses.iter().map(|address| SocketAddr::new(*address, tunnel.port)).collect(),
             subnets: host.subnets.iter().filter(|subnet| !shadowed.contains(subnet)).copied().collect(),
             is_down: host.is_down,
+            is_silent: host.is_silent,
         })
     }
 }

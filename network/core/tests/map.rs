@@ -1,5 +1,8 @@
 //! Tests plans and DNS names in a small cluster: two hosts, and two stacks that share one network.
 
+#[path = "map/reachability.rs"]
+mod reachability;
+
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
@@ -38,6 +41,7 @@ fn host(number: u8) -> Host {
         subnets: vec![format!("10.176.{number}.0/24").parse().unwrap()],
         lost_subnets: vec![],
         is_down: false,
+        is_silent: false,
     }
 }
 
@@ -49,6 +53,7 @@ fn service(number: u8, networks: &[&str], addresses: &[Ipv4Addr]) -> Service {
         location: Location::Container(*address),
         readiness: Readiness::Ready,
         is_suspect: false,
+        is_cut_off: false,
     };
     Service {
         networks: networks.iter().map(|name| (NetworkName::new(name), Membership::default())).collect(),
@@ -215,6 +220,22 @@ fn plan_permits_only_members_of_a_shared_network() {
     assert!(plan.permits(WEB_1, DB));
     assert!(plan.permits(PROXY, WEB_2));
     assert!(!plan.permits(PROXY, DB));
+}
+
+#[test]
+fn plan_admits_a_known_sender_only_to_its_own_networks() {
+    let plan = HostPlan::new(&Cluster::new().0, TWO);
+    assert!(plan.admits(WEB_1, DB));
+    assert!(!plan.admits(PROXY, DB));
+}
+
+#[test]
+fn plan_admits_an_unknown_sender_unless_its_node_is_down() {
+    let mut cluster = Cluster::new();
+    let newcomer = Ipv4Addr::new(10, 176, 1, 9);
+    assert!(HostPlan::new(&cluster.0, TWO).admits(newcomer, DB));
+    cluster.0.hosts.get_mut(&ONE).unwrap().is_down = true;
+    assert!(!HostPlan::new(&cluster.0, TWO).admits(newcomer, DB));
 }
 
 #[test]

@@ -74,18 +74,22 @@ impl Judge<'_> {
         joined.find_map(|network| network.fixed_addresses.get(&flow.target)).is_some_and(lacks_server)
     }
 
-    /// True if the plan no longer permits this connection of a local container, for example because the server's
-    /// address was reused.
+    /// True if the plan no longer permits this connection of a local container, or no longer admits it from the tunnel,
+    /// for example because the server's address was reused.
     fn is_forbidden(&self, flow: &Flow) -> bool {
         let pools = self.plan.pools;
-        let is_from_container = is_local(self.plan, flow.client) && !self.hosts.contains(&flow.client);
         let is_published = flow.target != flow.server && !pools.services.contains(&flow.target);
         let is_dns_or_ping = flow.port == Some(53) || flow.protocol == libc::IPPROTO_ICMP;
-        let is_open_to_all = self.hosts.contains(&flow.server) && (is_dns_or_ping || is_local(self.plan, flow.server));
-        is_from_container
+        if is_published || self.hosts.contains(&flow.server) && is_dns_or_ping {
+            return false;
+        }
+        if !is_local(self.plan, flow.client) {
+            return is_local(self.plan, flow.server) && !self.plan.admits(flow.client, flow.server);
+        }
+        let is_to_own_host = self.hosts.contains(&flow.server) && is_local(self.plan, flow.server);
+        !self.hosts.contains(&flow.client)
             && pools.containers.contains(&flow.server)
-            && !is_published
-            && !is_open_to_all
+            && !is_to_own_host
             && !self.plan.permits(flow.client, flow.server)
     }
 }

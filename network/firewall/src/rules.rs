@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use dunlin_gossip::model::NetworkName;
-use dunlin_network::{Backends, HostPlan, Network, gateway};
+use dunlin_network::{Backends, HostPlan, Network, PROBE_PORT, gateway};
 
 use crate::Config;
 use crate::config::is_plain;
@@ -63,6 +63,7 @@ pub(crate) fn build(config: &Config, plan: &HostPlan, numbers: &mut NetworkNumbe
     };
     builder.add_shared();
     builder.add_networks(numbers);
+    builder.add_sender_check(numbers);
     builder.add_destination_nat();
     builder.add_source_nat();
     builder.add_forward(config.mtu.saturating_sub(HEADERS_LENGTH));
@@ -163,6 +164,20 @@ impl Builder<'_> {
         }
     }
 
+    /// Adds the chain that refuses packets from the tunnel as [`HostPlan::admits`] does, and returns for all others.
+    fn add_sender_check(&mut self, numbers: &mut NetworkNumbers) {
+        let plan = self.plan;
+        let remote = plan.live.iter().filter(|address| !is_local(plan, **address));
+        self.contents.add_set("remote_containers", ADDRESS_SET, remote);
+        self.contents.add_set("down_subnets", "type ipv4_addr; flags interval", plan.down_subnets());
+        let mut check = Vec::new();
+        for number in plan.networks.keys().map(|name| numbers.number(name)) {
+            check.push(format!("ip daddr @senders_{number} ip saddr @members_{number} return"));
+        }
+        check.extend(rules!["ip saddr @remote_containers goto refuse", "ip saddr @down_subnets goto refuse"]);
+        self.contents.add_chain("check_sender", check);
+    }
+
     /// Translates virtual addresses. An address without a backend is not translated, and the filter then refuses it.
     fn add_destination_nat(&mut self) {
         let mut services = Vec::new();
@@ -231,8 +246,14 @@ impl Builder<'_> {
             // Broadcast and multicast would reach the containers of all networks.
             "oifname {bridges} drop",
         ];
-        // The sender's host has already filtered these packets. Do not forward them to the LAN or to a third host.
-        let from_tunnel = rules!["ct state invalid drop", "oifname {bridges} accept", "ct status dnat accept", "drop"];
+        let from_tunnel = rules![
+            "ct state invalid drop",
+            // The engine has translated a published port.
+            "ct status dnat accept",
+            // Do not forward to the LAN or to a third host.
+            "oifname != {bridges} drop",
+            "jump check_sender",
+        ];
         self.contents.add_base_chain("forward", FILTER_FORWARD, forward);
         self.contents.add_chain("from_container", from_container);
         self.contents.add_chain("from_tunnel", from_tunnel);
@@ -259,7 +280,12 @@ impl Builder<'_> {
             "meta mark set meta mark & {other_bits:#x}",
             "ip saddr != @outbound goto refuse",
         ];
-        let mut tunnel_to_host = rules!["meta nfproto ipv6 drop", "jump accept_dns_and_ping"];
+        let mut tunnel_to_host = rules![
+            "meta nfproto ipv6 drop",
+            "jump accept_dns_and_ping",
+            "tcp dport {PROBE_PORT} ip saddr @hosts goto refuse",
+            "jump check_sender",
+        ];
         let is_member = plan.networks.values().any(|network| has_host(plan, network));
         tunnel_to_host.extend(is_member.then(|| format!("ip daddr {subnets} accept")));
         tunnel_to_host.extend(rules!["goto refuse"]);
@@ -280,6 +306,7 @@ impl Builder<'_> {
         let from_host = rules![
             "ip daddr {subnets} ct original ip daddr != {services} accept",
             "jump accept_dns_and_ping",
+            "ip daddr @hosts tcp dport {PROBE_PORT} accept",
             "jump accept_members_for_host",
             "goto refuse",
         ];

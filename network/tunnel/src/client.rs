@@ -17,7 +17,7 @@ use crate::Error;
 use crate::control::{self, LOCK_FILE, LOG_FILE, Request, SOCKET_FILE, Summary};
 
 /// A process that does not answer or exit within this time counts as hung.
-const TIMEOUT: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(5);
 /// The polling interval while waiting for a killed process to release its lock, port or device.
 pub(crate) const RELEASE_POLL: Duration = Duration::from_millis(25);
 

@@ -48,6 +48,8 @@ pub struct PeerStatus {
     pub sent_bytes: u64,
     /// The host that relays, or `None` on a direct path.
     pub relay: Option<PublicKey>,
+    /// True if a router, and so possibly a NAT, lies between this host and the peer.
+    pub is_remote: bool,
     /// False if several attempts in a row got no answer.
     pub is_answering: bool,
 }

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use ipnet::IpNet;
 
+use crate::client::stop_process;
 use crate::device::Device;
 use crate::netlink::Netlink;
 use crate::paths::Paths;
@@ -130,6 +131,12 @@ impl Tunnel {
         self.check_routes().map(drop)
     }
 
+    /// Tells whether any two hosts of the cluster do not reach each other directly. This host then offers and uses
+    /// relays, also in a cluster on one subnet. It takes effect with the next [`tick`](Self::tick).
+    pub fn set_broken_path(&mut self, has_broken_path: bool) {
+        self.paths.set_broken_path(Instant::now(), has_broken_path);
+    }
+
     /// Replaces the set of peers. Only the differences are applied, and a peer that has roamed to a working endpoint
     /// keeps that endpoint.
     ///
@@ -189,7 +196,11 @@ impl Tunnel {
             |link: &Link| link.index == self.device.index && link.is_up && link.mtu == u32::from(self.config.mtu);
         let repair = match link.filter(is_intact).map(|link| self.device.count_packets(&link)) {
             Some(Some(packets)) => return Ok(Some(packets)),
-            Some(None) => Repair::Process,
+            Some(None) => {
+                // Do not wait a second time for a process that hangs.
+                stop_process(&self.config.directory)?;
+                Repair::Process
+            }
             None => Repair::Device,
         };
         self.device = Device::open(&self.config, &mut self.routing)?;

@@ -178,6 +178,9 @@ impl Agent {
             let pulse = Arc::clone(&self.pulse);
             let _turn = pulse.start_turn(what, [sources.net.len(), sources.calls.len()]);
             self.turn(wake);
+            if let Some(report) = self.network.take_report(began) {
+                self.handle(Input::Paths(Box::new(report)));
+            }
             if self.is_poisoned() {
                 continue;
             }
@@ -283,7 +286,7 @@ impl Agent {
                     self.network.set_applied(map);
                 }
             }
-            Report::AgentAbsent(node) => self.network.note_absent_agent(node),
+            Report::Probed { node, is_answered } => self.network.record_probe(node, is_answered),
             Report::Event(event) => self.log_event(event),
             Report::Crashed => {
                 let why = "the service network's worker has panicked; start the agent again, and report this";

@@ -260,6 +260,7 @@ impl Node {
                 self.shed(now, out);
             }
             Input::Routes(report) => self.network.set_routes(*report),
+            Input::Paths(report) => self.on_paths(*report),
         }
         busy |= self.process_gossip(now, wall, out) || self.gossip.flaps() > self.flaps;
         busy |= self.wake.is_some_and(|at| at <= now);

@@ -48,7 +48,8 @@ fn deliver<'a>(world: &'a World, from: &'a Host, source: Ipv4Addr, target: Ipv4A
     if !sender.plan.subnets.contains(&subnet_of(target)) {
         let peer = sender.routes.get(&subnet_of(target))?;
         host = world.hosts.get(*world.by_id.get(peer)? as usize).filter(|host| host.id == *peer)?;
-        rules(host)?.routes.get(&subnet_of(source)).filter(|owner| **owner == from.id)?;
+        let receiver = rules(host).filter(|rules| rules.plan.admits(source, target))?;
+        receiver.routes.get(&subnet_of(source)).filter(|owner| **owner == from.id)?;
     }
     containers(host).find(|(address, _)| *address == target).map(|(_, process)| process)
 }

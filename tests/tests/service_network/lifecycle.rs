@@ -49,6 +49,11 @@ fn connections_survive_the_agents(hosts: &mut Hosts, client: &Container) {
     hosts.all[0].run("prlimit", &["--pid", &own, "--nofile=4096:"]).expect("room for the sockets");
     let listener = listen(&container(&hosts.all[1], "shop/db.1"), 9000);
     let connections = Connections::open(client, (resolve_one(client, "db"), 9000).into(), &listener, 1_000);
+    let mut processes = hosts.all[1].processes().into_iter();
+    let (agent, _) = processes.find(|(_, line)| line.contains(" agent ")).expect("the agent's process");
+    kill(agent, Signal::SIGSTOP).expect("the agent stalls");
+    stay_without_agent(hosts, 1, client, &connections);
+    kill(agent, Signal::SIGCONT).expect("the agent continues");
     for signal in [Signal::SIGTERM, Signal::SIGKILL] {
         for n in 0..2 {
             let what = format!("{signal} at host {n}");

@@ -23,7 +23,15 @@ const REFUSED: u16 = 5;
 
 fn member(name: &str, location: Location, is_internal: bool) -> (ServiceKey, Service) {
     let (alloc, slot) = (AllocId(name.len() as u64), Slot::Number(1));
-    let replica = Replica { alloc, slot, node: NODE, location, readiness: Readiness::Ready, is_suspect: false };
+    let replica = Replica {
+        alloc,
+        slot,
+        node: NODE,
+        location,
+        readiness: Readiness::Ready,
+        is_suspect: false,
+        is_cut_off: false,
+    };
     let member = Service {
         networks: [(NetworkName::new("shop_default"), Membership { is_internal, ..Membership::default() })].into(),
         virtual_address: (name == "web").then(|| STABLE.parse().unwrap()),
@@ -42,6 +50,7 @@ async fn server_in_network() -> (DnsServer, SocketAddr) {
         subnets: vec!["127.16.1.0/24".parse().unwrap()],
         lost_subnets: vec![],
         is_down: false,
+        is_silent: false,
     };
     let services = [
         member("web", Location::Container(WEB_REPLICA), false),

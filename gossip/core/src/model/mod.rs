@@ -45,8 +45,8 @@ pub use listening::{HostAddresses, HostIps, PortHolder};
 pub use name::{NameError, NodeName, ReplicaKey, Requester, ServiceKey, ServiceName, Slot, StackName};
 pub use naming::DnsPolicy;
 pub use network::{
-    AddressClaim, Attachment, EndpointMode, NetworkName, NetworkRef, NodeNetwork, PoolChoice, ServiceNetworks,
-    SubnetClaim, TunnelInfo, TunnelKind,
+    AddressClaim, Attachment, EndpointMode, NetworkFaults, NetworkName, NetworkRef, NodeNetwork, PoolChoice,
+    ServiceNetworks, SubnetClaim, TunnelInfo, TunnelKind,
 };
 pub use node::{CertificateInfo, DriverKind, Flaps, NodeHeader, Platform};
 pub use orders::{Drain, NodeOrders, Taint, TaintEffect, Toleration};

@@ -12,6 +12,7 @@ use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
 use super::{ServiceName, StackName};
+use crate::id::NodeId;
 use crate::time::Wall;
 
 /// The cluster-wide name of a Compose network. As in Docker, it is `<stack>_<key>`, unless the file gives a name.
@@ -144,6 +145,24 @@ pub struct NodeNetwork {
     pub tunnel: TunnelInfo,
     /// The subnets that it claims. The core sets these.
     pub subnets: Vec<SubnetClaim>,
+}
+
+/// What a node has found wrong with its host's network. The default value means that nothing is.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct NetworkFaults {
+    /// The live nodes whose hosts do not answer through the tunnel, sorted, at most [`Self::MAX_PEERS`].
+    pub unreachable: Vec<NodeId>,
+    /// The nodes on the host's own LAN that answer only through a relay, sorted, at most [`Self::MAX_PEERS`].
+    pub relayed: Vec<NodeId>,
+    /// Why the host's tunnel or firewall does not follow the cluster's state, for people.
+    pub failure: Option<String>,
+    /// True if another program has removed the container engine's firewall rules.
+    pub lacks_engine_rules: bool,
+}
+
+impl NetworkFaults {
+    /// Most nodes in one list. A guess: beyond that, the fault is the reporting host's own.
+    pub const MAX_PEERS: usize = 32;
 }
 
 /// The address range that contains both of a cluster's pools: container subnets and virtual addresses.

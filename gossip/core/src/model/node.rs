@@ -6,7 +6,7 @@ use core::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
-use super::{AllocId, Epoch, ExtraCapacity, HostAddresses, NodeName, NodeNetwork, Resources};
+use super::{AllocId, Epoch, ExtraCapacity, HostAddresses, NetworkFaults, NodeName, NodeNetwork, Resources};
 use crate::small_map::SmallMap;
 use crate::time::Wall;
 
@@ -85,6 +85,8 @@ pub struct NodeHeader {
     pub host_addresses: HostAddresses,
     /// Its tunnel and subnets. `None` if it is not in the service network.
     pub network: Option<NodeNetwork>,
+    /// What is wrong with its host's network. An agent of an earlier version reports nothing.
+    pub network_faults: NetworkFaults,
 }
 
 impl NodeHeader {
@@ -108,6 +110,7 @@ impl NodeHeader {
             flaps: Flaps::default(),
             host_addresses: HostAddresses::default(),
             network: None,
+            network_faults: NetworkFaults::default(),
         }
     }
 }

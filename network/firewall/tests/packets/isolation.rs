@@ -1,5 +1,6 @@
 //! Checks which containers and hosts reach each other.
 
+use dunlin_network::PROBE_PORT;
 use nix::sys::socket::{getsockopt, sockopt};
 
 use crate::lab::ip;
@@ -34,6 +35,65 @@ fn containers_of_other_networks_are_refused_on_the_same_bridge_and_on_other_host
         assert!(web.is_refused(&target), "{target}");
         assert!(is_unreachable(&web.connect_udp(&target)), "{target}");
     }
+}
+
+#[test]
+fn receiver_refuses_a_client_whose_host_still_has_the_former_owner_of_an_address() {
+    let mut lab = lab!();
+    let client = lab.container("10.200.1.2", &["shop"]);
+    let former = lab.container("10.200.2.2", &["shop"]);
+    lab.serve("10.201.0.1", &["10.200.2.2"]);
+    lab.apply();
+    let socket = client.connect_udp("10.201.0.1:8125");
+    exchange_udp(&socket, &former.bind_udp("0.0.0.0:8125"));
+
+    lab.forget("10.200.2.2");
+    let successor = lab.container("10.200.2.2", &["bank"]);
+    lab.two.apply();
+    let _listener = successor.listen(80);
+    let datagrams = successor.bind_udp("0.0.0.0:8125");
+    assert!(client.is_refused("10.201.0.1:80"));
+    assert!(client.is_refused("10.200.2.2:80"));
+    assert!(is_unreachable(&socket));
+    assert!(receive(&datagrams, SILENCE).is_err());
+}
+
+#[test]
+fn receiver_refuses_an_unknown_client_only_while_its_node_is_down() {
+    let mut lab = lab!();
+    let server = lab.container("10.200.2.2", &["shop"]);
+    lab.join("10.200.2.1", &["shop"]);
+    lab.two.apply();
+    let plan_without_client = lab.two.plan.clone();
+    let client = lab.container("10.200.1.2", &["shop"]);
+    lab.one.apply();
+    let targets = [("10.200.2.2:80", server.listen(80)), ("10.200.2.1:80", lab.two.net.listen(80))];
+    for is_down in [false, true, false] {
+        lab.two.plan = plan_without_client.clone();
+        lab.two.plan.peers[0].is_down = is_down;
+        lab.two.apply();
+        for (target, listener) in &targets {
+            if is_down {
+                assert!(client.is_refused(target), "{target}");
+            } else {
+                client.open(target, listener);
+            }
+        }
+    }
+}
+
+#[test]
+fn probe_is_answered_by_the_peer_and_not_by_the_own_host() {
+    let mut lab = lab!();
+    lab.join("10.200.2.1", &["a"]);
+    lab.apply();
+    let target = format!("10.200.2.1:{PROBE_PORT}");
+    let drop_at =
+        |hook| format!("nft 'add chain ip own {hook} {{ type filter hook {hook} priority 0; policy drop; }}'");
+    lab.two.net.run(&format!("nft add table ip own; {}", drop_at("input")));
+    assert!(lab.one.net.is_refused(&target), "the answer comes before the operator's own firewall");
+    lab.two.net.run(&drop_at("prerouting"));
+    assert!(lab.one.net.is_dropped(&target));
 }
 
 #[test]

@@ -45,6 +45,7 @@ impl Host {
             endpoints: vec![([192, 0, 2, other], 7401).into()],
             subnets: subnets(other),
             is_down: false,
+            is_silent: false,
         };
         let plan = HostPlan {
             pools: Pools { containers, services },

@@ -1,8 +1,8 @@
 //! Decides which peers to configure on the device, and at which endpoints. This module does no I/O and reads no clock.
 //!
 //! A peer is *remote* if a router, and so possibly a NAT, lies between it and this host. While any peer is remote, this
-//! host offers a relay, registers at a few other relays, and sends keepalives. A cluster on one subnet does none of
-//! that. To *call* a peer is to send it a keepalive, which starts a handshake if there is no session.
+//! host offers a relay, registers at a few other relays, and sends keepalives. A cluster on one subnet uses relays
+//! only while some path in it is broken. To *call* a peer is to send it a keepalive, which starts a handshake if there is no session.
 
 mod path;
 #[cfg(test)]
@@ -10,7 +10,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
-use std::time::{Instant, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use ipnet::IpNet;
 
@@ -27,6 +27,8 @@ const MAX_RETRIES: usize = 8;
 const MAX_KEEPALIVES: usize = 32;
 /// The maximum number of relays at which this host registers, in addition to relays that already carry traffic.
 const MAX_RELAYS: usize = 3;
+/// How long relays stay after the last broken path. A path that a relay has mended is reported as such a little later.
+const RELAYS_LINGER: Duration = Duration::from_secs(60);
 
 /// How likely it is that other hosts can reach a peer, most likely first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -44,15 +46,35 @@ pub(crate) struct Paths {
     /// Registrations at relays, by the relay's own key.
     registrations: BTreeMap<PublicKey, Path>,
     /// All members, sorted with the best relay first. All hosts sort the members with public addresses in the same
-    /// order. Empty if no peer is remote.
+    /// order. Empty if this host needs no relays.
     ranking: Vec<PublicKey>,
     is_reranked: bool,
+    /// True while any two members do not reach each other directly.
+    has_broken_path: bool,
+    /// Until when relays stay, now that all paths work again.
+    relays_until: Option<Instant>,
 }
 
 impl Paths {
     pub(crate) fn new(own_key: PublicKey) -> Self {
-        let (members, registrations) = Default::default();
-        Self { own_key, local_subnets: Vec::new(), members, registrations, ranking: Vec::new(), is_reranked: false }
+        Self {
+            own_key,
+            local_subnets: Vec::new(),
+            members: BTreeMap::new(),
+            registrations: BTreeMap::new(),
+            ranking: Vec::new(),
+            is_reranked: false,
+            has_broken_path: false,
+            relays_until: None,
+        }
+    }
+
+    pub(crate) fn set_broken_path(&mut self, now: Instant, has_broken_path: bool) {
+        if self.has_broken_path != has_broken_path {
+            self.has_broken_path = has_broken_path;
+            self.relays_until = (!has_broken_path).then(|| now + RELAYS_LINGER);
+            self.rank_members();
+        }
     }
 
     pub(crate) fn set_local_subnets(&mut self, subnets: Vec<IpNet>) {
@@ -98,7 +120,9 @@ impl Paths {
     pub(crate) fn has_work(&self, now: Instant) -> bool {
         let is_due = |time: Option<Instant>| time.is_some_and(|time| time <= now);
         let mut paths = self.members.values().chain(self.registrations.values());
-        self.is_reranked || paths.any(|path| path.wants_call() || is_due(path.deadline) || is_due(path.next_trial))
+        self.is_reranked
+            || is_due(self.relays_until)
+            || paths.any(|path| path.wants_call() || is_due(path.deadline) || is_due(path.next_trial))
     }
 
     /// Compares the device's current peers with the desired peers, and returns the updates to apply.
@@ -108,6 +132,9 @@ impl Paths {
         wall: SystemTime,
         held: &BTreeMap<PublicKey, PeerState>,
     ) -> Vec<PeerUpdate> {
+        if self.relays_until.take_if(|until| *until <= now).is_some() {
+            self.rank_members();
+        }
         self.is_reranked = false;
         for (key, path) in &mut self.members {
             path.observe(now, wall, held.get(key));
@@ -158,7 +185,8 @@ impl Paths {
         let missing = PeerState::default();
         let describe = |(key, path): (&PublicKey, &Path)| {
             let state = held.get(key).unwrap_or(&missing);
-            path.status(state, state.endpoint.and_then(|endpoint| relays.get(&endpoint).copied()))
+            let relay = state.endpoint.and_then(|endpoint| relays.get(&endpoint).copied());
+            path.status(state, relay, self.is_remote(&path.peer))
         };
         self.members.iter().map(describe).collect()
     }
@@ -185,7 +213,8 @@ impl Paths {
         for (key, path) in &mut self.members {
             path.has_keepalive = kept_alive.contains(key);
         }
-        self.ranking = ranked.into_iter().map(|(_, _, key, _)| key).filter(|_| !kept_alive.is_empty()).collect();
+        let needs_relays = !kept_alive.is_empty() || self.has_broken_path || self.relays_until.is_some();
+        self.ranking = ranked.into_iter().map(|(_, _, key, _)| key).filter(|_| needs_relays).collect();
         self.is_reranked = true;
     }
 

@@ -216,7 +216,7 @@ impl Path {
         }
     }
 
-    pub(super) fn status(&self, state: &PeerState, relay: Option<PublicKey>) -> PeerStatus {
+    pub(super) fn status(&self, state: &PeerState, relay: Option<PublicKey>, is_remote: bool) -> PeerStatus {
         let is_newer = state.last_handshake.is_some() && state.last_handshake != self.last_handshake;
         PeerStatus {
             public_key: self.peer.public_key,
@@ -225,6 +225,7 @@ impl Path {
             received_bytes: self.earlier_bytes.0.saturating_add(state.received_bytes),
             sent_bytes: self.earlier_bytes.1.saturating_add(state.sent_bytes),
             relay,
+            is_remote,
             is_answering: is_newer || self.failures < 3,
         }
     }

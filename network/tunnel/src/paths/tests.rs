@@ -1,5 +1,3 @@
-use std::time::Duration;
-
 use super::*;
 
 /// A [`Paths`] with a fake device whose peers answer only when the test makes them.
@@ -219,4 +217,21 @@ fn registration_is_renewed_when_the_relay_does_not_echo_a_keepalive() {
     assert_eq!(bench.resets(relay, 25), []);
     bench.state(relay).sent_bytes += 32;
     assert_eq!(bench.resets(relay, 3), [(3, "203.0.113.1:7402".parse().unwrap())]);
+}
+
+#[test]
+fn cluster_on_one_subnet_uses_relays_until_a_minute_after_its_last_broken_path() {
+    let mut bench = Bench::new(&[peer(1, &["192.168.0.1"]), peer(2, &["192.168.0.2"])]);
+    bench.tick();
+    bench.answer(key(2));
+    bench.paths.set_broken_path(bench.now, true);
+    bench.tick();
+    bench.answer(key(2).derive_relay_key().public_key());
+    assert_eq!(bench.resets(key(1), 1), [(1, "192.168.0.2:7402".parse().unwrap())]);
+
+    bench.paths.set_broken_path(bench.now, false);
+    bench.resets(key(1), 59);
+    assert_eq!(bench.paths.relay_members().len(), 2);
+    bench.tick();
+    assert_eq!(bench.paths.relay_members(), []);
 }

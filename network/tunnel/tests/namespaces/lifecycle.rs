@@ -53,6 +53,18 @@ fn host_that_lost_its_sessions_reconnects_without_the_peers_help() {
 }
 
 #[test]
+fn hung_process_is_replaced_in_one_tick() {
+    if !devices().is_empty() {
+        let (a, b) = connected_pair(Device::UserSpace);
+        let hung = b.process().unwrap();
+        nix::sys::signal::kill(hung, nix::sys::signal::Signal::SIGSTOP).unwrap();
+        assert_eq!(b.tick(), [Repair::Process]);
+        wait_for_exit(hung);
+        wait_until_connected(&[&a, &b]);
+    }
+}
+
+#[test]
 fn deleted_device_route_or_address_is_restored() {
     for device in devices() {
         let (a, b) = connected_pair(device);

@@ -26,6 +26,7 @@ pub(crate) struct Checkup {
     footprint: Footprint,
     map: Arc<NetworkMap>,
     peers: Vec<PeerStatus>,
+    relayed: Vec<NodeId>,
 }
 
 /// The state of the network on this host.
@@ -51,6 +52,8 @@ pub(crate) struct PeerPath {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum PathState {
     Works,
+    /// The peer is on this host's LAN, and yet answers only through a relay.
+    Relayed,
     /// Small packets come back, and packets of the tunnel's MTU do not.
     LosesLargePackets,
     /// The tunnel has a session with the peer, but pings get no reply. A port that is closed in one direction causes
@@ -66,7 +69,8 @@ impl Network {
     pub(crate) fn checkup(&self, me: NodeId) -> Option<Checkup> {
         let active = self.active.as_ref().ok()?;
         let map = self.applied.borrow().clone()?;
-        Some(Checkup { me, footprint: active.footprint, map, peers: active.status.borrow().peers.clone() })
+        let peers = active.status.borrow().peers.clone();
+        Some(Checkup { me, footprint: active.footprint, map, peers, relayed: self.reported.faults.relayed.clone() })
     }
 
     /// True if the node is outside the service network because of a problem, and not because of its options or a
@@ -117,7 +121,10 @@ impl Checkup {
         let answered = ping::send_all(&pings.collect())?;
         let paths = targets.into_iter().filter_map(|(has_session, address, node)| {
             let host = self.map.hosts.get(&node)?;
-            let state = PathState::judge(&answered, address, has_session);
+            let state = match PathState::judge(&answered, address, has_session) {
+                PathState::Works if self.relayed.contains(&node) => PathState::Relayed,
+                state => state,
+            };
             Some(PeerPath { node: host.name.to_string(), port: host.tunnel?.port, state })
         });
         Ok(paths.collect())

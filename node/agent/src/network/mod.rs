@@ -5,29 +5,29 @@
 //! firewall rules exist before any name resolves or any container starts. A stopping agent leaves the device and the
 //! rules in place. The next agent changes nothing until its node knows the whole cluster.
 
-mod absent_agents;
 mod checkup;
 mod footprint;
 mod ping;
+mod probe;
 mod removal;
 mod settings;
 mod startup;
 mod status;
 mod worker;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_core::Node;
+use dunlin_core::contract::PathReport;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::NodeNetwork;
+use dunlin_gossip::model::{NetworkFaults, NodeNetwork};
 use dunlin_gossip::time::Instant;
-use dunlin_network::NetworkMap;
+use dunlin_network::{NetworkMap, Reachability};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
-use absent_agents::AbsentAgents;
 pub(crate) use checkup::{Checkup, Observations, PathState, PeerPath};
 pub use dunlin_tunnel::run as run_tunnel;
 pub(crate) use footprint::{Footprint, forget_key};
@@ -49,8 +49,8 @@ pub(crate) const MTU: u16 = dunlin_tunnel::DEFAULT_MTU;
 const PAUSE: u32 = 9;
 /// The longest wait between two maps. A build may have seemed slow only because the host was suspended.
 const LONGEST_PAUSE: Duration = Duration::from_millis(250);
-/// How often the loop checks whether a peer's agent has restarted.
-const CHECK_BOOTS: Duration = Duration::from_secs(1);
+/// How often the loop checks for restarted peers, broken paths and faults to report.
+const CHECK_PERIOD: Duration = Duration::from_secs(1);
 /// How long a stopping agent waits for the worker's current step.
 const LAST_STEP: Duration = Duration::from_secs(5);
 
@@ -62,6 +62,9 @@ pub(crate) struct Network {
     /// The running network, or the reason why this node is not in the service network.
     active: Result<Active, Obstacle>,
     applied: AppliedMap,
+    /// The last report that the core got, and when the next one may follow.
+    reported: PathReport,
+    report_at: Instant,
 }
 
 /// The main loop's state and channels for a running worker.
@@ -72,12 +75,12 @@ struct Active {
     status: watch::Receiver<WorkerStatus>,
     worker: JoinHandle<()>,
     publisher: watch::Sender<Option<Arc<NetworkMap>>>,
-    absent_agents: AbsentAgents,
+    reachability: Reachability,
     reports: mpsc::Sender<Report>,
     /// True if the core's map has changed since the worker got it.
     is_stale: bool,
     publish_at: Instant,
-    check_boots_at: Instant,
+    check_peers_at: Instant,
     _lock: startup::HostLock,
 }
 
@@ -97,7 +100,7 @@ impl Network {
     /// When [`Self::publish`] has work to do.
     pub(crate) fn next_deadline(&self, node: &Node) -> Option<Instant> {
         let active = self.active.as_ref().ok()?;
-        let due = active.is_stale.then_some(active.publish_at).into_iter().chain(active.absent_agents.next_deadline());
+        let due = active.is_stale.then_some(active.publish_at).into_iter().chain(active.reachability.next_deadline());
         due.min().filter(|_| node.has_come_up())
     }
 
@@ -111,18 +114,24 @@ impl Network {
             return None;
         }
         let began = clock::now();
-        if began >= active.check_boots_at {
-            active.check_boots_at = began + CHECK_BOOTS;
-            let has_restarts = |wanted: &Wanted| wanted.boots != read_boots(node, &wanted.map);
-            active.is_stale |= active.wanted.borrow().as_ref().is_some_and(has_restarts);
+        if began >= active.check_peers_at {
+            active.check_peers_at = began + CHECK_PERIOD;
+            let has_news = |wanted: &Wanted| {
+                wanted.boots != read_boots(node, &wanted.map) || wanted.has_broken_path != node.has_broken_path()
+            };
+            active.is_stale |= active.wanted.borrow().as_ref().is_some_and(has_news);
         }
-        active.probe_hosts(began);
+        active.probe_hosts(node.view().me(), began);
         if !active.is_stale || began < active.publish_at {
             return None;
         }
         active.is_stale = false;
-        let map = active.absent_agents.complete(Arc::new(node.network_map()?), began);
-        let before = active.wanted.send_replace(Some(Wanted { boots: read_boots(node, &map), map: Arc::clone(&map) }));
+        let mut map = node.network_map()?;
+        active.reachability.correct(&mut map, node.view().me(), began);
+        let map = Arc::new(map);
+        let wanted =
+            Wanted { boots: read_boots(node, &map), has_broken_path: node.has_broken_path(), map: Arc::clone(&map) };
+        let before = active.wanted.send_replace(Some(wanted));
         let ended = clock::now();
         active.publish_at = ended + (ended.since(began) * PAUSE).min(LONGEST_PAUSE);
         before.is_none().then_some(map)
@@ -135,11 +144,29 @@ impl Network {
         }
     }
 
-    /// Records that a host is up but its agent is not running.
-    pub(crate) fn note_absent_agent(&mut self, node: NodeId) {
+    /// Records the result of a probe.
+    pub(crate) fn record_probe(&mut self, node: NodeId, is_answered: bool) {
         if let Ok(active) = &mut self.active {
-            active.absent_agents.note_refusal(node, clock::now());
+            active.is_stale |= active.reachability.record(node, is_answered, clock::now());
         }
+    }
+
+    /// Returns the state of the host's network if it differs from what the core was told last.
+    pub(crate) fn take_report(&mut self, now: Instant) -> Option<PathReport> {
+        if now < self.report_at {
+            return None;
+        }
+        self.report_at = now + CHECK_PERIOD;
+        let report = self.active.as_ref().map(Active::report).unwrap_or_default();
+        (report != self.reported).then(|| {
+            self.reported.clone_from(&report);
+            report
+        })
+    }
+
+    /// The ids of the down nodes whose hosts still answer.
+    pub(crate) fn without_agent(&self) -> BTreeSet<String> {
+        self.reported.without_agent.iter().map(ToString::to_string).collect()
     }
 
     /// Stops the worker. The device and the rules stay in place.
@@ -152,17 +179,35 @@ impl Network {
 }
 
 impl Active {
-    /// Probes the suspect and down hosts that are due. Marks the map as stale if a down host has stopped replying.
-    fn probe_hosts(&mut self, now: Instant) {
-        self.is_stale |= self.absent_agents.has_expired(now);
-        for (node, address) in self.absent_agents.take_probes(now) {
+    /// Sends the probes that are due. Their results come back as reports.
+    fn probe_hosts(&mut self, me: NodeId, now: Instant) {
+        let Some(own) = self.wanted.borrow().as_ref().and_then(|it| it.map.hosts.get(&me)?.pool_address()) else {
+            return;
+        };
+        for (node, address) in self.reachability.take_probes(now) {
             let reports = self.reports.clone();
             tokio::spawn(async move {
-                if absent_agents::is_refusing(address).await {
-                    let _agent_ends = reports.send(Report::AgentAbsent(node)).await;
-                }
+                let is_answered = probe::is_answering(own, address).await;
+                let _agent_ends = reports.send(Report::Probed { node, is_answered }).await;
             });
         }
+    }
+
+    fn report(&self) -> PathReport {
+        let status = self.status.borrow();
+        let wanted = self.wanted.borrow();
+        // Between routers a relay is the normal way through two NATs, and no fault.
+        let detours = status.peers.iter().filter(|peer| peer.relay.is_some() && peer.is_answering && !peer.is_remote);
+        let keys: BTreeSet<[u8; 32]> = detours.map(|peer| peer.public_key.0).collect();
+        let hosts = wanted.iter().flat_map(|wanted| &wanted.map.hosts).filter(|(_, host)| !host.is_silent);
+        let relayed = hosts.filter(|(_, host)| host.tunnel.is_some_and(|tunnel| keys.contains(&tunnel.public_key)));
+        let faults = NetworkFaults {
+            unreachable: self.reachability.unreachable().take(NetworkFaults::MAX_PEERS).collect(),
+            relayed: relayed.map(|(node, _)| *node).take(NetworkFaults::MAX_PEERS).collect(),
+            failure: status.lasting_failure.clone(),
+            lacks_engine_rules: false,
+        };
+        PathReport { faults, without_agent: self.reachability.without_agent().collect() }
     }
 }
 

@@ -6,18 +6,18 @@ use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::PathBuf;
 
-use dunlin_core::contract::NodeEvent;
+use dunlin_core::contract::{NodeEvent, PathReport};
 use dunlin_firewall::Firewall;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{NodeNetwork, TunnelInfo, TunnelKind};
+use dunlin_network::Reachability;
 use dunlin_tunnel::{Kind, PrivateKey, Tunnel};
 use tokio::sync::{mpsc, watch};
 
-use super::absent_agents::AbsentAgents;
 use super::footprint::{self, Footprint};
 use super::settings::{NetworkMode, load_pool};
 use super::worker::{Report, Worker};
-use super::{Active, MTU, Network, removal};
+use super::{Active, AppliedMap, MTU, Network, removal};
 use crate::dns::resolvers::{self, WorkloadDns};
 use crate::driver::{Drivers, EngineObstacle, NetworkLink};
 use crate::host::clock;
@@ -124,7 +124,7 @@ impl Network {
                     (NetworkMode::Auto | NetworkMode::Off, None) => {}
                 }
                 tracing::info!("no service network: {obstacle}");
-                return Ok((Self { active: Err(obstacle), applied }, queue));
+                return Ok((Self::new(Err(obstacle), applied), queue));
             }
         };
         tracing::info!(device = footprint.device(), port, "the service network's tunnel is open: {}", tunnel.kind());
@@ -138,14 +138,18 @@ impl Network {
             status: worker.status(),
             worker: tokio::spawn(worker.run(maps)),
             publisher,
-            absent_agents: AbsentAgents::default(),
+            reachability: Reachability::default(),
             reports,
             is_stale: true,
             publish_at: clock::now(),
-            check_boots_at: clock::now(),
+            check_peers_at: clock::now(),
             _lock: lock,
         };
-        Ok((Self { active: Ok(active), applied }, queue))
+        Ok((Self::new(Ok(active), applied), queue))
+    }
+
+    fn new(active: Result<Active, Obstacle>, applied: AppliedMap) -> Self {
+        Self { active, applied, reported: PathReport::default(), report_at: clock::now() }
     }
 }
 

@@ -64,7 +64,7 @@ impl Network {
             reason: reason.to_owned(),
             device: Some(status.device.clone()),
             address: status.address.map(|address| address.to_string()),
-            failure: status.failures.iter().next().map(|(part, why)| format!("{}: {why}", part.as_str())),
+            failure: status.failure(),
             repairs: Part::ALL.map(repairs).to_vec(),
             peers: self.name_peers(&status.peers),
         }

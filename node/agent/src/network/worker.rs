@@ -27,6 +27,8 @@ pub(super) struct Wanted {
     pub(super) map: Arc<NetworkMap>,
     /// The generation of each host's agent. When a generation changes, the tunnel checks the path to that peer again.
     pub(super) boots: BTreeMap<NodeId, u64>,
+    /// True if any two hosts do not reach each other directly.
+    pub(super) has_broken_path: bool,
 }
 
 /// A part of the network that the worker maintains.
@@ -54,8 +56,8 @@ pub(crate) enum Report {
     Routes(RouteReport),
     /// The worker has applied a map, or has failed to load its rules.
     Applied { map: Arc<NetworkMap>, has_rules: bool },
-    /// A probe has found that a host is up but its agent is not running.
-    AgentAbsent(NodeId),
+    /// A host has answered a probe, or has missed it.
+    Probed { node: NodeId, is_answered: bool },
     /// An event for the operator.
     Event(NodeEvent),
     /// The worker has panicked.
@@ -69,8 +71,17 @@ pub(super) struct WorkerStatus {
     pub(super) kind: Kind,
     pub(super) address: Option<Ipv4Addr>,
     pub(super) failures: BTreeMap<Part, String>,
+    /// The failure that the cluster is told: the first one that two surveys in a row have found.
+    pub(super) lasting_failure: Option<String>,
     pub(super) repairs: BTreeMap<Part, u64>,
     pub(super) peers: Vec<PeerStatus>,
+}
+
+impl WorkerStatus {
+    /// Why the rules or the tunnel are out of date.
+    pub(super) fn failure(&self) -> Option<String> {
+        self.failures.iter().next().map(|(part, why)| format!("{}: {why}", part.as_str()))
+    }
 }
 
 /// A map, this host's plan for it, and the parts to which the plan has not been applied yet.
@@ -90,6 +101,8 @@ pub(super) struct Worker {
     /// The routes that were last reported to the main loop.
     routes: Option<Vec<Ipv4Net>>,
     ticks: u32,
+    /// True if the last survey found a failure.
+    was_failing: bool,
     status: watch::Sender<WorkerStatus>,
     reports: mpsc::Sender<Report>,
 }
@@ -108,12 +121,24 @@ impl Worker {
             kind: tunnel.kind(),
             address: None,
             failures: BTreeMap::new(),
+            lasting_failure: None,
             repairs: BTreeMap::new(),
             peers: Vec::new(),
         });
         let (pending, routes) = (None, None);
-        let mut worker =
-            Self { me, footprint, tunnel, firewall, wished_pool, pending, routes, ticks: 0, status, reports };
+        let mut worker = Self {
+            me,
+            footprint,
+            tunnel,
+            firewall,
+            wished_pool,
+            pending,
+            routes,
+            ticks: 0,
+            was_failing: false,
+            status,
+            reports,
+        };
         worker.report_routes();
         worker
     }
@@ -159,7 +184,7 @@ impl Worker {
         parts.retain(|part| {
             let outcome = match part {
                 Part::Firewall => self.firewall.apply(plan).map_err(|error| error.to_string()),
-                Part::Tunnel => self.configure_tunnel(plan, &wanted.boots).map_err(|error| error.to_string()),
+                Part::Tunnel => self.configure_tunnel(plan, wanted).map_err(|error| error.to_string()),
             };
             !self.record_outcome(*part, outcome)
         });
@@ -173,7 +198,7 @@ impl Worker {
         self.pending = Some(pending).filter(|pending| !pending.parts.is_empty());
     }
 
-    fn configure_tunnel(&mut self, plan: &HostPlan, boots: &BTreeMap<NodeId, u64>) -> Result<(), dunlin_tunnel::Error> {
+    fn configure_tunnel(&mut self, plan: &HostPlan, wanted: &Wanted) -> Result<(), dunlin_tunnel::Error> {
         let addresses: Vec<IpAddr> = plan.address.into_iter().map(IpAddr::from).collect();
         // Route the pools only if the host has a subnet. It may lack one because its own routes overlap the pools.
         let pools = [plan.pools.containers, plan.pools.services].map(IpNet::from);
@@ -182,9 +207,10 @@ impl Worker {
             public_key: PublicKey(peer.public_key),
             endpoints: peer.endpoints.clone(),
             subnets: peer.subnets.iter().copied().map(IpNet::from).collect(),
-            is_down: peer.is_down,
-            boot: boots.get(&peer.node).copied().unwrap_or_default(),
+            is_down: peer.is_down && peer.is_silent,
+            boot: wanted.boots.get(&peer.node).copied().unwrap_or_default(),
         };
+        self.tunnel.set_broken_path(wanted.has_broken_path);
         self.tunnel.set_peers(&plan.peers.iter().map(peer).collect::<Vec<_>>())?;
         self.tunnel.set_routes(&addresses, routes)
     }
@@ -197,11 +223,23 @@ impl Worker {
         self.apply_pending();
         self.ticks = self.ticks.wrapping_add(1);
         if self.ticks.is_multiple_of(TICKS_PER_SURVEY) {
-            self.report_routes();
-            // Ignore an error here. If the tunnel does not answer, the next tick reports that.
-            let (kind, peers) = (self.tunnel.kind(), self.tunnel.status().unwrap_or_default());
-            self.status.send_modify(|status| (status.kind, status.peers) = (kind, peers));
+            self.survey();
         }
+    }
+
+    fn survey(&mut self) {
+        self.report_routes();
+        // Ignore an error here. If the tunnel does not answer, the next tick reports that.
+        let peers = self.tunnel.status().unwrap_or_default();
+        let failure = self.status.borrow().failure();
+        let was_failing = std::mem::replace(&mut self.was_failing, failure.is_some());
+        self.status.send_modify(|status| {
+            status.kind = self.tunnel.kind();
+            status.peers = peers;
+            // Keep the first text. Every change of it would be sent to all nodes.
+            let earlier = status.lasting_failure.take();
+            status.lasting_failure = failure.filter(|_| was_failing).map(|failure| earlier.unwrap_or(failure));
+        });
     }
 
     fn record_repairs(&mut self, part: Part, outcome: Result<Vec<impl ToString>, impl ToString>) {

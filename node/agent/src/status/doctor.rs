@@ -77,7 +77,7 @@ impl Agent {
         let lives = |row: &&NodeRow| matches!(row.state, Some(MemberState::Alive | MemberState::Suspect));
         let named = names(nodes.iter().filter(lives).map(|row| row.name.as_str()));
         checks.extend([
-            members(&snapshot),
+            members(&snapshot, &self.network.without_agent()),
             voters(&snapshot),
             named,
             versions(&nodes),
@@ -87,6 +87,7 @@ impl Agent {
         checks.push(records(&snapshot, &self.node.view().damaged().map(register_text).collect::<Vec<_>>()));
         checks.extend([replicas(&query::allocations(&self.node)), writers(&snapshot), queues(&snapshot)]);
         checks.push(network::check_participation(&self.network));
+        checks.push(network::check_hosts(&query::network_problems(&self.node)));
         let network = self.network.checkup(self.me);
         LoopChecks { checks, dns: listens.to_vec(), zone: zone.to_owned(), cluster, network }
     }
@@ -199,19 +200,17 @@ fn certificate(until_ms: u64, lifetime: Duration) -> CheckRow {
     check("certificate", verdict, seen, "see `dunlin events` for why it was not renewed")
 }
 
-fn members(snapshot: &StatusSnapshot) -> CheckRow {
-    let gone: Vec<String> = snapshot
-        .peers
-        .iter()
-        .filter(|peer| matches!(peer.state, MemberState::Down | MemberState::Suspect))
-        .map(|peer| match peer.since_ms {
-            Some(since) => {
-                let ago = clock::wall().0.saturating_sub(since) / 1_000;
-                format!("{} is {} for {ago} s", peer.node, peer.state)
-            }
-            None => format!("{} is {} since before this agent started", peer.node, peer.state),
-        })
-        .collect();
+/// Checks for absent members. `without_agent` has the ids of down nodes whose hosts still answer.
+fn members(snapshot: &StatusSnapshot, without_agent: &BTreeSet<String>) -> CheckRow {
+    let mut gone = Vec::new();
+    for peer in snapshot.peers.iter().filter(|peer| matches!(peer.state, MemberState::Down | MemberState::Suspect)) {
+        let since = match peer.since_ms {
+            Some(since) => format!("for {} s", clock::wall().0.saturating_sub(since) / 1_000),
+            None => "since before this agent started".to_owned(),
+        };
+        let cause = if without_agent.contains(&peer.id) { " (its host answers, but its agent does not)" } else { "" };
+        gone.push(format!("{} is {} {since}{cause}", peer.node, peer.state));
+    }
     let verdict = if gone.is_empty() { Verdict::Ok } else { Verdict::Warn };
     let seen =
         if gone.is_empty() { format!("{} members, all present", snapshot.peers.len() + 1) } else { gone.join(", ") };

@@ -7,6 +7,12 @@ coded_enum! {
     pub enum Fault {
         /// A node was declared down. Its replicas start on other nodes.
         "node-down" => NodeDown,
+        /// A host's tunnel or firewall does not follow the cluster's state.
+        "network-failed" => NetworkFailed,
+        /// Live hosts do not reach each other through the service network.
+        "hosts-unreachable" => HostsUnreachable,
+        /// Another program has removed the firewall rules of a host's container engine.
+        "engine-rules-missing" => EngineRulesMissing,
         /// Replicas have exited at least twice in a row, and are restarted each time.
         "crash-loop" => CrashLoop,
         /// Replicas have failed, and their restart policy does not restart them.
@@ -25,6 +31,8 @@ coded_enum! {
         "wave-stopped" => WaveStopped,
         /// A node does not answer, and is not declared down yet.
         "node-suspect" => NodeSuspect,
+        /// Hosts of one LAN reach each other only through a third host.
+        "hosts-relayed" => HostsRelayed,
         /// A new revision has failed, and the service returns or has returned to the previous one.
         "rolled-back" => RolledBack,
         /// Something blocks a rollout, which has started no replica for two minutes.

@@ -8,7 +8,7 @@ use core::sync::atomic::{AtomicU64, Ordering};
 use dunlin_gossip::contract::GossipInput;
 use dunlin_gossip::engine::Timing;
 use dunlin_gossip::id::{ClusterId, NodeId};
-use dunlin_gossip::model::{NodeHeader, Requester};
+use dunlin_gossip::model::{NetworkFaults, NodeHeader, Requester};
 use dunlin_gossip::wire::WireVersion;
 use ipnet::Ipv4Net;
 
@@ -56,6 +56,17 @@ pub enum Input {
     Host(Box<NodeHeader>),
     /// The host's routes, at the start and at each change. The node claims no subnet or pool before the first report.
     Routes(Box<RouteReport>),
+    /// The state of the host's network, at each change.
+    Paths(Box<PathReport>),
+}
+
+/// What the agent has found out about its host's network and about the paths to other hosts.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct PathReport {
+    /// The faults, which the node publishes in its header.
+    pub faults: NetworkFaults,
+    /// The down nodes whose hosts still answer.
+    pub without_agent: alloc::collections::BTreeSet<NodeId>,
 }
 
 /// This host's routes, which the service network has to avoid.

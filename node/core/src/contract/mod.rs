@@ -22,7 +22,7 @@ pub use event::{
     TrustEvent,
 };
 pub use fault::Fault;
-pub use input::{CurrentRecord, Input, NodeConfig, RouteReport};
+pub use input::{CurrentRecord, Input, NodeConfig, PathReport, RouteReport};
 pub use output::{Output, Outputs};
 pub use problem::{
     AgentProblem, ImageProblem, Message, NetworkProblem, NodeProblem, Problem, ProblemCode, ProblemKind,

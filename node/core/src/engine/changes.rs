@@ -186,6 +186,7 @@ impl Node {
         header.rebalancing_since = self.config.header.rebalancing_since;
         header.second_address = self.config.header.second_address;
         header.flaps = self.config.header.flaps;
+        header.network_faults = self.config.header.network_faults.clone();
         self.network.complete(&mut header);
         if header == self.config.header {
             self.config.header = header;

@@ -1,7 +1,6 @@
 //! Builds the network's map from the view. The cost is linear in hosts and replicas.
 
 use alloc::collections::BTreeMap;
-use alloc::vec::Vec;
 
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::NodeId;
@@ -35,6 +34,7 @@ fn host(view: &View, node: NodeId, known: &KnownNode) -> Option<Host> {
     let header = known.stated()?;
     let claimed = subnet_claims(Some(header)).iter().map(|claim| claim.subnet);
     let (subnets, lost_subnets) = claimed.partition(|subnet| view.addressing().owns(node, *subnet));
+    let is_down = !view.is_up_state(known.state);
     Some(Host {
         name: header.name.clone(),
         service_address: header.service_address,
@@ -42,7 +42,8 @@ fn host(view: &View, node: NodeId, known: &KnownNode) -> Option<Host> {
         tunnel: header.network.as_ref().map(|network| network.tunnel),
         subnets,
         lost_subnets,
-        is_down: !view.is_up_state(known.state),
+        is_down,
+        is_silent: is_down,
     })
 }
 
@@ -67,8 +68,8 @@ fn service(view: &View, key: &ServiceKey) -> Service {
     }
     let is_on_host = namespace == Namespace::Host;
     let replicas = view.of_service(key).filter_map(|claim| replica(view, claim, is_on_host));
-    service.replicas = replicas.collect::<Vec<_>>();
-    service.replicas.sort_unstable_by_key(|replica| (replica.slot, replica.node, replica.alloc));
+    (service.replicas, service.stranded) = replicas.partition(|replica| view.is_up(replica.node));
+    service.sort_replicas();
     service
 }
 
@@ -96,7 +97,7 @@ fn port_alias(port: &PortSpec) -> Option<PortAlias> {
 }
 
 fn replica(view: &View, (node, id, alloc): (NodeId, AllocId, &Allocation), is_on_host: bool) -> Option<Replica> {
-    let known = view.nodes().get(&node).filter(|known| view.is_up_state(known.state))?;
+    let known = view.nodes().get(&node)?;
     let without_address = if is_on_host { Location::Host } else { Location::Outside };
     Some(Replica {
         alloc: id,
@@ -105,5 +106,6 @@ fn replica(view: &View, (node, id, alloc): (NodeId, AllocId, &Allocation), is_on
         location: alloc.address.map_or(without_address, Location::Container),
         readiness: readiness(alloc)?,
         is_suspect: known.state == Some(MemberState::Suspect),
+        is_cut_off: false,
     })
 }

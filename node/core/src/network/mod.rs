@@ -18,7 +18,9 @@ use alloc::vec::Vec;
 use core::net::IpAddr;
 use core::net::Ipv4Addr;
 
+use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::hash::hash64;
+use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, Phase, SubnetClaim};
 use dunlin_gossip::state::State;
 use dunlin_gossip::time::{Duration, Instant, Wall};
@@ -111,6 +113,8 @@ pub(crate) struct Network {
     seen_claims: u64,
     /// The version of the map that was last announced to the agent.
     announced: Option<(u64, bool)>,
+    /// The down nodes whose hosts still answer this host's probes.
+    without_agent: BTreeSet<NodeId>,
     /// The ongoing problems that were already reported. A problem is reported again only if it clears and then recurs.
     problems: Problems,
 }
@@ -310,6 +314,9 @@ impl Network {
             self.chores_at = earliest(self.chores_at, Some(now + CHORES_DELAY));
         }
         let is_due = self.chores_at.take_if(|at| *at <= now).is_some();
+        if is_due {
+            self.address_book.set_absent(&find_absent(view), now);
+        }
         let pools = view.addressing().pools;
         if (!is_due && pools.is_some()) || !registers::does_chores(view) {
             return;
@@ -351,6 +358,15 @@ impl Network {
         }
         pools.map(|pools| (id, Some(codec::encode(&pools.to_choice(context.wall, false))))).into_iter().collect()
     }
+}
+
+/// The other nodes in the network that are not known to be alive. Their hosts may follow an old map.
+fn find_absent(view: &View) -> BTreeSet<NodeId> {
+    let absent = view.nodes().iter().filter(|(node, known)| {
+        let takes_part = known.stated().is_some_and(|header| header.network.is_some());
+        takes_part && **node != view.me() && known.state != Some(MemberState::Alive)
+    });
+    absent.map(|(node, _)| *node).collect()
 }
 
 /// Returns this host's routes plus every member's address. A pool must avoid member addresses, or gossip would be

@@ -15,7 +15,7 @@ use ipnet::Ipv4Net;
 
 use super::{Container, Context, Effect, Namespace, Network, Placement, map, registers};
 use crate::allocation::OwnAllocation;
-use crate::contract::{Adopted, DriverCommand, NetworkProblem, Output, Outputs, Reply};
+use crate::contract::{Adopted, DriverCommand, NetworkProblem, Output, Outputs, PathReport, Reply};
 use crate::engine::Node;
 use crate::snapshot::Batch;
 use crate::view::network::subnet_claims;
@@ -73,6 +73,31 @@ impl Node {
     #[must_use]
     pub fn network_map(&self) -> Option<NetworkMap> {
         self.startup.is_adopted().then(|| map::build(&self.view)).flatten()
+    }
+
+    /// True if a live node reports a broken path to another. All hosts then offer relays.
+    #[must_use]
+    pub fn has_broken_path(&self) -> bool {
+        let live = self.view.nodes().values().filter(|known| self.view.is_up_state(known.state));
+        let mut faults = live.filter_map(|known| Some(&known.stated()?.network_faults));
+        faults.any(|faults| !faults.unreachable.is_empty() || !faults.relayed.is_empty())
+    }
+
+    /// True if a node is down although its host answers this host: its agent has stopped or stalls.
+    pub(crate) fn lacks_agent(&self, node: NodeId) -> bool {
+        self.network.without_agent.contains(&node) && !self.view.is_up(node)
+    }
+
+    /// Publishes the faults that the agent has found.
+    pub(crate) fn on_paths(&mut self, report: PathReport) {
+        for node in self.network.without_agent.symmetric_difference(&report.without_agent) {
+            self.journal.touch_node(*node);
+        }
+        self.network.without_agent = report.without_agent;
+        if self.config.header.network_faults != report.faults {
+            self.config.header.network_faults = report.faults;
+            self.republish_header();
+        }
     }
 
     /// If the map has changed, inserts [`Output::NetworkChanged`] into the outputs at position `first`.

@@ -133,6 +133,7 @@ pub(super) fn allocation_row(
         detail: record
             .map(|r| r.detail)
             .filter(|detail| !detail.is_empty())
+            .or_else(|| super::problems::network::describe_reach(node, at, alloc))
             .or(leaves)
             .or_else(|| refused_update(node, at, alloc))
             .or_else(|| waits_for_old(node, at, alloc))

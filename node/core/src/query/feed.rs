@@ -35,6 +35,8 @@ enum Subject {
     /// A stack sums its services, so it must be ordered after them.
     Stack(StackName),
     Conflicts,
+    /// The problems of the hosts' networks. Each can depend on the headers of several nodes.
+    Networks,
 }
 
 /// A row with its topic and key.
@@ -129,7 +131,7 @@ impl Feed {
         let known = node.view().nodes().get(&id);
         self.stale_allocations
             .extend(known.iter().flat_map(|known| known.allocations.keys()).map(|alloc| (id, *alloc)));
-        self.stale.insert(Subject::Node(id));
+        self.stale.extend([Subject::Node(id), Subject::Networks]);
     }
 
     fn mark_service(&mut self, node: &Node, service: &ServiceKey) {
@@ -147,6 +149,7 @@ impl Feed {
                 Subject::Service(service) => self.refresh_service(node, service, wall),
                 Subject::Stack(stack) => self.stack_entries(node, stack),
                 Subject::Conflicts => problems::of_conflicts(node).into_iter().map(problem_entry).collect(),
+                Subject::Networks => super::network_problems(node).into_iter().map(problem_entry).collect(),
             };
             self.replace(subject, entries);
         }

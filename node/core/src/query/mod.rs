@@ -43,6 +43,7 @@ pub use directories::is_directory_needed;
 pub use logs::{PastAllocationRow, logs_of, node_of_allocation, past_allocations};
 pub use named::{NamedRow, named};
 pub use network::{NetworkHostRow, NetworkMemberRow, NetworkReplicaRow, NetworkReport, NetworkRow, network};
+pub use problems::network::network_problems;
 pub use problems::{ProblemRow, problems};
 pub use rollouts::{FailureRow, RevisionRow, RolloutRow, WriteRow, rollouts, with_followers};
 pub use rows::{

@@ -3,6 +3,7 @@
 //! A service has one row for each kind of fault, however many replicas have it. The row names one affected replica as
 //! an example, and the allocation whose log has the details.
 
+pub(super) mod network;
 mod replicas;
 
 use alloc::collections::BTreeMap;
@@ -98,6 +99,7 @@ pub fn problems(node: &Node, wall: Wall) -> Vec<ProblemRow> {
         waiting.entry(replica.replica.service.clone()).or_default().push(replica);
     }
     let mut rows: Vec<ProblemRow> = view.nodes().keys().filter_map(|id| of_node(node, *id)).collect();
+    rows.extend(network::network_problems(node));
     for (key, force) in view.services() {
         let waiting = waiting.remove(key).unwrap_or_default();
         rows.extend(of_service(node, (key, force), &waiting, &rollouts::row(node, key, force), wall));
@@ -113,6 +115,9 @@ pub(super) fn of_node(node: &Node, id: NodeId) -> Option<ProblemRow> {
     let known = node.view().nodes().get(&id)?;
     let live = known.allocations.values().filter(|alloc| alloc.phase.is_live()).count();
     let (fault, text) = match known.state? {
+        MemberState::Down if node.lacks_agent(id) => {
+            (Fault::NodeDown, format!("answers, but its agent does not; {} may still run", count_of(live, "replica")))
+        }
         MemberState::Down => (Fault::NodeDown, format!("is down; it had {}", count_of(live, "replica"))),
         MemberState::Suspect => (Fault::NodeSuspect, format!("does not answer; it has {}", count_of(live, "replica"))),
         MemberState::Alive | MemberState::Left => return None,

@@ -31,6 +31,7 @@ record!(NodeHeader {
     }
     extensions {
         1 => network,
+        2 => network_faults,
     }
 });
 

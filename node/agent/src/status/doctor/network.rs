@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 
+use dunlin_core::query::ProblemRow;
 use dunlin_firewall::{Finding, Traffic};
 
 use super::check;
@@ -12,6 +13,7 @@ const NETWORK: &str = "network";
 const FIREWALL: &str = "firewall";
 const ROUTES: &str = "routes";
 const TUNNEL: &str = "tunnel";
+const PATHS: &str = "paths";
 const PATH_MTU: &str = "mtu";
 /// The most bytes that the tunnel adds to a packet: the headers of IPv6, UDP and WireGuard.
 const TUNNEL_OVERHEAD: u16 = 80;
@@ -27,6 +29,15 @@ pub(super) fn check_participation(network: &Network) -> CheckRow {
         }
         None => check(NETWORK, Verdict::Ok, seen, ""),
     }
+}
+
+/// Repeats the problems that any node reports about the paths between hosts, or about its own host's network.
+pub(super) fn check_hosts(problems: &[ProblemRow]) -> CheckRow {
+    if problems.is_empty() {
+        return check(PATHS, Verdict::Ok, "no host reports a broken path or missing rules", "");
+    }
+    let texts: Vec<String> = problems.iter().map(|problem| format!("{} {}", problem.subject, problem.text)).collect();
+    check(PATHS, Verdict::Warn, texts.join("; "), "run `dunlin doctor` on those hosts")
 }
 
 /// Checks the firewall, the routes and the tunnel. It waits for programs and pings, so it runs outside the loop.
@@ -103,10 +114,13 @@ fn list_peers(paths: &[PeerPath], state: PathState) -> Option<String> {
 fn judge_tunnel(paths: &[PeerPath]) -> CheckRow {
     if let Some(peers) = list_peers(paths, PathState::NoHandshake) {
         let remedy = "allow UDP to the tunnel's port on both hosts and in the network between them";
-        check(TUNNEL, Verdict::Fail, format!("no handshake with {peers}, although gossip gets through"), remedy)
+        check(TUNNEL, Verdict::Fail, format!("no handshake with {peers}, although the node is alive"), remedy)
     } else if let Some(peers) = list_peers(paths, PathState::NoEcho) {
         let seen = format!("no answer to a ping through the tunnel from {peers}");
         check(TUNNEL, Verdict::Fail, seen, "run `dunlin doctor` there; the port may be closed in one direction")
+    } else if let Some(peers) = list_peers(paths, PathState::Relayed) {
+        let remedy = "allow UDP between the two hosts; they try the direct path again within 5 minutes";
+        check(TUNNEL, Verdict::Warn, format!("{peers} on this LAN answers only through another host"), remedy)
     } else {
         check(TUNNEL, Verdict::Ok, format!("{0} of {0} pinged peers answer", paths.len()), "")
     }

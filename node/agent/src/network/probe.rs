@@ -1,0 +1,27 @@
+//! Asks whether a host answers through the tunnel. [`Reachability`](dunlin_network::Reachability) decides when, and
+//! what follows from it.
+
+use std::io::{self, ErrorKind};
+use std::net::Ipv4Addr;
+
+use dunlin_network::{PROBE_PORT, PROBE_TIMEOUT};
+use tokio::net::TcpSocket;
+use tokio::time::timeout;
+
+/// True if the host at the pool address `to` answers this host, whose pool address is `from`. A probe without an answer
+/// always takes its whole timeout, so that probes which fail at once do not follow each other in a tight loop.
+pub(super) async fn is_answering(from: Ipv4Addr, to: Ipv4Addr) -> bool {
+    let answer = async {
+        if connect(from, to).await.is_err_and(|error| error.kind() != ErrorKind::ConnectionRefused) {
+            std::future::pending::<()>().await;
+        }
+    };
+    timeout(PROBE_TIMEOUT, answer).await.is_ok()
+}
+
+async fn connect(from: Ipv4Addr, to: Ipv4Addr) -> io::Result<()> {
+    let socket = TcpSocket::new_v4()?;
+    // The firewall lets this source leave only through the tunnel, so no router can answer in the host's place.
+    socket.bind((from, 0).into())?;
+    socket.connect((to, PROBE_PORT).into()).await.map(drop)
+}
