@@ -360,3 +360,33 @@ fn stuck_agent_restarts_and_workloads_keep_running() {
         |rows: &[Value]| rows.iter().map(|row| row["alloc"].to_string()).collect::<std::collections::BTreeSet<_>>();
     assert_eq!(alloc(&cluster.wait_ready(0, 2)), alloc(&before));
 }
+
+/// The loop gets a fraction of a percent of one CPU, while the watchdog's thread runs freely. Plans keep the loop
+/// busy, so that starvation often begins in the middle of a turn.
+#[test]
+#[ignore = "occupies a CPU for half a minute; .ci/nightly runs it"]
+fn nightly_starved_agent_is_not_restarted() {
+    let cluster = Cluster::start(1);
+    let node = &cluster.nodes[0];
+    let file = node.dir.join("compose.yaml").display().to_string();
+    std::fs::write(&file, "services: {web: {command: sleep 9, scale: 10000}}").expect("a file");
+    let plan = ["plan", "--stack", "shop", "-f", &file];
+    let sh = |script: &str| assert!(Command::new("sh").args(["-ec", script]).status().expect("sh").success());
+    let loop_thread = node.pid().expect("an agent");
+    sh(&format!("taskset --pid 1 {loop_thread} >/dev/null; chrt --idle --pid 0 {loop_thread}"));
+
+    std::thread::scope(|scope| {
+        let hogs = scope.spawn(|| {
+            let burst = "for _ in $(seq 16); do taskset 1 timeout 8 sh -c 'while :; do :; done' & done; wait";
+            sh(&format!("for _ in $(seq 4); do sleep 1; {burst}; done"));
+        });
+        while !hogs.is_finished() {
+            let _may_time_out = node.run(&plan);
+        }
+    });
+
+    let log = std::fs::read_to_string(node.dir.join("agent.log")).expect("its log");
+    assert!(!log.contains("stuck"), "{log}");
+    let planned = node.run(&plan);
+    assert!(text(&planned.stdout).contains("web"), "{}", text(&planned.stderr));
+}

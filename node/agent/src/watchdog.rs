@@ -1,12 +1,14 @@
 //! Detects a stuck loop, logs its state, and restarts the agent.
 //!
 //! A thread outside the runtime polls the loop's pulse. A turn never waits for a disk, a peer or a process, so a turn
-//! that lasts five seconds will not end by itself. The watchdog logs what woke the loop, the queue lengths and the
-//! state of each thread. Then it re-executes the program with the same arguments. The process id stays the same, so a
-//! service manager notices nothing. Workloads keep running under their keepers and are adopted.
+//! that computes or sleeps for five seconds will not end by itself. The watchdog logs what woke the loop, the queue
+//! lengths and the state of each thread. Then it re-executes the program with the same arguments. The process id stays
+//! the same, so a service manager notices nothing. Workloads keep running under their keepers and are adopted.
 //!
-//! The watchdog counts polls instead of time, so a suspended machine does not look like a stuck loop. An idle loop
-//! never causes a restart.
+//! Time in which the host starves the loop does not count ([`blame`]). The watchdog counts polls instead of time, so a
+//! suspended machine does not look like a stuck loop either. An idle loop never causes a restart.
+
+mod blame;
 
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
@@ -15,10 +17,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
 
+use blame::{Blame, STUCK_AFTER, Sample};
+
 /// Interval between two polls.
 const POLL: Duration = Duration::from_millis(500);
-/// A turn that is still running after this many polls is stuck.
-const STUCK_POLLS: u32 = 9;
 /// The environment variable that tells the next process why it was started.
 pub(crate) const REASON_VARIABLE: &str = "DUNLIN_WAS_STUCK";
 /// In test builds only: this variable makes the loop hang once, after the given number of milliseconds.
@@ -51,8 +53,9 @@ fn stick_at() -> Option<std::time::Instant> {
 }
 
 impl Pulse {
-    /// Creates a pulse and starts the watchdog thread, which runs until the process exits. `program` is the path to
-    /// re-execute: after an upgrade replaces the binary, the kernel no longer reports that path.
+    /// Creates the pulse of a loop on the calling thread, and starts the watchdog thread, which runs until the process
+    /// exits. `program` is the path to re-execute: after an upgrade replaces the binary, the kernel no longer reports
+    /// that path.
     ///
     /// # Errors
     /// The thread cannot be created.
@@ -63,7 +66,8 @@ impl Pulse {
             stick_at: stick_at(),
         });
         let watched = Arc::clone(&pulse);
-        thread::Builder::new().name("watchdog".to_owned()).spawn(move || watched.watch(&program))?;
+        let loop_thread = nix::unistd::gettid().as_raw();
+        thread::Builder::new().name("watchdog".to_owned()).spawn(move || watched.watch(loop_thread, &program))?;
         Ok(pulse)
     }
 
@@ -80,15 +84,21 @@ impl Pulse {
         TurnGuard(self)
     }
 
-    fn watch(&self, program: &Path) {
-        let (mut seen, mut polls) = (Turn::default(), 0);
+    fn watch(&self, loop_thread: i32, program: &Path) {
+        // The number of the turn that the last poll found running, and its account.
+        let mut running: Option<(u64, Blame)> = None;
         loop {
             thread::park_timeout(POLL);
             let turn = *self.turn.lock().unwrap_or_else(PoisonError::into_inner);
-            polls = if turn.at_work.is_some() && turn.number == seen.number { polls + 1 } else { 0 };
-            seen = turn;
-            if let Some(what) = turn.at_work.filter(|_| polls >= STUCK_POLLS) {
-                restart(program, what, turn.waiting);
+            let Some(what) = turn.at_work else { continue };
+            let sample = Sample::take(loop_thread);
+            match &mut running {
+                Some((number, blame)) if *number == turn.number => {
+                    if blame.add(sample) {
+                        restart(program, what, turn.waiting);
+                    }
+                }
+                Some(_) | None => running = Some((turn.number, Blame::new(sample))),
             }
         }
     }
@@ -112,10 +122,10 @@ pub(crate) fn was_stuck() -> Option<String> {
 }
 
 fn restart(program: &Path, what: &str, [events, calls]: [usize; 2]) -> ! {
-    let seconds = (POLL * STUCK_POLLS).as_secs_f32();
+    let seconds = STUCK_AFTER.as_secs_f32();
     let why = format!(
-        "the agent's loop was stuck for {seconds} s in a turn caused by {what}, with {events} network events and {calls} \
-         API calls waiting; the agent restarted itself"
+        "the agent's loop was stuck for at least {seconds} s in a turn caused by {what}, with {events} network events \
+         and {calls} API calls waiting; the agent restarted itself"
     );
     tracing::error!("{why}");
     threads(Path::new("/proc/self/task")).iter().for_each(|thread| tracing::error!("{thread}"));
