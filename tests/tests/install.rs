@@ -266,7 +266,39 @@ fn uninstall_moves_replicas_and_leaves_the_cluster() {
 }
 
 #[test]
-fn uninstall_without_agent_stops_processes_and_keeps_their_data() {
+fn uninstall_deletes_nothing_if_the_node_cannot_leave() {
+    let (mut cluster, mut host) = (start_cluster(), Host::new());
+    host.join(&cluster);
+    deploy(&cluster, "node.hostname==staged");
+    cluster.kill_agent(0);
+    until("the peer to be down", TIMEOUT, || {
+        let mut nodes = Command::new(dunlin());
+        let rows =
+            text(&nodes.arg("nodes").arg("--data-dir").arg(host.path("var/lib/dunlin")).output().expect("rows").stdout);
+        if rows.contains("down") { Ok(()) } else { Err(rows) }
+    });
+
+    assert!(host.run("uninstall --yes", 1).contains("no other node is up"));
+    host.kill_agent();
+    assert!(host.run("uninstall --yes", 1).contains("its agent is not running"));
+    assert!(host.path("var/lib/dunlin/keys/cluster").exists() && host.path("var/lib/dunlin/state.redb").exists());
+    assert_ne!(processes_in(host.root.path()), Vec::<u32>::new(), "its workload was stopped");
+}
+
+#[test]
+fn uninstall_of_removed_node_needs_no_force() {
+    let (cluster, mut host) = (start_cluster(), Host::new());
+    host.join(&cluster);
+    assert!(cluster.nodes[0].run(&["node", "rm", "staged"]).status.success());
+    let agent = host.agent.as_mut().expect("an agent");
+    until("the agent to exit", TIMEOUT, || agent.try_wait().expect("its state").ok_or_else(String::new));
+
+    host.run("uninstall --yes", 0);
+    assert!(!host.path("var/lib/dunlin/keys").exists());
+}
+
+#[test]
+fn forced_uninstall_without_agent_stops_processes_and_keeps_their_data() {
     let (cluster, mut host) = (start_cluster(), Host::new());
     host.join(&cluster);
     deploy(&cluster, "node.hostname==staged");
@@ -275,7 +307,7 @@ fn uninstall_without_agent_stops_processes_and_keeps_their_data() {
     fs::write(data.join("notes"), "mine").expect("a user's file");
     host.kill_agent();
 
-    let printed = host.run("uninstall --yes", 0);
+    let printed = host.run("uninstall --yes --force", 0);
     assert!(printed.contains("dunlin node rm "), "{printed}");
     assert!(printed.contains(&format!("kept {}\n", work.display())), "{printed}");
     assert_eq!(processes_in(host.root.path()), Vec::<u32>::new());

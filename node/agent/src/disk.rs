@@ -5,6 +5,7 @@
 //! name and which peers send again. The core's loop never waits for an fsync.
 
 mod header;
+mod writer;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,7 +15,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use dunlin_core::text::register_text;
 use dunlin_gossip::contract::{PersistOp, PersistSeq};
@@ -26,14 +27,14 @@ use dunlin_gossip::wire::{Record, RecordId};
 use redb::{Database, ReadableDatabase as _, ReadableTable as _, TableDefinition};
 use tokio::sync::watch;
 
+use self::writer::{Job, commit, commit_all};
+
 const FILE: &str = "state.redb";
 const FORMAT: u64 = 1;
 /// Size of redb's cache. It can be small, because the core holds everything in memory.
 const CACHE_BYTES: usize = 2 << 20;
 /// Maximum queued requests. Beyond it the loop blocks, because a node whose disk hangs should not look healthy.
 const QUEUE: usize = 16_384;
-/// Maximum number of requests in one commit.
-const GROUP: usize = 4_096;
 
 const RECORDS: TableDefinition<'static, &[u8], &[u8]> = TableDefinition::new("records");
 const META: TableDefinition<'static, &str, &[u8]> = TableDefinition::new("meta");
@@ -155,11 +156,6 @@ pub struct Loaded {
     pub damaged: BTreeMap<RecordId, Hlc>,
 }
 
-struct Job {
-    seq: PersistSeq,
-    ops: Vec<PersistOp>,
-}
-
 /// The open disk. Dropping it commits what is queued.
 pub struct Disk {
     jobs: Option<mpsc::SyncSender<Job>>,
@@ -256,6 +252,19 @@ pub(crate) fn is_empty(data: &Path, cluster: ClusterId) -> Result<bool, DiskErro
     })
 }
 
+/// Reads the readable records of a node whose agent is not running. A missing state file has none.
+///
+/// # Errors
+/// [`DiskError`]; nothing was changed then.
+pub(crate) fn read_all(data: &Path) -> Result<Vec<Record>, DiskError> {
+    let path = data.join(FILE);
+    if !path.exists() {
+        return Ok(Vec::new());
+    }
+    let read = || Ok(read_records(&database(&path)?)?.records);
+    catch_damage(&path, || read().map_err(|error| DiskError::from_redb(&path, &error)))
+}
+
 /// Creates the state of a new cluster's first node, with the records that this generation writes.
 ///
 /// # Errors
@@ -317,10 +326,8 @@ fn open(path: &Path, cluster: ClusterId, wall: Wall, chance: u64) -> Result<(Dat
     write_meta(&database, cluster, Some(generation)).map_err(fail)?;
     let crashed = read_meta(&database, RUNNING).map_err(fail)?.is_some();
     set_running(&database, true).map_err(fail)?;
-    let (records, skipped, damaged) = Default::default();
-    let mut loaded = Loaded { records, generation, first: stored.is_none(), crashed, skipped, damaged };
-    read_records(&database, &mut loaded).map_err(fail)?;
-    Ok((database, loaded))
+    let Entries { records, skipped, damaged } = read_records(&database).map_err(fail)?;
+    Ok((database, Loaded { records, generation, first: stored.is_none(), crashed, skipped, damaged }))
 }
 
 fn number(bytes: &[u8]) -> Option<u64> {
@@ -398,7 +405,16 @@ fn has_no_records(database: &Database) -> Result<bool, redb::Error> {
     }
 }
 
-fn read_records(database: &Database, loaded: &mut Loaded) -> Result<(), redb::Error> {
+/// The entries of the table of records, as [`Loaded`] describes them.
+#[derive(Default)]
+struct Entries {
+    records: Vec<Record>,
+    skipped: Vec<String>,
+    damaged: BTreeMap<RecordId, Hlc>,
+}
+
+fn read_records(database: &Database) -> Result<Entries, redb::Error> {
+    let mut loaded = Entries::default();
     let transaction = database.begin_read()?;
     let table = transaction.open_table(RECORDS)?;
     for entry in table.iter()? {
@@ -413,7 +429,7 @@ fn read_records(database: &Database, loaded: &mut Loaded) -> Result<(), redb::Er
             }
         }
     }
-    Ok(())
+    Ok(loaded)
 }
 
 fn checksum(slot: &[u8], bytes: &[u8]) -> [u8; 8] {
@@ -440,54 +456,6 @@ fn catch_damage<T>(path: &Path, work: impl FnOnce() -> Result<T, DiskError>) -> 
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| {
         Err(DiskError::Damaged { path: path.to_owned(), detail: "its structure is corrupt".into() })
     })
-}
-
-fn commit_all(
-    path: &Path,
-    queue: &mpsc::Receiver<Job>,
-    report: &watch::Sender<Progress>,
-    commit: impl Fn(&[Job]) -> Result<(), redb::Error>,
-) {
-    while let Ok(first) = queue.recv() {
-        let mut group = vec![first];
-        while group.len() < GROUP {
-            let Ok(next) = queue.try_recv() else { break };
-            group.push(next);
-        }
-        let last = group.last().map_or(PersistSeq(0), |job| job.seq);
-        let began = Instant::now();
-        let done = catch_damage(path, || commit(&group).map_err(|error| DiskError::from_redb(path, &error)));
-        if let Err(error) = done {
-            report.send_modify(|progress| progress.failed = Some(error.to_string()));
-            return;
-        }
-        let took = began.elapsed();
-        report.send_modify(|progress| {
-            progress.persisted = last;
-            progress.commits += 1;
-            progress.spent += took;
-            progress.last = took;
-        });
-    }
-}
-
-fn commit(database: &Database, group: &[Job]) -> Result<(), redb::Error> {
-    let transaction = database.begin_write()?;
-    {
-        let mut table = transaction.open_table(RECORDS)?;
-        for op in group.iter().flat_map(|job| &job.ops) {
-            match op {
-                PersistOp::Put { slot, bytes } => {
-                    table.insert(slot.as_slice(), wrap(slot, bytes).as_slice())?;
-                }
-                PersistOp::Delete { slot } => {
-                    table.remove(slot.as_slice())?;
-                }
-            }
-        }
-    }
-    transaction.commit()?;
-    Ok(())
 }
 
 #[cfg(test)]

@@ -6,8 +6,11 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::wire::RecordId;
 use dunlin_net::{Credentials, NodeKeys};
 
+use crate::disk::{self, DiskError};
 use crate::driver::removal::{self, REPLICAS};
 use crate::host::open_files;
 use crate::identity::lock::{DataLock, LockError};
@@ -31,6 +34,9 @@ pub enum UninstallError {
     /// The data directory cannot be locked, or its keys cannot be read.
     #[error(transparent)]
     Setup(#[from] SetupError),
+    /// The state file cannot be read.
+    #[error(transparent)]
+    Disk(#[from] DiskError),
     /// The engine has containers of this node, but does not answer.
     #[error("cannot remove the node's containers: the engine does not answer; start it, or set DOCKER_HOST")]
     NoEngine,
@@ -64,6 +70,20 @@ fn lock(data: &Path) -> Result<DataLock, UninstallError> {
             locked => return Ok(locked.map_err(SetupError::from)?),
         }
     }
+}
+
+/// True if the node's state shows it as a member of a cluster that has other members.
+///
+/// # Errors
+/// An agent is running, or the state cannot be read.
+pub fn has_peers(data: &Path) -> Result<bool, UninstallError> {
+    let _lock = lock(data)?;
+    let Some(keys) = NodeKeys::load(data).map_err(SetupError::from)? else { return Ok(false) };
+    let records = disk::read_all(data)?;
+    let is_removed = |node: NodeId| records.iter().any(|record| *record.id() == RecordId::removal(node));
+    let admissions = records.iter().filter(|record| record.payload().is_some());
+    let mut admitted = admissions.filter_map(|record| record.id().roster_node());
+    Ok(!is_removed(keys.id()) && admitted.any(|node| node != keys.id() && !is_removed(node)))
 }
 
 /// Stops and removes the node's workloads, and then its service network. The node can start again afterwards.

@@ -83,6 +83,11 @@ pub(crate) struct Uninstall {
     /// A later `dunlin install` resumes the node. Meanwhile, other nodes see it as down.
     #[arg(long)]
     pub(crate) keep_state: bool,
+    /// Delete the node's state even if it cannot leave its cluster
+    ///
+    /// Other nodes then list it as down until you run `dunlin node rm` on one of them.
+    #[arg(long, conflicts_with = "keep_state")]
+    pub(crate) force: bool,
     /// Wait at most this many seconds for replicas to move to other nodes
     #[arg(long, default_value_t = 60, value_name = "SECONDS", conflicts_with = "keep_state")]
     pub(crate) timeout: u32,

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use dunlin_agent::api::types::{OrderNodeBody, OrderWord, OrderedNode, WhatIfBody, default_timeout_ms};
+use dunlin_agent::uninstall::has_peers;
 use dunlin_core::contract::Ack;
 use dunlin_core::query::ask::Change;
 use serde_json::{Value, json};
@@ -37,8 +38,12 @@ pub(super) fn leave(
         return Err(Failure::failed("no other node is up"));
     }
     drain(client, me, timeout)?;
+    let stays_drained = |why: &str| {
+        eprintln!("warning: {0} stays drained; `dunlin node undrain {0}` ends that", me.name);
+        Failure::failed(why)
+    };
     match client.post::<_, Value>("nodes/leave", &json!({}), REQUEST_TIMEOUT) {
-        Err(failure) if failure.kind == Kind::Usage => return Err(Failure::failed("its agent is an older version")),
+        Err(failure) if failure.kind == Kind::Usage => return Err(stays_drained("its agent is an older version")),
         // A removed agent may exit before it answers.
         Ok(_) | Err(_) => {}
     }
@@ -46,11 +51,11 @@ pub(super) fn leave(
     let is_removal = |event: &Value| event["reason"] == "self-removed";
     let is_removed = || match client.get::<Vec<Value>>("events") {
         Ok(events) => Ok(events.iter().any(is_removal)),
-        // A removed agent exits. One that does not answer may only be slow.
-        Err(_) => has_exited(),
+        // A removed agent exits. One that does not answer may also be slow, or have crashed.
+        Err(_) => Ok(has_exited()? && has_peers(data_dir).is_ok_and(|has_peers| !has_peers)),
     };
     if !wait_until(REMOVAL_TIMEOUT, is_removed)? {
-        return Err(Failure::failed("no other node has removed it; they may run an older version"));
+        return Err(stays_drained("no other node has removed it; they may run an older version"));
     }
     wait_until(EXIT_TIMEOUT, has_exited)?;
     render::print_line(&format!("node {} has left the cluster", me.name))

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use dunlin_agent::uninstall::{UninstallError, delete_state, remove_workloads_and_network};
+use dunlin_agent::uninstall::{UninstallError, delete_state, has_peers, remove_workloads_and_network};
 use dunlin_net::{Credentials, NodeKeys};
 
 use super::layout::{AGENT_UNIT, Layout, PROCESSES_UNIT};
@@ -31,7 +31,7 @@ pub(crate) fn run(args: &Uninstall, data_dir: &Path) -> CommandResult {
         confirm(args)?;
     }
     if !args.keep_state {
-        as_agent_user(&layout, || leave_cluster(&data_dir, Duration::from_secs(args.timeout.into())))?;
+        as_agent_user(&layout, || leave_cluster(&data_dir, args))?;
     }
     let has_services = layout.is_this_host() && system::has_systemd();
     if has_services {
@@ -78,18 +78,32 @@ fn confirm(args: &Uninstall) -> Result<(), Failure> {
     }
 }
 
-/// Lists the node's volumes, and leaves the cluster if that is possible. Otherwise it warns.
-fn leave_cluster(data_dir: &Path, timeout: Duration) -> Result<(), Failure> {
+/// Leaves the cluster. A failure ends the uninstall, unless `--force` is given: the node's keys are its only way back.
+fn leave_cluster(data_dir: &Path, args: &Uninstall) -> Result<(), Failure> {
     let (Ok(Some(keys)), Ok(Some(_))) = (NodeKeys::load(data_dir), Credentials::load(data_dir)) else { return Ok(()) };
-    let warn = |why: &str| {
-        eprintln!("warning: this node cannot leave its cluster: {why}");
-        eprintln!("  if other nodes still list it, run this on one of them: dunlin node rm {}", keys.id());
-    };
+    let Err(failure) = try_to_leave(data_dir, Duration::from_secs(args.timeout.into())) else { return Ok(()) };
+    let what = format!("this node cannot leave its cluster: {}", failure.message());
+    let removal = format!("dunlin node rm {}", keys.id());
+    if !args.force {
+        let remedy = format!("fix that and repeat the command; or add --force, and run `{removal}` on another node");
+        return Err(Failure::new(Kind::Failed, format!("{what}; nothing is deleted"), remedy));
+    }
+    eprintln!("warning: {what}");
+    eprintln!("  if other nodes still list it, run this on one of them: {removal}");
+    Ok(())
+}
+
+/// Lists the node's volumes, and leaves the cluster unless the node is alone or was removed.
+fn try_to_leave(data_dir: &Path, timeout: Duration) -> Result<(), Failure> {
     let client = Client::new(data_dir);
     let nodes = read_nodes(&client, data_dir)?.unwrap_or_default();
     let Some(me) = nodes.iter().find(|node| node.me) else {
-        warn("its agent is not running");
-        return render::print_line("kept all mounted folders, and all volumes: see `docker volume ls`");
+        render::print_line("kept all mounted folders, and all volumes: see `docker volume ls`")?;
+        // An agent that answers omits its own node only after the node's removal.
+        if nodes.is_empty() && has_peers(data_dir).map_err(|error| failure(&error))? {
+            return Err(Failure::failed("its agent is not running"));
+        }
+        return Ok(());
     };
     // Print them now: once the node has left, a repeated command could not find them.
     for volume in client.get::<Vec<VolumeRow>>("volumes")?.iter().filter(|volume| volume.node_id == me.id) {
@@ -101,10 +115,7 @@ fn leave_cluster(data_dir: &Path, timeout: Duration) -> Result<(), Failure> {
     if nodes.iter().all(|node| node.me || node.state == "left") {
         return render::print_line(&format!("{} is the last node, so its cluster ends", me.name));
     }
-    if let Err(failure) = leave::leave(&client, data_dir, me, &nodes, timeout) {
-        warn(failure.message());
-    }
-    Ok(())
+    leave::leave(&client, data_dir, me, &nodes, timeout)
 }
 
 /// Asks the agent for all nodes, and waits for one that is slow or restarts. Returns `None` if no agent runs.
@@ -120,9 +131,7 @@ fn read_nodes(client: &Client, data_dir: &Path) -> Result<Option<Vec<NodeRow>>, 
         if !is_agent_running(data_dir)? {
             free_polls += 1;
         } else if Instant::now() > deadline {
-            let message = format!("the agent is running, but does not answer: {}", error.message());
-            let remedy = "repeat the command; to uninstall without leaving, first run `systemctl stop dunlin`";
-            return Err(Failure::new(Kind::TimedOut, message, remedy));
+            return Err(Failure::failed(format!("its agent does not answer: {}", error.message())));
         }
         std::thread::sleep(POLL_INTERVAL);
     }
