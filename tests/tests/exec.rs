@@ -1,7 +1,7 @@
 //! Tests `dunlin exec` on process workloads, from the replica's node and from another: input, output and exit.
 
 use std::fs::File;
-use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::io::{BufRead as _, BufReader, Read as _, Seek as _, SeekFrom, Write as _};
 use std::path::Path;
 use std::process::{Child, ExitStatus, Output, Stdio};
 use std::sync::{Arc, Mutex};
@@ -81,6 +81,8 @@ fn exec_runs_in_process_replica_from_any_node() {
         assert!(ran.stdout == much.as_bytes(), "{} of {} bytes came back", ran.stdout.len(), much.len());
         let ran = run_with_input(node, &["exec", "-T", "web", "cat"], b"a dump");
         assert_eq!(text(&ran.stdout), "a dump", "as `docker compose exec -T` reads it");
+        let ran = run_with_input(node, &["exec", "web", "cat"], b"a dump");
+        assert_eq!(text(&ran.stdout), "a dump", "piped input needs no option");
         let ran = node.run(&["exec", "web", "not-there"]);
         assert_eq!(ran.status.code(), Some(127), "{}", text(&ran.stderr));
         assert!(text(&ran.stderr).contains("not-there"), "{}", text(&ran.stderr));
@@ -96,6 +98,46 @@ fn exec_runs_in_process_replica_from_any_node() {
         assert_eq!(count_events(&cluster.nodes[1 - owner]), 1, "the node that runs the replica reports it: {events}");
         assert!(!events.to_string().contains("oops"), "arguments may hold secrets: {events}");
     }
+}
+
+#[test]
+fn exec_gets_all_of_a_redirected_file_or_fails() {
+    let (cluster, owner) = start_cluster();
+    let node = &cluster.nodes[owner];
+    let mut dump = tempfile::tempfile().expect("a file");
+    dump.write_all(b"header\nrows\n").and_then(|()| dump.seek(SeekFrom::Start(7))).expect("a dump");
+    let cat = |input: File| node.dunlin(&["exec", "web", "cat"]).stdin(input).output().expect("it starts");
+
+    assert_eq!(text(&cat(dump.try_clone().expect("a duplicate descriptor")).stdout), "rows\n");
+    assert_eq!(dump.stream_position().expect("its position"), 7, "a shell loop over the file would end early");
+    let unreadable = cat(File::open("/").expect("a folder"));
+    assert_eq!(unreadable.status.code(), Some(1), "{}", text(&unreadable.stderr));
+}
+
+#[test]
+fn run_refuses_the_name_of_a_service_and_warns_of_unread_input() {
+    let cluster = Cluster::start(1);
+    let project = tempfile::tempdir().expect("a folder");
+    let compose = "services: {echo: {image: 'tool:${TAG:?}', profiles: [tools]}, web: {image: web}}";
+    std::fs::write(project.path().join("compose.yaml"), compose).expect("a file");
+    let run = |args: &[&str], input: Stdio| {
+        let mut command = cluster.nodes[0].dunlin(&[&["run", "--rm"], args].concat());
+        command.current_dir(project.path()).stdin(input).output().expect("it starts")
+    };
+
+    for service in ["echo", "web"] {
+        let refused = run(&[service, "hello"], Stdio::null());
+        let message = text(&refused.stderr);
+        assert_eq!(refused.status.code(), Some(2), "{message}");
+        assert!(message.contains(&format!("`dunlin exec {service} CMD`")), "{message}");
+        assert!(message.contains(&format!("`dunlin run -- {service}`")), "{message}");
+    }
+    let on_host = run(&["--", "echo", "hello"], Stdio::null());
+    assert_eq!(text(&on_host.stdout), "hello\n");
+    assert!(!text(&on_host.stderr).contains("standard input"), "{}", text(&on_host.stderr));
+    let with_input = run(&["true"], File::open(project.path().join("compose.yaml")).expect("a file").into());
+    assert!(with_input.status.success(), "{}", text(&with_input.stderr));
+    assert!(text(&with_input.stderr).contains("does not get standard input"), "{}", text(&with_input.stderr));
 }
 
 #[test]

@@ -50,5 +50,5 @@ pub use encoding::{EncodingError, decode_compose, decode_utf8};
 pub use external::{ExternalKind, is_external_name};
 pub use fields::is_reference;
 pub use files::Proxies;
-pub use parse::{ParseOptions, Project, Source, normalize_name, parse, parse_with, stack_name};
+pub use parse::{ParseOptions, Project, Source, normalize_name, parse, parse_with, service_names, stack_name};
 pub use problem::Problem;

@@ -4,15 +4,15 @@ use clap::Args;
 
 /// The examples at the end of the help.
 pub(super) const HELP: &str = "Examples:\n  dunlin exec shop/web.2 -- ps aux\n  dunlin exec db psql -U shop\n  \
-                               dunlin exec -i db -- psql -U shop < dump.sql";
+                               dunlin exec db psql -U shop < dump.sql";
 
 /// `dunlin exec`
 #[derive(Debug, Args)]
 pub(crate) struct Exec {
     /// Pass standard input to the command
     ///
-    /// This is the default if standard input and output are a terminal. With --no-tty, input from a file or pipe is
-    /// passed on too, as with `docker compose exec`.
+    /// This is the default, unless input is a terminal and output is not. Without this option or --no-tty, the command
+    /// gets a copy of a redirected file, and a shell loop that reads the same file keeps its position.
     #[arg(short, long)]
     pub(crate) interactive: bool,
     /// Allocate a terminal for the command

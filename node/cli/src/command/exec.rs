@@ -1,7 +1,7 @@
 //! `dunlin exec`: runs a command in a replica on any node, relays its input and output, and returns its exit code.
 
 use std::collections::BTreeSet;
-use std::io::{ErrorKind, IsTerminal as _, Read, Write as _, stdin, stdout};
+use std::io::{IsTerminal as _, Read, Write as _, stdin, stdout};
 use std::process::ExitCode;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
@@ -9,6 +9,7 @@ use std::thread;
 use dunlin_agent::api::session::{ExecBody, Frame};
 
 use super::CommandResult;
+use super::input::Input;
 use super::listing::matches;
 use super::logs::{no_replicas_failure, note};
 use super::run::parse_env_option;
@@ -47,9 +48,10 @@ pub(super) fn run(client: &Client, args: &Exec) -> CommandResult {
         }
         None => None,
     };
-    // `docker compose exec -T` passes on piped input, and database restores rely on that.
-    if args.interactive || is_terminal || (args.no_tty && !stdin().is_terminal()) {
-        thread::spawn(move || forward_input(&writer));
+    // Database restores rely on piped input, as with `docker compose exec`.
+    if args.interactive || is_terminal || !stdin().is_terminal() {
+        let input = Input::open(args.interactive || args.no_tty);
+        thread::spawn(move || forward_input(input, &writer));
     } else {
         // Signal the end of input. The send fails if the command has already exited.
         let _ignored = send_frame(&writer, Frame::Input(Vec::new()));
@@ -95,14 +97,18 @@ fn send_frame(writer: &Mutex<RequestBody>, frame: Frame) -> std::io::Result<()> 
 }
 
 /// Forwards standard input until it ends. It runs on a detached thread.
-fn forward_input(writer: &Mutex<RequestBody>) {
+fn forward_input(mut input: Input, writer: &Mutex<RequestBody>) {
     let mut piece = vec![0; CHUNK_SIZE];
     loop {
-        let count = match stdin().read(&mut piece) {
+        let count = match input.read(&mut piece) {
             Ok(count) => count,
-            Err(error) if error.kind() == ErrorKind::Interrupted => continue,
-            // Treat a read error as the end of input.
-            Err(_) => 0,
+            // A terminal fails when it hangs up.
+            Err(_) if stdin().is_terminal() => 0,
+            // The command must not take a part of its input for all of it. Exiting kills the command.
+            Err(error) => {
+                Failure::failed(format!("cannot read standard input, so the command is stopped: {error}")).print();
+                std::process::exit(1);
+            }
         };
         let read = piece.get(..count).unwrap_or_default().to_vec();
         if send_frame(writer, Frame::Input(read)).is_err() || count == 0 {

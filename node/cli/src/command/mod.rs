@@ -14,6 +14,7 @@ mod generate;
 mod hello;
 mod image;
 pub(crate) mod init;
+mod input;
 mod install;
 mod last_lines;
 mod listing;

@@ -59,6 +59,17 @@ pub(super) fn read(
     Ok((input.stack_name(stack, &project)?, project))
 }
 
+/// True if the current folder's project has this service, in any profile and even if the project has errors.
+pub(super) fn has_service(name: &str) -> bool {
+    let found = locate::locate(&[], &ProjectOptions::default(), Path::new(""), &environment);
+    let Ok(input) = found.and_then(Input::read) else { return false };
+    let Some((first, rest)) = input.files.split_first() else { return false };
+    let overrides: Vec<String> = rest.iter().map(|file| file.name.clone()).collect();
+    let source = Source { file: &first.name, text: &first.text };
+    let options = ParseOptions { overrides: &overrides, ..ParseOptions::default() };
+    dunlin_compose::service_names(source, options, &|key| input.variable(key), &read_if_present).contains(name)
+}
+
 /// Parses a Compose file that dunlin generated itself.
 ///
 /// # Errors
@@ -74,9 +85,13 @@ impl Input {
     /// There is no Compose file, or a file cannot be read.
     pub(super) fn load(paths: &[PathBuf], options: &ProjectOptions) -> Result<Self, Failure> {
         let found = locate::locate(paths, options, Path::new(""), &environment)?;
-        if let Some(notice) = found.notice {
+        if let Some(notice) = &found.notice {
             eprintln!("{notice}");
         }
+        Self::read(found)
+    }
+
+    fn read(found: locate::Location) -> Result<Self, Failure> {
         let files = found.files.iter().map(|file| read_compose_file(file)).collect::<Result<_, _>>()?;
         Ok(Self { files, folder: found.folder, dotenv: found.variables })
     }

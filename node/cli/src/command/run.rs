@@ -15,7 +15,7 @@ use serde_json::{Map, Value, json};
 
 use super::output::{follow_from, get_with_retry, has_ended, newest, path};
 use super::watch::Watch;
-use super::{CommandResult, project, write};
+use super::{CommandResult, input, project, write};
 use crate::args::Run;
 use crate::changes::Topic;
 use crate::client::{Client, percent_encode};
@@ -38,7 +38,11 @@ pub(super) fn run(client: &Client, args: &Run) -> CommandResult {
     if let Some((option, remedy)) = args.unsupported.first_given() {
         return Err(Failure::usage(format!("dunlin run does not support {option}"), remedy));
     }
+    reject_service_name(args)?;
     let name = args.name.clone().unwrap_or_else(unused_name);
+    if input::is_pending() {
+        eprintln!("warning: the job does not get standard input; `dunlin exec SERVICE CMD` passes it on");
+    }
     let specification = specification(args, &name, &|key| std::env::var(key).ok())?;
     let body = AddBody {
         stack: args.stack.clone(),
@@ -77,6 +81,19 @@ pub(super) fn run(client: &Client, args: &Run) -> CommandResult {
             follower.last_reason
         ))
     })
+}
+
+/// Refuses `dunlin run SERVICE`. Docker Compose runs that service, and dunlin would run the host's program of that name.
+fn reject_service_name(args: &Run) -> Result<(), Failure> {
+    let Some(first) = args.command.first().filter(|_| args.image.is_none()) else { return Ok(()) };
+    let follows_dashes = std::env::args_os().rev().nth(args.command.len()).is_some_and(|word| word == "--");
+    if follows_dashes || !project::has_service(first) {
+        return Ok(());
+    }
+    Err(Failure::usage(
+        format!("{first} is a service of this project, but `dunlin run` would start the host's program {first}"),
+        format!("for the service, use `dunlin exec {first} CMD`; for the host's program, `dunlin run -- {first}`"),
+    ))
 }
 
 /// Generates a name that is very likely unused. The cluster rejects a duplicate.

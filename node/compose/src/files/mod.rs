@@ -37,7 +37,7 @@ use crate::tree::{self, Cost, Document, Entry, Kind, Node, SizeBudget, TOO_MUCH}
 use crate::value::{ScalarType, Value, quoted, scalar_type};
 
 /// Reads a file by its path. Returns its bytes, `None` if it does not exist, or the reason why it is unreadable.
-type Reader<'r> = &'r dyn Fn(&str) -> Result<Option<Vec<u8>>, String>;
+pub(crate) type Reader<'r> = &'r dyn Fn(&str) -> Result<Option<Vec<u8>>, String>;
 
 /// The variable that overrides the stack name. During interpolation it holds the final stack name.
 const STACK: &str = "COMPOSE_PROJECT_NAME";
