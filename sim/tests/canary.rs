@@ -92,7 +92,9 @@ fn write_list(found: BTreeMap<String, Run>) {
 /// - `ReplacedForgotten` needs all agents to exit while a replaced process is stopping.
 /// - `LossUnheeded` needs a suspended host, and the sweep has none.
 /// - `SyncSkipped` needs a missed push that nothing else repairs. Its story has two hosts and a seed for that.
-const STORY_ONLY: [Bug; 4] = [Bug::DrainedStays, Bug::ReplacedForgotten, Bug::LossUnheeded, Bug::SyncSkipped];
+/// - `GrantedEpochsForgotten` needs all clocks to be set back by more than ten minutes.
+const STORY_ONLY: [Bug; 5] =
+    [Bug::DrainedStays, Bug::ReplacedForgotten, Bug::LossUnheeded, Bug::SyncSkipped, Bug::GrantedEpochsForgotten];
 
 /// Returns the bugs that `DUNLIN_CANARY` names, or else all that the sweep covers.
 fn chosen() -> Vec<Bug> {

@@ -218,6 +218,10 @@ bugs! {
     KeeperUntold = "keeper-untold",
     /// An owner keeps running after a voter reports that another node holds its lease (P6).
     LossUnheeded = "loss-unheeded",
+    /// A booted voter ignores the epochs that it granted before, so the next owner may get a lower one (P6).
+    GrantedEpochsForgotten = "granted-epochs-forgotten",
+    /// A claim restarts with its old epoch, although another node has had the lease meanwhile (P6).
+    OldEpochRestarted = "old-epoch-restarted",
     /// DNS returns instances that are not ready (P8).
     UnreadyAnswered = "unready-answered",
     /// DNS returns instances on suspect nodes although other instances exist.

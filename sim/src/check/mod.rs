@@ -27,6 +27,7 @@ pub(crate) mod p5_jobs;
 pub(crate) mod p5_one_claim;
 pub(crate) mod p5_rollouts;
 pub(crate) mod p6_at_most_one;
+pub(crate) mod p6_epochs;
 pub(crate) mod p7_share;
 pub(crate) mod p8_answers;
 pub(crate) mod p8_honest_names;

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use dunlin_gossip::model::{ReplicaKey, Service, ServiceKey};
 use serde::Serialize;
 
+use crate::check::p6_epochs::Epochs;
 use crate::scenario::{Scenario, Start};
 use crate::trace::causes::CauseTracker;
 use crate::trace::scope::ViolationScope;
@@ -40,6 +41,7 @@ pub(crate) struct Checks {
     pub(crate) scopes: Vec<ViolationScope>,
     /// The tracker of causes. Set only in a run that is repeated to trace its violations.
     pub(crate) tracker: Option<Box<CauseTracker>>,
+    pub(crate) epochs: Epochs,
     pub(super) quiet_from: Nanos,
     pub(super) calm_from: Nanos,
     /// When each lossy host was healed.
@@ -74,6 +76,7 @@ impl Checks {
             violations: Vec::new(),
             scopes: Vec::new(),
             tracker: None,
+            epochs: Epochs::default(),
             quiet_from,
             calm_from: start + 5 * SECOND,
             healed: BTreeMap::new(),

@@ -105,6 +105,7 @@ const BUILT_IN: &[(&str, &str)] = &[
     ("majority", include_str!("../../scenarios/majority.yaml")),
     ("majority-voters", include_str!("../../scenarios/majority-voters.yaml")),
     ("majority-boots", include_str!("../../scenarios/majority-boots.yaml")),
+    ("majority-blackout", include_str!("../../scenarios/majority-blackout.yaml")),
     ("majority-stalls", include_str!("../../scenarios/majority-stalls.yaml")),
     ("preemption", include_str!("../../scenarios/preemption.yaml")),
     ("drain", include_str!("../../scenarios/drain.yaml")),

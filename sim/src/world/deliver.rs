@@ -50,6 +50,7 @@ impl World {
             Output::Driver(command) => {
                 if let DriverCommand::Start(spec) = &command {
                     p2_disk_first::check_start(self, no, spec.alloc);
+                    self.checks.epochs.record_command(spec);
                 }
                 self.drive(no, command);
             }

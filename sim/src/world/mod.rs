@@ -36,7 +36,7 @@ use crate::check::node_view;
 use crate::check::state::Checks;
 use crate::check::subjects::Subjects;
 use crate::check::truth::{Run, Truth};
-use crate::check::{p3_drain, p4_overcommit, p5_abandoned, p5_jobs, p6_at_most_one, p7_share, p8_answers};
+use crate::check::{p3_drain, p4_overcommit, p5_abandoned, p5_jobs, p6_at_most_one, p6_epochs, p7_share, p8_answers};
 use crate::fault::state::Faults;
 use crate::operators::Operator;
 use crate::scenario::{Scenario, Start, Step};
@@ -410,6 +410,7 @@ impl World {
                 self.run_log.iter_mut().for_each(|run_log| run_log.failovers.started(now, &replica, no));
                 p5_jobs::note(self, &replica, &behaviour);
                 p6_at_most_one::check(self, &replica);
+                p6_epochs::check(self, no, &replica, alloc, attempt);
                 p4_overcommit::check(self, no, &replica);
             }
             ProcessStep::Ready => {

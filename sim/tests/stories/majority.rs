@@ -36,6 +36,37 @@ stories! {
             .settle("60s", [0, 1, 2, 3, 4])
     }
 
+    /// An owner loses power, and its successors lose their majority. The owner returns with the claims on its disk.
+    returning_owner_starts_above_the_epoch_of_its_successor fails_with OldEpochRestarted {
+        Story::cluster(5)
+            .start(Start::Joined)
+            .service("{name: db, replicas: 10, partition: majority}")
+            .at("11s").deploy([0])
+            .at("90s").crash(Crash::Hosts, [0])
+            .at("110s").cut(Cut::Apart, [1, 2])
+            .at("130s").heal([])
+            .at("130100ms").restart(DiskState::Kept, [0])
+            .at("131s")
+            .settle("90s", [0, 1, 2, 3, 4])
+    }
+
+    /// All voters lose power while no claim shows the last epochs, and return with clocks 15 minutes behind.
+    voters_remember_epochs_across_a_power_cut fails_with GrantedEpochsForgotten {
+        Story::cluster(3)
+            .start(Start::Joined)
+            .service("{name: db, replicas: 3, partition: majority}")
+            .at("11s").deploy([0])
+            .at("60s").scale("db", 0, [0])
+            .at("65s").crash(Crash::Hosts, [0, 1, 2])
+            .at("65100ms").spoil(Spoil::JumpClock(-290_000), [0, 1, 2])
+            .at("65200ms").spoil(Spoil::JumpClock(-290_000), [0, 1, 2])
+            .at("65300ms").spoil(Spoil::JumpClock(-290_000), [0, 1, 2])
+            .at("67s").restart(DiskState::Kept, [0, 1, 2])
+            .at("80s").scale("db", 3, [0])
+            .at("81s")
+            .settle("60s", [0, 1, 2])
+    }
+
     /// The cluster is partitioned while voters on one side have granted leases to owners on the other.
     granted_lease_excludes_other_owners_during_partition fails_with GrantOverwritten {
         Story::cluster(7)

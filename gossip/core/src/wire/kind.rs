@@ -47,7 +47,7 @@ impl Kind {
     /// A login at an image registry ([`RegistryLogin`](crate::model::RegistryLogin)), key `RecordId::registry_login`.
     pub const REGISTRY_LOGIN: Self = Self(28);
 
-    // 32 to 63: one writer (a node's records about itself). Free: 43 to 63.
+    // 32 to 63: one writer (a node's records about itself). Free: 44 to 63.
 
     /// A node's header ([`NodeHeader`](crate::model::NodeHeader)).
     pub const HEADER: Self = Self(32);
@@ -75,6 +75,8 @@ impl Kind {
     pub const ACCEPTED: Self = Self(41);
     /// The ballots about the list of voters that a node may have replied to ([`Promised`](crate::model::Promised)).
     pub const PROMISED: Self = Self(42);
+    /// The highest [`Epoch`](crate::model::Epoch) that a voter may have granted, key `RecordId::epoch_limit`.
+    pub const EPOCH_LIMIT: Self = Self(43);
 
     // 64 and above: grow-only facts. Free: 67 to 0x7eff; `rehearsal` uses 0x7f00 and 0x7f01.
 

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `voter` | Grants leases. |
 //! | `protocol` | Requests a lease and counts the grants. |
+//! | `epochs` | Keeps the epochs of a replica's runs in order. |
 //! | `list` | Agrees on the list of voters. |
 //! | [`terms`] | Defines the durations. |
 //! | `message` | Encodes the messages. |
@@ -17,6 +18,7 @@
 //! counts its lease from the moment it sent the request.
 
 pub(crate) mod admit;
+mod epochs;
 mod list;
 mod message;
 mod owner;
@@ -30,13 +32,13 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use dunlin_gossip::contract::PersistSeq;
-use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{Ballot, Promised, ReplicaKey, VoterList};
+use dunlin_gossip::model::{Ballot, Epoch, Promised, ReplicaKey, VoterList};
 use dunlin_gossip::state::State;
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Record, RecordId};
 
+use epochs::EpochLimit;
 use list::{Acceptor, Proposer, Step};
 use message::{Key, Message, RefuseReason};
 use protocol::{Lease, VoteRequest};
@@ -70,6 +72,7 @@ struct PendingPromise {
 #[derive(Clone, Debug)]
 pub(crate) struct LeaseState {
     voter: Voter,
+    epoch_limit: EpochLimit,
     /// The newest list; version 0 while there is none.
     list: VoterList,
     /// The version of the list on disk. This node grants leases only under this version.
@@ -113,8 +116,11 @@ impl LeaseState {
         let promised = state.value(&RecordId::promised(me)).and_then(Record::read_as);
         let mut acceptor = Acceptor::new(promised.unwrap_or_default(), accepted);
         acceptor.learn(list.version);
+        let mut voter = Voter::new(now);
+        voter.raise_floor(epochs::highest_limit(state));
         Self {
-            voter: Voter::new(now),
+            voter,
+            epoch_limit: EpochLimit::load(state, me),
             on_disk: list.version,
             barrier: None,
             quiet_until,
@@ -155,8 +161,9 @@ impl LeaseState {
         self.outbox.entry(to).or_default().push(message);
     }
 
-    /// Records the persist request that writes the pending promise and accepted list.
+    /// Records the persist request that writes the pending promise, accepted list and limit on epochs.
     pub(crate) fn record_publish(&mut self, seq: PersistSeq) {
+        self.epoch_limit.record_publish(seq);
         if let Some(promising) = self.promising.as_mut().filter(|promising| promising.seq.is_none()) {
             promising.seq = Some(seq);
         }
@@ -218,12 +225,6 @@ impl Node {
         self.majority.ballots = self.majority.ballots.max(number.min(u64::MAX / 2));
     }
 
-    /// The highest epoch to request from the voters now.
-    fn epochs_ahead(&self, wall: Wall) -> u64 {
-        let clock = self.gossip.state().clock().max(Hlc::from_wall(wall));
-        Hlc::from_wall(clock.wall().plus(terms::EPOCHS_AHEAD)).0
-    }
-
     /// Handles a packet of lease messages from a member.
     pub(crate) fn on_lease_packet(&mut self, from: NodeId, packet: &[u8], now: Instant, wall: Wall, out: &mut Outputs) {
         for message in message::decode_packet(packet) {
@@ -268,15 +269,14 @@ impl Node {
             Message::Propose { list, key, ballot, bound } => {
                 let vote =
                     self.check_may_vote(list, now).and_then(|()| self.majority.voter.propose(key, ballot, bound, now));
-                let answer = match vote {
-                    Ok(()) => Message::Accept { key, ballot },
-                    Err(why) => Message::Refuse { key, ballot, why },
-                };
-                self.majority.send(from, answer);
+                match vote {
+                    Ok(()) => self.confirm_grant(key, ballot, Epoch(bound)),
+                    Err(why) => self.majority.send(from, Message::Refuse { key, ballot, why }),
+                }
             }
             Message::Release { key, ballot } => self.majority.voter.release(key, ballot),
             Message::Promise { key, ballot, bound } => self.on_promise(from, key, ballot, bound, now, wall),
-            Message::Accept { key, ballot } => self.on_accept(from, key, ballot, now, out),
+            Message::Accept { key, ballot } => self.on_accept(from, key, ballot, now, wall, out),
             Message::Refuse { key, ballot, why } => self.on_refuse(from, key, ballot, why, now, out),
             Message::Yield { key } => self.on_yield(from, key, now, out),
             Message::ListPrepare { version, ballot } => self.on_list_prepare(from, version, ballot, now),
@@ -311,6 +311,7 @@ impl Node {
             return;
         }
         self.maintain_voters(now, wall);
+        self.update_epochs(now, wall);
         self.maintain_leases(now, wall, out);
         if self.majority.outbox.is_empty() {
             return;

@@ -11,6 +11,7 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, Ballot, Epoch, Phase, Prefer, ReplicaKey, VoterList};
 use dunlin_gossip::time::{Instant, Wall};
 
+use super::epochs;
 use super::message::{Key, Message, RefuseReason};
 use super::protocol::Lease;
 use super::terms::{BATCH_WINDOW, LEASE, MIN_TO_START, REQUEST_TIMEOUT, RESET_QUIET, STOP_AHEAD};
@@ -48,22 +49,21 @@ impl Node {
         lease.until().is_some_and(|until| until >= now + MIN_TO_START)
     }
 
-    /// The epoch of a new claim. Under a lease, it must be above all epochs granted earlier and at most the bound
-    /// granted to this node. None if there is no such epoch.
+    /// The epoch of a new claim. Under a lease, it must be above all epochs granted earlier. None without that lease.
     pub(crate) fn leased_epoch(&self, replica: &ReplicaKey, prefer: Prefer, epoch: Epoch) -> Option<Epoch> {
         if prefer != Prefer::Majority {
             return Some(epoch);
         }
         let lease = self.majority.leases.get(replica)?;
-        let epoch = rules::next_epoch(dunlin_gossip::hlc::Hlc(epoch.0), Some(Epoch(lease.known())));
-        (epoch.0 <= lease.bound()).then_some(epoch)
+        Some(rules::next_epoch(dunlin_gossip::hlc::Hlc(epoch.0), Some(Epoch(lease.known()))))
     }
 
     /// Until when an own allocation may run. None if it must not start now.
     pub(crate) fn lease_to_start(&self, id: AllocId, now: Instant) -> Option<Instant> {
         let own = self.owned.map.get(&id)?;
         let runs = |other: &AllocId| *other != id && self.owned.map.get(other).is_some_and(OwnAllocation::may_run);
-        let until = self.majority.leases.get(&own.record.replica)?.until()?;
+        let lease = self.majority.leases.get(&own.record.replica).filter(|lease| epochs::is_granted(own, lease))?;
+        let until = lease.until()?;
         let is_alone = !self.snapshot().own_of(&own.record.replica).iter().any(runs);
         (until >= now + MIN_TO_START && is_alone).then_some(until)
     }
@@ -98,16 +98,26 @@ impl Node {
 
     pub(super) fn on_promise(&mut self, from: NodeId, key: Key, ballot: Ballot, bound: u64, now: Instant, wall: Wall) {
         let list = self.majority.list.clone();
-        let ahead = self.epochs_ahead(wall);
-        let Some((_, lease)) = self.find_lease(key) else { return };
-        let ask = lease.on_promise(&list, (from, ballot), bound, ahead, now);
+        let Some((replica, _)) = self.find_lease(key) else { return };
+        let epoch = self.wanted_epoch(&replica, wall);
+        let Some(lease) = self.majority.leases.get_mut(&replica) else { return };
+        let ask = lease.on_promise(&list, (from, ballot), bound, epoch, now);
         ask.into_iter().for_each(|ask| self.ask_voters(key, ask));
     }
 
-    pub(super) fn on_accept(&mut self, from: NodeId, key: Key, ballot: Ballot, now: Instant, out: &mut Outputs) {
+    pub(super) fn on_accept(
+        &mut self,
+        from: NodeId,
+        key: Key,
+        ballot: Ballot,
+        now: Instant,
+        wall: Wall,
+        out: &mut Outputs,
+    ) {
         let list = self.majority.list.clone();
         let Some((replica, lease)) = self.find_lease(key) else { return };
         let was_held = lease.is_held(now);
+        let old_bound = lease.bound();
         if !lease.on_accept(&list, from, ballot, now) {
             return;
         }
@@ -115,6 +125,7 @@ impl Node {
         if !was_held {
             self.log.replica(self.me, &replica, ClaimEvent::LeaseGranted);
             self.scheduler.retry(&replica, now);
+            self.update_epochs(now, wall);
         }
         for id in self.snapshot().own_of(&replica) {
             let Some(own) = self.owned.map.get(&id).filter(|own| own.is_leased() && own.may_run()) else { continue };
@@ -122,8 +133,16 @@ impl Node {
                 out.push(Output::Driver(DriverCommand::Extend { alloc: id, until }));
             }
         }
-        if !was_held {
-            self.snapshot().own_of(&replica).into_iter().for_each(|id| self.try_start(id, now, out));
+        for id in self.snapshot().own_of(&replica) {
+            let Some(own) = self.owned.map.get_mut(&id) else { continue };
+            let was_ungranted = own.record.epoch.0 > old_bound;
+            // A first run has waited only for its epoch. A later run may be waiting for its restart delay.
+            if was_ungranted && own.attempt == 0 {
+                own.start_at = now;
+            }
+            if was_ungranted || !was_held {
+                self.try_start(id, now, out);
+            }
         }
     }
 
@@ -184,7 +203,6 @@ impl Node {
         }
         let due = self.majority.leases.iter().filter(|(_, lease)| lease.next() <= now + BATCH_WINDOW);
         let due: Vec<ReplicaKey> = due.map(|(replica, _)| replica.clone()).collect();
-        let ahead = self.epochs_ahead(wall);
         for replica in due {
             self.enforce_lease(&replica, now, out);
             let has_claim = !self.snapshot().own_of(&replica).is_empty();
@@ -194,13 +212,14 @@ impl Node {
                 continue;
             }
             let ballot = self.next_ballot();
+            let epoch = self.wanted_epoch(&replica, wall);
             let list = self.majority.list.clone();
             let Some(lease) = self.majority.leases.get_mut(&replica) else { continue };
             if list.voters.is_empty() {
                 lease.postpone(now + REQUEST_TIMEOUT);
                 continue;
             }
-            let ask = lease.next_request(&list, ballot, ahead, now);
+            let ask = lease.next_request(&list, ballot, epoch, now);
             let key = lease.key;
             self.ask_voters(key, ask);
         }

@@ -47,7 +47,8 @@ pub(crate) struct Lease {
     pub(crate) key: Key,
     /// The version of the list to which the votes below belong.
     list: u64,
-    prepared: Option<Ballot>,
+    /// The request for promises, and when it was sent.
+    prepared: Option<(Ballot, Instant)>,
     promises: BTreeMap<NodeId, u64>,
     proposed: VecDeque<Proposal>,
     accepts: BTreeMap<NodeId, Accept>,
@@ -56,6 +57,8 @@ pub(crate) struct Lease {
     until: Option<Instant>,
     /// The highest epoch that a majority granted.
     bound: u64,
+    /// The highest epoch that this node has requested.
+    requested: u64,
     /// The highest epoch that another node may have been granted.
     known: u64,
     next: Instant,
@@ -82,6 +85,7 @@ impl Lease {
             grants: BTreeMap::new(),
             until: None,
             bound: 0,
+            requested: 0,
             known: 0,
             next: now,
             tries: 0,
@@ -106,9 +110,14 @@ impl Lease {
         self.known
     }
 
-    /// The highest epoch that a claim under this lease may have.
+    /// The highest epoch with which a run may start under this lease.
     pub(crate) const fn bound(&self) -> u64 {
         self.bound
+    }
+
+    /// The highest epoch that this node has requested.
+    pub(crate) const fn requested(&self) -> u64 {
+        self.requested
     }
 
     /// When the next request is due.
@@ -131,16 +140,16 @@ impl Lease {
         self.accepts.iter().filter(|(_, accept)| accept.until > now).map(|(node, _)| *node).collect()
     }
 
-    /// Returns the request to send now under `ballot`. `ahead` is the highest epoch to request.
-    pub(crate) fn next_request(&mut self, list: &VoterList, ballot: Ballot, ahead: u64, now: Instant) -> VoteRequest {
+    /// Returns the request to send now under `ballot`. `epoch` is the highest epoch to request.
+    pub(crate) fn next_request(&mut self, list: &VoterList, ballot: Ballot, epoch: u64, now: Instant) -> VoteRequest {
         self.follow(list);
         let stop = self.until.map(|until| until - STOP_AHEAD).filter(|stop| *stop > now).unwrap_or(Instant::MAX);
         if self.is_held(now) {
             self.next = stop.min(now + RENEW);
-            return self.propose(ballot, ahead, now);
+            return self.propose(ballot, epoch, now);
         }
         self.promises.clear();
-        self.prepared = Some(ballot);
+        self.prepared = Some((ballot, now));
         // Add jitter: two nodes that retry in lockstep would block each other forever.
         let step = REQUEST_TIMEOUT.saturating_mul(1 + u32::try_from(self.tries.min(3)).unwrap_or(0));
         let jitter = mix(mix(ballot.node.short(), ballot.number), self.tries) % ms(step);
@@ -149,8 +158,9 @@ impl Lease {
         VoteRequest::Prepare(ballot)
     }
 
-    fn propose(&mut self, ballot: Ballot, ahead: u64, now: Instant) -> VoteRequest {
-        let bound = ahead.max(self.known.saturating_add(1)).max(self.bound);
+    fn propose(&mut self, ballot: Ballot, epoch: u64, now: Instant) -> VoteRequest {
+        let bound = epoch.max(self.bound);
+        self.requested = self.requested.max(bound);
         if self.proposed.len() == MAX_OPEN {
             self.proposed.pop_front();
         }
@@ -175,10 +185,12 @@ impl Lease {
         list: &VoterList,
         (from, ballot): (NodeId, Ballot),
         bound: u64,
-        ahead: u64,
+        epoch: u64,
         now: Instant,
     ) -> Option<VoteRequest> {
-        if self.list != list.version || self.prepared != Some(ballot) || !list.voters.contains(&from) {
+        // After a stall, a promise may be older than a boot of its voter, and miss the epochs granted since.
+        let is_current = self.prepared.is_some_and(|(prepared, sent)| prepared == ballot && now < sent + HELD);
+        if self.list != list.version || !is_current || !list.voters.contains(&from) {
             return None;
         }
         self.promises.insert(from, bound);
@@ -187,10 +199,10 @@ impl Lease {
         }
         self.prepared = None;
         self.known = self.known.max(self.promises.values().copied().max().unwrap_or(0));
-        Some(self.propose(ballot, ahead, now))
+        Some(self.propose(ballot, epoch, now))
     }
 
-    /// Records a voter's grant. True if it extends the lease.
+    /// Records a voter's grant. True if it extends the lease, or raises the bound of a lease that is held.
     pub(crate) fn on_accept(&mut self, list: &VoterList, from: NodeId, ballot: Ballot, now: Instant) -> bool {
         if self.list != list.version || !list.voters.contains(&from) {
             return false;
@@ -209,10 +221,11 @@ impl Lease {
         };
         let until = of_majority(self.accepts.values().map(|accept| accept.until.as_nanos()).collect());
         let bound = of_majority(self.accepts.values().map(|accept| accept.bound).collect());
+        let is_raised = bound > Some(self.bound);
         self.bound = self.bound.max(bound.unwrap_or(0));
         let until = until.map(Instant::from_nanos).filter(|until| Some(*until) > self.until);
         if until.is_none_or(|until| until <= now) {
-            return false;
+            return is_raised && self.is_held(now);
         }
         if !self.is_held(now) {
             self.next = self.next.min(now + RENEW);
@@ -276,12 +289,12 @@ mod tests {
         assert_eq!(lease.on_promise(&list, (node(1), first), 90, 50, at(1_100)), None);
         assert_eq!(lease.on_promise(&list, (node(8), first), 0, 50, at(1_100)), None, "no voter");
         let asked = lease.on_promise(&list, (node(3), first), 10, 50, at(1_200));
-        assert_eq!(asked, Some(VoteRequest::Propose(first, 91)), "above what anybody was granted");
+        assert_eq!(asked, Some(VoteRequest::Propose(first, 50)));
         assert!(!lease.on_accept(&list, node(1), first, at(4_000)));
         assert!(!lease.on_accept(&list, node(1), first, at(4_000)), "one voter counts once");
         assert!(!lease.is_held(at(4_000)));
         assert!(lease.on_accept(&list, node(2), first, at(5_000)));
-        assert_eq!((lease.until(), lease.bound(), lease.known()), (Some(at(1_200) + HELD), 91, 90));
+        assert_eq!((lease.until(), lease.bound(), lease.known()), (Some(at(1_200) + HELD), 50, 90));
         let VoteRequest::Propose(second, _) = lease.next_request(&list, ballot(2, 9), 99, at(6_000)) else {
             panic!("a renewal")
         };
@@ -292,6 +305,14 @@ mod tests {
         let _renewal = lease.next_request(&next, ballot(3, 9), 99, at(7_000));
         assert!(!lease.on_accept(&list, node(1), second, at(7_100)), "that was another list");
         assert!(lease.is_held(at(7_100)), "the lease from the previous list is still valid");
+    }
+
+    #[test]
+    fn promise_that_is_older_than_a_lease_does_not_count() {
+        let (list, mut lease) = (list(), Lease::new(Key(7), at(1_000)));
+        let _promise = lease.next_request(&list, ballot(1, 9), 50, at(1_000));
+        assert_eq!(lease.on_promise(&list, (node(1), ballot(1, 9)), 0, 50, at(1_001)), None);
+        assert_eq!(lease.on_promise(&list, (node(2), ballot(1, 9)), 0, 50, at(1_000) + HELD), None);
     }
 
     #[test]

@@ -42,8 +42,8 @@ pub const STUCK_AFTER: Duration = Duration::from_secs(4);
 /// How long a proposer backs off. The promises made to it expire in this time, as do the promises made to other
 /// proposers that backed off at the same time.
 pub const BACKOFF: Duration = Duration::from_secs(12);
-/// An owner requests epochs this far ahead of its clock, so that a claim needs no further request.
-pub const EPOCHS_AHEAD: Duration = Duration::from_secs(60);
+/// A voter raises its limit on epochs this far beyond a request, so that most requests need no write to its disk.
+pub const EPOCH_RESERVE: Duration = Duration::from_secs(10);
 
 /// A duration in milliseconds.
 pub(super) const fn ms(time: Duration) -> u64 {
@@ -68,3 +68,5 @@ const _: () = assert!(ms(STUCK_AFTER) >= 2 * ms(RENEW) && ms(BACKOFF) >= ms(LEAS
 const _: () = assert!(2 * ms(LIST_PAUSE) > ms(RESET_QUIET));
 // The pause on the fastest proposer's clock outlasts a grant on the slowest voter's clock.
 const _: () = assert!(ms(LIST_PAUSE) * (100 - DRIFT) > ms(LEASE) * (100 + DRIFT));
+// A booted voter's limit is behind the clock again when it starts to grant, so epochs do not drift ahead of the clock.
+const _: () = assert!(ms(EPOCH_RESERVE) <= ms(LEASE));

@@ -32,6 +32,8 @@ struct Grant {
 #[derive(Clone, Debug)]
 pub(crate) struct Voter {
     free_from: Instant,
+    /// The highest epoch that may have been granted without an entry in `grants`: before the boot, or by other voters.
+    floor: u64,
     grants: BTreeMap<Key, Grant>,
 }
 
@@ -39,7 +41,12 @@ impl Voter {
     /// Creates the voter of a node that boots now.
     pub(crate) fn new(now: Instant) -> Self {
         let free_from = if planted(Bug::BootedVoterGrants) { now } else { now + LEASE };
-        Self { free_from, grants: BTreeMap::new() }
+        Self { free_from, floor: 0, grants: BTreeMap::new() }
+    }
+
+    /// Records that any replica may have had an epoch up to this one.
+    pub(crate) fn raise_floor(&mut self, epoch: u64) {
+        self.floor = self.floor.max(epoch);
     }
 
     /// The earliest time at which it grants a lease.
@@ -60,7 +67,8 @@ impl Voter {
         }
         let Some(grant) = self.grants.get_mut(&key) else {
             if self.grants.len() >= MAX_GRANTS {
-                // Drop expired grants. Only their epochs matter, and the replicated claims carry those too.
+                // Drop expired grants. Only their epochs matter.
+                self.raise_floor(self.grants.values().map(|grant| grant.bound).max().unwrap_or(0));
                 self.grants.retain(|_, grant| grant.holder.is_some_and(|(_, until)| until > now));
             }
             return (self.grants.len() >= MAX_GRANTS).then_some(RefuseReason::Full);
@@ -82,7 +90,7 @@ impl Voter {
         }
         let grant = self.grants.entry(key).or_insert(Grant { ballot, holder: None, bound: 0 });
         grant.ballot = ballot;
-        Ok(grant.bound)
+        Ok(grant.bound.max(self.floor))
     }
 
     /// Handles a request for a grant or its renewal, for epochs up to `bound`.

@@ -14,6 +14,7 @@ use dunlin_gossip::model::{Accepted, Ballot, Promised, Requester, VoterList};
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{RecordId, codec};
 
+use super::epochs::highest_limit;
 use super::list::{Fitness, next_change};
 use super::message::{Message, RefuseReason};
 use super::terms::{BACKOFF, RENEW, REPLACE_AFTER, RESET_QUIET, TURN, ms};
@@ -49,6 +50,8 @@ impl Node {
         if list.is_reset() {
             self.majority.quiet_until = now + RESET_QUIET;
         }
+        // A majority of this list need not include any voter that granted a replica's last epoch.
+        self.majority.voter.raise_floor(highest_limit(self.gossip.state()));
         self.majority.list = list;
         self.majority.change_due = None;
         self.majority.backoffs = 0;
@@ -60,6 +63,7 @@ impl Node {
 
     /// Continues the work that waited for the persist requests up to `upto`.
     pub(crate) fn on_durable_for_leases(&mut self, upto: PersistSeq, now: Instant) {
+        self.on_durable_for_epochs(upto);
         if let Some((version, _)) = self.majority.barrier.take_if(|(_, seq)| *seq <= upto) {
             self.majority.on_disk = version;
             // If this node was the only voter and has no grant outstanding, the next change need not wait.
@@ -112,13 +116,15 @@ impl Node {
         true
     }
 
-    /// Republishes the promise and the accepted list of the last boot, because a new boot voids its records.
+    /// Republishes the promise, accepted list and limit on epochs of the last boot, whose records become void.
     fn republish_votes(&mut self) {
         let acceptor = &self.majority.acceptor;
         let accepted = acceptor.accepted().map(|accepted| (RecordId::accepted(self.me), codec::encode(accepted)));
         let promised = Some(acceptor.persisted()).filter(|promised| *promised != Promised::default());
         let promised = promised.map(|promised| (RecordId::promised(self.me), codec::encode(&promised)));
-        for (id, payload) in accepted.into_iter().chain(promised) {
+        let limit = self.majority.epoch_limit.to_republish();
+        let limit = limit.map(|limit| (RecordId::epoch_limit(self.me), codec::encode(&limit)));
+        for (id, payload) in accepted.into_iter().chain(promised).chain(limit) {
             // A record that is staged already is newer.
             self.owned.staged.entry(id).or_insert(Some(payload));
         }
