@@ -108,6 +108,33 @@ fn built_images_run_on_another_host_and_change_only_with_a_new_build() {
     assert_eq!(failed.status.code(), Some(1));
     assert!(all_output(&failed).contains("the build of web failed"), "{}", all_output(&failed));
     assert_eq!(revisions(), second);
+
+    stacks_with_one_image_name_keep_their_own_builds(builder, other);
+}
+
+fn stacks_with_one_image_name_keep_their_own_builds(first: &Host, second: &Host) {
+    let folder = TempDir::new().expect("a folder");
+    let deploy = |host: &Host, stack: &str, setting: u8| {
+        let build = format!(r#"{{dockerfile_inline: "FROM shop-web\nENV CODE={stack}"}}"#);
+        let run = "command: sleep 1000, stop_signal: KILL, deploy: {mode: global, update_config: {monitor: 100ms}}";
+        let text = format!("services: {{app: {{image: app, build: {build}, environment: [N={setting}], {run}}}}}");
+        let file = folder.path().join("compose.yaml");
+        std::fs::write(&file, text).expect("a file");
+        succeed(host, &["deploy", "--stack", stack, "-f", &file.display().to_string(), "--wait", "--timeout", "240"])
+    };
+    deploy(first, "wiki", 1);
+    deploy(second, "forum", 1);
+    let printed = deploy(first, "wiki", 2);
+    assert_eq!(run_in(second, "wiki/app", "echo $CODE $N"), "wiki 2");
+    assert!(printed.contains("another deploy's upload of app:latest"), "{printed}");
+
+    // The warning's remedy.
+    succeed(second, &["image", "push", "app"]);
+    deploy(first, "wiki", 2);
+    assert_eq!(run_in(second, "wiki/app", "echo $CODE"), "forum");
+
+    deploy(first, "blog", 1);
+    assert_eq!(run_in(second, "blog/app", "echo $CODE"), "blog", "a new stack does not take the engine's image");
 }
 
 /// Debian's `docker-registry` with a password, on the loopback address of one host. Engines use no TLS there.

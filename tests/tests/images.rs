@@ -9,6 +9,7 @@ use dunlin_tests::cluster::{TIMEOUT, text};
 use dunlin_tests::env::{has_program, skip_test};
 use dunlin_tests::hosts::{Host, Hosts, can_run, write_random};
 use dunlin_tests::wait::until;
+use nix::mount::{MntFlags, MsFlags};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -227,4 +228,45 @@ fn image_for_another_architecture_is_refused(host: &Host, project: &Path) {
     let refusal = run(host, &["image", "push", "foreign:1"]).expect_err("no node can run it");
     assert!(refusal.contains("is for s390x, not for"), "{refusal}");
     assert_eq!(list_blobs(host), before);
+}
+
+/// A small file system in memory, until this is dropped.
+struct SmallDisk(PathBuf);
+
+impl SmallDisk {
+    fn mount(path: PathBuf, bytes: u64) -> Self {
+        fs::create_dir_all(&path).expect("a folder");
+        let size = format!("size={bytes}");
+        nix::mount::mount(Some("none"), &path, Some("tmpfs"), MsFlags::empty(), Some(size.as_str())).expect("a mount");
+        Self(path)
+    }
+}
+
+impl Drop for SmallDisk {
+    fn drop(&mut self) {
+        let _gone = nix::mount::umount2(&self.0, MntFlags::MNT_DETACH);
+    }
+}
+
+#[test]
+fn old_builds_make_room_for_new_ones() {
+    if !can_run("old_builds_make_room_for_new_ones") {
+        return;
+    }
+    let mut hosts = Hosts::new(1);
+    hosts.form_cluster(&[], &NO_NETWORK);
+    let host = &hosts.all[0];
+    let _disk = SmallDisk::mount(host.data.join("images"), 12 * MIB);
+    let project = TempDir::new().expect("a folder");
+    let file = hosts.write_file("shop", "services: {web: {image: 'web:1', deploy: {replicas: 0}}}");
+    let mut digests = Vec::new();
+    for _ in 0..6 {
+        write_random(&project.path().join("assets"), 3 * MIB);
+        host.docker(&["import", &pack(host, project.path(), &["assets"]), "web:1"]).expect("docker import");
+        run(host, &["image", "push", "web:1"]).expect("the store has room");
+        run(host, &["deploy", "--stack", "shop", "-f", &file.display().to_string()]).expect("a deploy");
+        digests.push(find_image(host, "web:1").expect("it is listed")["digest"].to_string());
+    }
+    let listed = host.json(&["image", "ls"]).expect("images").to_string();
+    assert!(digests[4..].iter().all(|digest| listed.contains(digest)), "the last two builds stay: {listed}");
 }

@@ -1,12 +1,12 @@
 //! Reads and writes the archives of `docker save` and `docker load`.
 //!
-//! Docker up to 24 writes `ID/layer.tar`, later versions an OCI layout, and the containerd store may compress the
-//! layers. All of them end with a `manifest.json` that names the configuration. So [`read`] ignores the paths of
-//! layers, and recognises a layer by its diff id: the digest of its uncompressed content.
+//! Docker up to 24 writes `ID/layer.tar`, later versions an OCI layout, and the containerd store leaves layers
+//! compressed with gzip or zstd. All of them end with a `manifest.json` that names the configuration. So [`read`]
+//! ignores the paths of layers, and recognises a layer by its diff id: the digest of its uncompressed content.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
-use std::io::{self, BufRead as _, BufReader, Cursor, Read, Seek as _};
+use std::io::{self, BufReader, Cursor, Read, Seek as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use crate::blobs::INCOMING;
 use crate::digest::Hasher;
 use crate::password::random_hex;
-use crate::{Digest, MAX_MANIFEST, Manifest, Store, StoreError};
+use crate::{Digest, MAX_MANIFEST, Manifest, Store, StoreError, zstd};
 
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 /// The maximum total size of the JSON files in an archive, in bytes.
@@ -117,12 +117,17 @@ pub(crate) fn create_nameless(folder: &Path) -> io::Result<File> {
 }
 
 /// Replaces the content of `file` by the uncompressed entry, and rewinds it.
-fn unpack(entry: impl Read, file: &mut File) -> io::Result<(Digest, u64)> {
+fn unpack(mut entry: impl Read, file: &mut File) -> io::Result<(Digest, u64)> {
     file.set_len(0)?;
     file.rewind()?;
-    let mut entry = BufReader::new(entry);
-    let copied = if entry.fill_buf()?.starts_with(&GZIP_MAGIC) {
+    // A stream may deliver fewer bytes at once than a magic number has.
+    let mut start = Vec::new();
+    entry.by_ref().take(4).read_to_end(&mut start)?;
+    let entry = BufReader::new(start.as_slice().chain(entry));
+    let copied = if start.starts_with(&GZIP_MAGIC) {
         Hasher::copy(MultiGzDecoder::new(entry), &*file)
+    } else if zstd::is_zstd(&start) {
+        Hasher::copy(zstd::Decoder::new(entry), &*file)
     } else {
         Hasher::copy(entry, &*file)
     };

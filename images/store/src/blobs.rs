@@ -3,15 +3,17 @@
 //! A blob is written under `incoming`, checked, synced and then renamed. So a file under `blobs` is whole after any
 //! crash, and [`Store::open`] only has to empty `incoming`.
 
+use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
+use std::time::Instant;
 
 use nix::sys::statvfs::statvfs;
 
-use crate::catalog::{self, Entry};
+use crate::catalog::{self, Entry, lock};
 use crate::digest::Hasher;
 use crate::password::random_hex;
 use crate::{Descriptor, Digest, MAX_MANIFEST, Manifest, StoreError};
@@ -31,6 +33,29 @@ pub struct Store {
     pub(crate) catalog: Arc<Mutex<Vec<Entry>>>,
     /// Held while the catalog's file is written or blobs are deleted. Readers of the catalog never wait for the disk.
     pub(crate) changing: Arc<Mutex<()>>,
+    /// The blobs that an image in transfer relies on, and since when. Removing an older image must not delete them.
+    pub(crate) reused: Arc<Mutex<BTreeMap<Digest, Instant>>>,
+}
+
+/// The size of a file system, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub struct Space {
+    /// The bytes that users other than root may still write.
+    pub free: u64,
+    /// All bytes.
+    pub total: u64,
+}
+
+impl Space {
+    /// Measures the file system of a path.
+    ///
+    /// # Errors
+    /// The path does not exist.
+    pub fn measure(path: &Path) -> io::Result<Self> {
+        let disk = statvfs(path)?;
+        let size = |blocks: u64| blocks.saturating_mul(disk.fragment_size());
+        Ok(Self { free: size(disk.blocks_available()), total: size(disk.blocks()) })
+    }
 }
 
 impl Store {
@@ -38,7 +63,12 @@ impl Store {
     #[must_use]
     pub fn open(root: &Path) -> Self {
         let _absent = fs::remove_dir_all(root.join(INCOMING));
-        Self { root: root.to_owned(), catalog: Arc::new(Mutex::new(catalog::read(root))), changing: Arc::default() }
+        Self {
+            root: root.to_owned(),
+            catalog: Arc::new(Mutex::new(catalog::read(root))),
+            changing: Arc::default(),
+            reused: Arc::default(),
+        }
     }
 
     pub(crate) fn blob_path(&self, digest: &Digest) -> PathBuf {
@@ -51,12 +81,12 @@ impl Store {
         fs::metadata(self.blob_path(digest)).ok().map(|file| file.len())
     }
 
-    /// Returns the size of a blob that a new image is about to use, and resets the blob's age so that no sweep deletes
-    /// it.
+    /// Returns the size of a blob that a new image is about to use, and protects the blob until that image is added.
     #[must_use]
     pub fn reuse(&self, digest: &Digest) -> Option<u64> {
         let (file, size) = self.open_blob(digest).ok()?;
         let _read_only = file.set_modified(std::time::SystemTime::now());
+        lock(&self.reused).insert(digest.clone(), Instant::now());
         Some(size)
     }
 
@@ -96,18 +126,24 @@ impl Store {
         Manifest::parse(&self.read_small(digest)?)
     }
 
+    /// Measures the store's file system.
+    ///
+    /// # Errors
+    /// The directory cannot be made.
+    pub fn measure_space(&self) -> Result<Space, StoreError> {
+        for folder in [BLOBS, ALIASES, INCOMING] {
+            DirBuilder::new().recursive(true).mode(0o700).create(self.root.join(folder))?;
+        }
+        Ok(Space::measure(&self.root)?)
+    }
+
     /// Checks that the disk has room for `bytes` in addition to the free space that the store reserves.
     ///
     /// # Errors
     /// [`StoreError::DiskFull`], or the directory cannot be made.
     pub fn check_space(&self, bytes: u64) -> Result<(), StoreError> {
-        for folder in [BLOBS, ALIASES, INCOMING] {
-            DirBuilder::new().recursive(true).mode(0o700).create(self.root.join(folder))?;
-        }
-        let disk = statvfs(&self.root).map_err(io::Error::from)?;
-        let size = |blocks: u64| blocks.saturating_mul(disk.fragment_size());
-        let (free, reserve) = (size(disk.blocks_available()), MAX_RESERVE.min(size(disk.blocks()) / 20));
-        let needed = bytes.saturating_add(reserve);
+        let Space { free, total } = self.measure_space()?;
+        let needed = bytes.saturating_add(MAX_RESERVE.min(total / 20));
         if free < needed { Err(StoreError::DiskFull { path: self.root.clone(), free, needed }) } else { Ok(()) }
     }
 
@@ -141,7 +177,7 @@ impl Store {
         Ok(fs::write(self.root.join(ALIASES).join(id.hex()), blob.as_str())?)
     }
 
-    /// Looks up the blob for an engine's id. If the store still has the blob, resets its age as [`Self::reuse`] does.
+    /// Looks up the blob for an engine's id. If the store still has the blob, protects it as [`Self::reuse`] does.
     #[must_use]
     pub fn resolve_alias(&self, id: &Digest) -> Option<Descriptor> {
         let digest = Digest::parse(&fs::read_to_string(self.root.join(ALIASES).join(id.hex())).ok()?)?;

@@ -17,6 +17,8 @@ use crate::{Digest, Store, StoreError};
 pub const KEEP_UNUSED_IMAGES: Duration = Duration::from_secs(7 * 24 * 3_600);
 /// How long a blob that belongs to no image is kept. The blob may be part of a transfer that is still under way.
 pub const KEEP_LOOSE_BLOBS: Duration = Duration::from_secs(24 * 3_600);
+/// How long a transfer may rely on a blob that it found in the store. A guess.
+const KEEP_REUSED_BLOBS: Duration = Duration::from_secs(3_600);
 const CATALOG: &str = "catalog.json";
 
 /// An image whose blobs are all in the store.
@@ -33,6 +35,9 @@ pub struct Entry {
     pub architecture: Option<String>,
     /// When it was pushed, in milliseconds since 1970; 0 if this node does not know.
     pub pushed_ms: u64,
+    /// When it was last pushed outside a deploy; 0 if never, or if this node does not know.
+    #[serde(default)]
+    pub by_hand_ms: u64,
     /// When it was last added or found in use, in milliseconds since 1970.
     pub used_ms: u64,
 }
@@ -42,13 +47,13 @@ pub(crate) fn read(root: &Path) -> Vec<Entry> {
     fs::read(root.join(CATALOG)).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Poisoning is harmless, because the catalog is always replaced as a whole.
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    // Poisoning is harmless, because no change of these values can be left half done.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Store {
-    /// All images. This does not touch the disk.
+    /// All images, in the order of their arrival. This does not touch the disk.
     #[must_use]
     pub fn entries(&self) -> Vec<Entry> {
         lock(&self.catalog).clone()
@@ -86,7 +91,14 @@ impl Store {
     ///
     /// # Errors
     /// A blob of the image is missing, or the disk fails.
-    pub fn add_image(&self, name: &str, digest: &Digest, pushed_ms: u64, now_ms: u64) -> Result<Entry, StoreError> {
+    pub fn add_image(
+        &self,
+        name: &str,
+        digest: &Digest,
+        pushed_ms: u64,
+        by_hand_ms: u64,
+        now_ms: u64,
+    ) -> Result<Entry, StoreError> {
         let _changing = lock(&self.changing);
         let blobs = self.blobs_of(digest)?;
         if let Some((missing, _)) = blobs.iter().find(|(blob, size)| self.size_of(blob) != Some(**size)) {
@@ -102,10 +114,12 @@ impl Store {
             bytes: blobs.values().sum(),
             architecture: config["architecture"].as_str().map(str::to_owned),
             pushed_ms: same.iter().map(|entry| entry.pushed_ms).fold(pushed_ms, u64::max),
+            by_hand_ms: same.iter().map(|entry| entry.by_hand_ms).fold(by_hand_ms, u64::max),
             used_ms: now_ms,
         };
         entries.push(entry.clone());
         self.replace_catalog(entries)?;
+        lock(&self.reused).retain(|blob, since| !blobs.contains_key(blob) && since.elapsed() < KEEP_REUSED_BLOBS);
         Ok(entry)
     }
 
@@ -119,8 +133,13 @@ impl Store {
         if removed.is_empty() {
             return Ok(0);
         }
-        let needed = self.blobs_of_all(&kept)?;
+        let mut needed = self.blobs_of_all(&kept)?;
         self.replace_catalog(kept)?;
+        for (blob, since) in lock(&self.reused).iter() {
+            if since.elapsed() < KEEP_REUSED_BLOBS {
+                needed.insert(blob.clone());
+            }
+        }
         let blobs: BTreeMap<_, _> = removed.iter().flat_map(|entry| self.blobs_of(&entry.digest)).flatten().collect();
         let unneeded = blobs.into_iter().filter(|(blob, _)| !needed.contains(blob));
         Ok(unneeded.filter(|(blob, _)| fs::remove_file(self.blob_path(blob)).is_ok()).map(|(_, size)| size).sum())
@@ -144,13 +163,23 @@ impl Store {
     /// # Errors
     /// The disk fails.
     pub fn sweep(&self, in_use: &BTreeSet<Digest>, now_ms: u64) -> Result<(), StoreError> {
-        let _changing = lock(&self.changing);
+        let changing = lock(&self.changing);
         let mut entries = self.entries();
         entries.iter_mut().filter(|entry| in_use.contains(&entry.digest)).for_each(|entry| entry.used_ms = now_ms);
         entries.retain(|entry| Duration::from_millis(now_ms.saturating_sub(entry.used_ms)) < KEEP_UNUSED_IMAGES);
-        let needed = self.blobs_of_all(&entries)?;
         self.replace_catalog(entries)?;
-        let limit = UNIX_EPOCH + Duration::from_millis(now_ms).saturating_sub(KEEP_LOOSE_BLOBS);
+        drop(changing);
+        self.remove_loose_blobs(KEEP_LOOSE_BLOBS, now_ms)
+    }
+
+    /// Deletes the blobs that belong to no image and are older than `age`.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub fn remove_loose_blobs(&self, age: Duration, now_ms: u64) -> Result<(), StoreError> {
+        let _changing = lock(&self.changing);
+        let needed = self.blobs_of_all(&self.entries())?;
+        let limit = UNIX_EPOCH + Duration::from_millis(now_ms).saturating_sub(age);
         let files = |folder: &str| fs::read_dir(self.root.join(folder)).into_iter().flatten().flatten();
         for file in files(BLOBS) {
             let is_needed = file.file_name().to_str().and_then(Digest::from_hex).is_some_and(|d| needed.contains(&d));

@@ -14,8 +14,9 @@ mod error;
 pub mod files;
 mod manifest;
 mod password;
+mod zstd;
 
-pub use blobs::{BlobWriter, Store};
+pub use blobs::{BlobWriter, Space, Store};
 pub use catalog::{Entry, KEEP_LOOSE_BLOBS, KEEP_UNUSED_IMAGES};
 pub use digest::Digest;
 pub use error::StoreError;

@@ -24,7 +24,7 @@ fn ms_from_now(later: Duration) -> u64 {
 fn add(store: &Store, name: &str, layers: &[&[u8]]) -> Digest {
     let layers: Vec<_> = layers.iter().map(|layer| store.put(layer).unwrap()).collect();
     let manifest = store.put(&Manifest::write(&store.put(CONFIG).unwrap(), &layers)).unwrap();
-    store.add_image(name, &manifest.digest, 1, ms_from_now(Duration::ZERO)).unwrap().digest
+    store.add_image(name, &manifest.digest, 1, 0, ms_from_now(Duration::ZERO)).unwrap().digest
 }
 
 fn has(store: &Store, content: &[u8]) -> bool {
@@ -82,7 +82,7 @@ fn image_with_a_missing_layer_is_not_added() {
     let (_dir, store) = open();
     let absent = dunlin_store::Descriptor { digest: Digest::of(b"absent"), size: 6 };
     let manifest = store.put(&Manifest::write(&store.put(CONFIG).unwrap(), &[absent])).unwrap();
-    assert!(matches!(store.add_image("a:1", &manifest.digest, 0, 0), Err(StoreError::MissingBlob(_))));
+    assert!(matches!(store.add_image("a:1", &manifest.digest, 0, 0, 0), Err(StoreError::MissingBlob(_))));
     assert_eq!(store.entries(), []);
 }
 
@@ -93,6 +93,19 @@ fn removing_an_image_keeps_shared_layers() {
     add(&store, "b:1", &[b"base", b"b"]);
     store.remove_images(|entry| entry.name == "a:1").unwrap();
     assert_eq!([has(&store, b"base"), has(&store, b"a"), has(&store, b"b")], [true, false, true]);
+}
+
+#[test]
+fn removing_an_image_keeps_a_layer_that_an_upload_relies_on() {
+    let (_dir, store) = open();
+    add(&store, "a:1", &[b"base", b"a"]);
+    assert!(store.reuse(&Digest::of(b"base")).is_some());
+    store.remove_images(|_| true).unwrap();
+    assert_eq!([has(&store, b"base"), has(&store, b"a")], [true, false]);
+
+    add(&store, "b:1", &[b"base"]);
+    store.remove_images(|_| true).unwrap();
+    assert!(!has(&store, b"base"), "the upload has ended");
 }
 
 #[test]
@@ -135,6 +148,21 @@ fn all_archive_formats_give_the_same_compressed_layer() {
         assert_eq!(import(&oci, b"layer").unwrap(), expected);
     }
     assert!(import(&old, b"absent").unwrap_err().to_string().contains("lacks the layer"));
+}
+
+#[test]
+fn layer_in_zstd_frames_is_read() {
+    // The output of `zstd` for "lay" and for "er", and a skippable frame such as `zstd:chunked` writes.
+    let first = b"\x28\xb5\x2f\xfd\x00\x58\x19\x00\x00lay".as_slice();
+    let second = b"\x28\xb5\x2f\xfd\x00\x58\x11\x00\x00er".as_slice();
+    let skippable = b"\x50\x2a\x4d\x18\x02\x00\x00\x00..".as_slice();
+    let read = |frames: &[&[u8]]| {
+        let archive = tar_of(&[("1", &frames.concat()), ("c", CONFIG), ("manifest.json", br#"[{"Config":"c"}]"#)]);
+        import(&archive, b"layer").map(|(config, _)| config).map_err(|error| error.to_string())
+    };
+    assert_eq!(read(&[first, second]).as_deref(), Ok(CONFIG));
+    assert_eq!(read(&[skippable, first, skippable, second, skippable]).as_deref(), Ok(CONFIG));
+    assert!(read(&[first, &second[..9]]).unwrap_err().contains("cannot decompress"));
 }
 
 #[test]

@@ -1,21 +1,24 @@
-//! Asks engines for the digests that a deploy needs, and has the engine release images that no revision names.
+//! Asks engines for the digests that a deploy needs, and cancels the pulls that no service needs.
 //! [`dunlin_core::images`] decides what to ask and what the answers mean.
 //!
 //! The modules below are the node's image store and its cache of registries (`docs/src/design/images.md`).
 
 mod cache;
 mod copies;
+mod eviction;
 mod fetch;
 mod peers;
 mod registry;
 mod store;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_core::contract::Problem;
-use dunlin_core::images::{LocalImage, Lookup, PullPolicy, Resolved, stored};
+use dunlin_core::images::eviction::Need;
+use dunlin_core::images::uploads::name_to_choose_from;
+use dunlin_core::images::{LocalImage, Lookup, PullPolicy, Resolved};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Service, ServiceName, StackName};
 use futures_util::{StreamExt as _, stream};
@@ -23,7 +26,7 @@ use tokio::time::sleep;
 
 pub(crate) use cache::{ANSWER_WITHIN, PullAnswer};
 pub(crate) use peers::{Request, SURVEY};
-pub(crate) use store::{ImageStore, append_body, current, parse_digest, read_pieces};
+pub(crate) use store::{ImageStore, current, parse_digest, read_pieces};
 
 use crate::api::Context;
 use crate::api::call::LoopHandle;
@@ -36,8 +39,8 @@ const MAX_LOOKUPS: usize = 32;
 const ALL_LOOKUPS: Duration = Duration::from_secs(10);
 /// How many nodes are tried for one lookup. A node may be down, or too old to know the request.
 const MAX_ENGINES: usize = 3;
-/// How often images are released. A guess.
-const RELEASE_EVERY: Duration = Duration::from_secs(3_600);
+/// How often a node that is pulling images checks whether a service still needs them.
+const CANCEL_EVERY: Duration = Duration::from_secs(2);
 
 /// Pins the images of a deploy to digests, and returns the warnings.
 pub(crate) async fn pin(
@@ -45,17 +48,20 @@ pub(crate) async fn pin(
     stack: &StackName,
     services: &mut BTreeMap<ServiceName, Service>,
     policies: &BTreeMap<ServiceName, PullPolicy>,
+    reused: &BTreeSet<ServiceName>,
 ) -> Result<Vec<String>, Problem> {
-    if services.iter().any(|(name, service)| stored::name_to_look_up(service, policies.get(name)).is_some()) {
-        let entries = context.drivers.image_store()?.current_entries().await?.into_iter();
-        stored::pin(services, policies, &entries.map(|(name, entry)| (name, entry.digest.to_string())).collect());
+    let mut uploads = BTreeMap::new();
+    if services.iter().any(|(name, service)| name_to_choose_from(name, service, policies, reused).is_some()) {
+        uploads = context.drivers.image_store()?.list_uploads().await?;
     }
     let pinning = context.handle.pinning(stack.clone()).await?;
+    let mut warnings = pinning.choose_uploads(services, policies, reused, &uploads);
     let engines = pinning.engines.as_slice();
     let answer = |lookup: Lookup| async move { resolve(context, engines, &lookup).await.map(|found| (lookup, found)) };
     let answers = stream::iter(pinning.lookups(services, policies)).map(answer).buffer_unordered(MAX_LOOKUPS);
     let answers: Vec<_> = answers.take_until(sleep(ALL_LOOKUPS)).collect().await;
-    Ok(pinning.apply(services, policies, &answers.into_iter().flatten().collect()))
+    warnings.extend(pinning.apply(services, policies, &answers.into_iter().flatten().collect()));
+    Ok(warnings)
 }
 
 /// The digest that an image has in its registry; none if the registry lacks it or does not answer.
@@ -85,13 +91,22 @@ async fn resolve(context: &Context, engines: &[NodeId], lookup: &Lookup) -> Opti
 /// Maintains the images of the engine and of the store, until the agent stops.
 pub(crate) async fn maintain(handle: LoopHandle, drivers: Arc<Drivers>) {
     let Ok(store) = drivers.image_store() else { return };
-    tokio::join!(cache::maintain(Arc::clone(&store)), copies::maintain(store), release_unused(handle, drivers));
+    tokio::join!(
+        cache::maintain(Arc::clone(&store)),
+        copies::maintain(Arc::clone(&store)),
+        eviction::maintain(store, Arc::clone(&drivers)),
+        cancel_unneeded_pulls(handle, drivers),
+    );
 }
 
-/// Periodically has the engine release unused images.
-async fn release_unused(handle: LoopHandle, drivers: Arc<Drivers>) {
+/// Cancels the pulls of images that no service runs or is to run, such as those of a removed stack.
+async fn cancel_unneeded_pulls(handle: LoopHandle, drivers: Arc<Drivers>) {
     loop {
-        sleep(RELEASE_EVERY).await;
-        drivers.release_images(async { handle.images_in_use().await.ok() }).await;
+        sleep(CANCEL_EVERY).await;
+        let needed = async {
+            let needs = handle.image_needs().await.ok()?;
+            Some(needs.into_iter().filter(|(_, need)| *need == Need::Current).map(|(image, _)| image).collect())
+        };
+        drivers.cancel_pulls(needed).await;
     }
 }

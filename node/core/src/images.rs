@@ -5,7 +5,9 @@
 //! [`WRITTEN_LABEL`] keeps the reference as written.
 
 pub mod cache;
+pub mod eviction;
 pub mod stored;
+pub mod uploads;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -17,12 +19,15 @@ use dunlin_gossip::model::{DriverKind, Image, Service, ServiceName, ServiceSpec,
 use dunlin_gossip::time::Wall;
 use serde::{Deserialize, Serialize};
 
+pub use self::eviction::in_use;
 use crate::storage::apply::renew_dependents;
 use crate::text::listed;
 use crate::view::View;
 
 /// The label in which a pinned specification keeps the image reference from the Compose file.
 pub const WRITTEN_LABEL: &str = "dunlin.image";
+/// The label of an image that a deploy has built. Its value is the image's name.
+pub const BUILT_LABEL: &str = "org.dunlin.built";
 
 /// An image reference, split into its parts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -113,7 +118,7 @@ pub enum Resolved {
 pub struct Pinning {
     /// Live nodes that have a container engine, this node first.
     pub engines: Vec<NodeId>,
-    /// The image that each service of the stack runs now.
+    /// The image that each service of the stack runs now, or is about to run in a wave.
     running: BTreeMap<ServiceName, String>,
     last_deploy: Wall,
     now: Wall,
@@ -123,9 +128,10 @@ impl Pinning {
     /// Reads what a stack runs now.
     #[must_use]
     pub fn new(view: &View, stack: &StackName, now: Wall) -> Self {
-        let running = view
-            .services_of(stack)
-            .filter_map(|(key, force)| Some((key.service.clone(), container(&force.service.spec)?.image.clone())));
+        let in_force = view.services_of(stack).map(|(key, force)| (key, &force.service));
+        let running = in_force
+            .chain(view.all_staged().filter(|(key, _)| key.stack == *stack))
+            .filter_map(|(key, service)| Some((key.service.clone(), container(&service.spec)?.image.clone())));
         let last_deploy = view.stacks().get(stack).map(|(_, manifest)| manifest.deployed.wall()).unwrap_or_default();
         Self { engines: engines(view), running: running.collect(), last_deploy, now }
     }
@@ -253,12 +259,6 @@ pub fn as_written<'a>(spec: &'a ServiceSpec, image: &'a Image) -> &'a str {
 #[must_use]
 pub fn digest(spec: &ServiceSpec) -> Option<&str> {
     Reference::parse(&container(spec)?.image).digest
-}
-
-/// The images of all revisions that run, are about to run, or can be rolled back to.
-#[must_use]
-pub fn in_use(view: &View) -> BTreeSet<String> {
-    view.all_revisions().filter_map(|service| Some(container(&service.spec)?.image.clone())).collect()
 }
 
 #[cfg(test)]

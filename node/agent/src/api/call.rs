@@ -8,6 +8,7 @@ use bytes::Bytes;
 use dunlin_core::contract::{AgentProblem, DeployOptions, NodeEvent, Problem, Reply, Request};
 use dunlin_core::images::Pinning;
 use dunlin_core::images::cache::CachePlan;
+use dunlin_core::images::eviction::Needs;
 use dunlin_core::images::stored::StoreFacts;
 use dunlin_core::query::ask::Change;
 use dunlin_core::query::trust::{AdmittedNode, AdmittedRow};
@@ -157,8 +158,8 @@ pub(crate) enum Call {
     SeedSearch(Vec<SocketAddr>, oneshot::Sender<Option<SeedSearch>>),
     /// Returns the facts that a deploy of this stack needs to pin its images.
     Pinning(StackName, oneshot::Sender<Pinning>),
-    /// Lists the images that revisions name.
-    ImagesInUse(oneshot::Sender<BTreeSet<String>>),
+    /// Lists the images that revisions name, and why each is needed.
+    ImagesInUse(oneshot::Sender<Needs>),
     /// Returns the facts about the cluster that the image store needs.
     StoreFacts(oneshot::Sender<StoreFacts>),
     /// Plans how this node gets a registry's image with this digest.
@@ -285,7 +286,7 @@ impl LoopHandle {
         self.send_call(|back| Call::Pinning(stack, back)).await
     }
 
-    pub(crate) async fn images_in_use(&self) -> Result<BTreeSet<String>, Problem> {
+    pub(crate) async fn image_needs(&self) -> Result<Needs, Problem> {
         self.send_call(Call::ImagesInUse).await
     }
 

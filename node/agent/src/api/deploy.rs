@@ -22,18 +22,19 @@ const CONCURRENCY: usize = 64;
 
 /// `POST /v1/plan`.
 pub(super) async fn plan(context: &Arc<Context>, body: DeployBody) -> Result<Answer, Problem> {
-    let DeployBody { stack, mut services, paths, policies, pulls, options, .. } = body;
+    let DeployBody { stack, mut services, paths, policies, pulls, reused_builds, options, .. } = body;
     let stack = deployable_stack(&stack)?;
-    let warnings = images::pin(context, &stack, &mut services, &pulls).await?;
+    let warnings = images::pin(context, &stack, &mut services, &pulls, &reused_builds).await?;
     let decided = decide(context, Deploy { stack: stack.clone(), services, paths }, &options).await?;
     answer_question(context, Question::Plan { stack, decided, policies, options, warnings }).await
 }
 
 /// `POST /v1/deploy`.
 pub(super) async fn deploy(context: &Arc<Context>, by: &Requester, body: DeployBody) -> Result<Answer, Problem> {
-    let DeployBody { stack, mut services, paths, policies, pulls, waves, options, ack, timeout_ms } = body;
+    let DeployBody { stack, mut services, paths, policies, pulls, reused_builds, waves, options, ack, timeout_ms } =
+        body;
     let stack = deployable_stack(&stack)?;
-    let warnings = images::pin(context, &stack, &mut services, &pulls).await?;
+    let warnings = images::pin(context, &stack, &mut services, &pulls, &reused_builds).await?;
     let decided = decide(context, Deploy { stack: stack.clone(), services, paths }, &options).await?;
     if !decided.homes.is_empty() {
         // A deploy that the core would refuse must leave no homes behind.

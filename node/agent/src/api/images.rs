@@ -22,7 +22,7 @@ use super::types::image::{
     ImageEndpoint, ImageRow, LocalImageBody, MissingParts, PushAdvice, PushBody, PushedImage, RemoveImageBody,
     RemovedImages, StoredLayer, TransferRow,
 };
-use crate::images::{ImageStore, Request, SURVEY, append_body, current, parse_digest};
+use crate::images::{ImageStore, Request, SURVEY, current, parse_digest};
 
 /// How long all nodes together get to delete an image.
 const REMOVAL: Duration = Duration::from_secs(30);
@@ -42,7 +42,7 @@ where
         ImageRoute::Prepare => json(ok, &prepare(&store, parse(&collect(body).await?)?).await?),
         ImageRoute::Upload => {
             let diff_id = parse_digest(id)?;
-            let writer = append_body(store.on_disk(|disk| disk.create_blob(0)).await?, body).await?;
+            let writer = store.append_body(store.create_blob().await?, body).await?;
             let stored = store.on_disk(move |disk| {
                 let layer = writer.commit(None)?;
                 disk.set_alias(&diff_id, &layer.digest)?;
@@ -148,6 +148,7 @@ fn find_pushed(disk: &Store, id: &Digest) -> Option<Digest> {
 async fn prepare(store: &ImageStore, image: LocalImageBody) -> Result<MissingParts, Problem> {
     store.facts().await?.check_architecture(&store_name(&image.name)?, &image.architecture)?;
     let (id, diff_ids) = parse_ids(&image)?;
+    store.make_room(0).await;
     let missing = store.on_disk(move |disk| {
         if find_pushed(disk, &id).is_some() {
             return Ok(MissingParts { layers: Vec::new(), config: false });
@@ -159,7 +160,7 @@ async fn prepare(store: &ImageStore, image: LocalImageBody) -> Result<MissingPar
     Ok(missing.await?)
 }
 
-async fn push(store: &ImageStore, PushBody { image, config }: PushBody) -> Result<PushedImage, Problem> {
+async fn push(store: &ImageStore, PushBody { image, config, for_deploy }: PushBody) -> Result<PushedImage, Problem> {
     let (name, (id, diff_ids)) = (store_name(&image.name)?, parse_ids(&image)?);
     let manifest = store.on_disk(move |disk| {
         let Some(config) = config else { return find_pushed(disk, &id).ok_or(StoreError::MissingBlob(id)) };
@@ -169,7 +170,7 @@ async fn push(store: &ImageStore, PushBody { image, config }: PushBody) -> Resul
         disk.set_alias(&id, &manifest).map(|()| manifest)
     });
     let digest = manifest.await?;
-    let copy = store.publish(&name, &digest).await?;
+    let copy = store.publish(&name, &digest, !for_deploy).await?;
     let reference = StoredImage { name, digest: digest.to_string() }.to_string();
     Ok(PushedImage { reference, copy_on: copy.clone().and_then(Result::ok), warning: copy.and_then(Result::err) })
 }

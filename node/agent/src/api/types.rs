@@ -8,7 +8,7 @@ pub mod registry;
 pub mod upgrade;
 mod usage;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_core::contract::{Ack, DeployOptions, ProblemKind};
 use dunlin_core::images::PullPolicy;
@@ -48,6 +48,10 @@ pub struct DeployBody {
     #[serde(default)]
     #[schemars(with = "BTreeMap<String, PullPolicy>")]
     pub pulls: BTreeMap<ServiceName, PullPolicy>,
+    /// The services whose stored image was not built for this deploy. They keep the build that they run, if any.
+    #[serde(default)]
+    #[schemars(with = "Vec<String>")]
+    pub reused_builds: BTreeSet<ServiceName>,
     /// How the deploy treats the existing stack.
     #[serde(default)]
     pub options: DeployOptions,

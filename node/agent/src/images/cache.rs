@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::{Buf as _, Bytes};
 use dunlin_core::contract::{ImageProblem, Problem};
 use dunlin_core::images::cache::split;
+use dunlin_core::images::uploads::PushTimes;
 use dunlin_gossip::id::NodeId;
 use dunlin_store::{Digest, Entry, archive};
 use futures_util::{Stream, StreamExt as _};
@@ -20,7 +21,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::fetch::Progress;
 use super::peers::Request;
-use super::store::{ImageStore, lock};
+use super::store::{ImageStore, lock, push_times};
 use crate::host::clock;
 
 /// A node that is asked to pull an image answers within this time, even if it has not finished.
@@ -84,7 +85,7 @@ impl ImageStore {
             let peers = [puller].into_iter().chain(plan.receivers.into_iter().filter(|node| *node != puller)).collect();
             let fetched = async {
                 self.check_cache_room(copy.bytes.saturating_mul(ROOM_FACTOR)).await?;
-                self.fetch_from(peers, Arc::clone(progress), (image, &copy.digest), copy.pushed_ms).await
+                self.fetch_from(peers, Arc::clone(progress), (image, &copy.digest), push_times(&copy)).await
             };
             return fetched.await.map(Some).map_err(|problem| problem.to_string());
         }
@@ -130,7 +131,7 @@ impl ImageStore {
         };
         let reader = QueueReader { queue, piece: Bytes::new() };
         let (manifest, ()) = tokio::join!(self.on_disk(move |disk| archive::import(disk, reader, &diff_ids)), forward);
-        self.add(image, &manifest?, clock::wall().0).await
+        self.add(image, &manifest?, PushTimes { pushed_ms: clock::wall().0, by_hand_ms: 0 }).await
     }
 
     /// Deletes the copies that have expired. Deletes all copies if the cache is off or the disk is nearly full.
@@ -182,7 +183,15 @@ mod tests {
     const DAY_MS: u64 = 86_400_000;
 
     fn entry(name: &str) -> Entry {
-        Entry { name: name.to_owned(), digest: Digest::of(b""), bytes: 0, architecture: None, pushed_ms: 0, used_ms: 0 }
+        Entry {
+            name: name.to_owned(),
+            digest: Digest::of(b""),
+            bytes: 0,
+            architecture: None,
+            pushed_ms: 0,
+            by_hand_ms: 0,
+            used_ms: 0,
+        }
     }
 
     #[test]

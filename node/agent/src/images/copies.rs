@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use dunlin_core::contract::{ImageProblem, Problem};
 use dunlin_core::images::stored::{StoreFacts, StoredImage};
+use dunlin_core::images::uploads::{PushTimes, Uploads};
 use dunlin_gossip::id::NodeId;
 use dunlin_store::{Digest, Entry};
 use tokio::time::{Instant, sleep};
 
 use super::peers::Request;
-use super::store::{ImageStore, current};
+use super::store::{ImageStore, current, push_times};
 use crate::host::clock;
 
 /// How often a node with stored images looks for changes of the live nodes and of the images in use.
@@ -33,12 +34,19 @@ struct Copied {
 impl ImageStore {
     /// Makes an image whose blobs are here the current one of its name, and has a peer keep a copy.
     /// Returns that peer's name, or why no peer took it; none in a cluster of one node.
-    pub(crate) async fn publish(&self, name: &str, digest: &Digest) -> Result<Option<Result<String, String>>, Problem> {
+    pub(crate) async fn publish(
+        &self,
+        name: &str,
+        digest: &Digest,
+        is_by_hand: bool,
+    ) -> Result<Option<Result<String, String>>, Problem> {
         let facts = self.facts().await?;
         let inventories = self.inventories(facts.members.keys().copied().collect()).await;
         // The clock of the node that pushed last may be ahead of this one.
         let last = current(inventories.values().flat_map(|inventory| &inventory.images)).get(name).map(|e| e.pushed_ms);
-        let entry = self.add(name, digest, clock::wall().0.max(last.unwrap_or(0).saturating_add(1))).await?;
+        let pushed_ms = clock::wall().0.max(last.unwrap_or(0).saturating_add(1));
+        let by_hand_ms = if is_by_hand { pushed_ms } else { 0 };
+        let entry = self.add(name, digest, PushTimes { pushed_ms, by_hand_ms }).await?;
         let peers = facts.peers_in_order(self.me, digest.as_str());
         if peers.is_empty() {
             return Ok(None);
@@ -48,23 +56,39 @@ impl ImageStore {
     }
 
     /// The entry that was pushed last under each name, on any live node.
-    pub(crate) async fn current_entries(&self) -> Result<BTreeMap<String, Entry>, Problem> {
+    pub(super) async fn current_entries(&self) -> Result<BTreeMap<String, Entry>, Problem> {
         let inventories = self.inventories(self.facts().await?.members.into_keys().collect()).await;
         let entries = current(inventories.values().flat_map(|inventory| &inventory.images));
         Ok(entries.into_iter().map(|(name, entry)| (name.to_owned(), entry.clone())).collect())
+    }
+
+    /// The images of all live nodes, by name.
+    pub(super) async fn list_uploads(&self) -> Result<BTreeMap<String, Uploads>, Problem> {
+        let inventories = self.inventories(self.facts().await?.members.into_keys().collect()).await;
+        let mut uploads: BTreeMap<String, Uploads> = BTreeMap::new();
+        for entry in inventories.into_values().flat_map(|inventory| inventory.images) {
+            let times = uploads.entry(entry.name).or_default().entry(entry.digest.to_string()).or_default();
+            times.pushed_ms = times.pushed_ms.max(entry.pushed_ms);
+            times.by_hand_ms = times.by_hand_ms.max(entry.by_hand_ms);
+        }
+        Ok(uploads)
     }
 
     /// Gets the current image of a name into this node's store.
     pub(super) async fn fetch_current(&self, name: &str) -> Result<Entry, Problem> {
         let entry = self.current_entries().await?.remove(name);
         let entry = entry.ok_or_else(|| ImageProblem::NoSuchImage { name: name.to_owned() })?;
-        self.fetch(name, &entry.digest, entry.pushed_ms).await
+        self.fetch(name, &entry.digest, push_times(&entry)).await
     }
 
     /// Asks peers in turn until one has a copy. Returns that one, or the last refusal.
     async fn copy_to_first(&self, peers: &[NodeId], entry: &Entry) -> Result<NodeId, String> {
-        let request =
-            Request::Keep { name: entry.name.clone(), digest: entry.digest.clone(), pushed_ms: entry.pushed_ms };
+        let request = Request::Keep {
+            name: entry.name.clone(),
+            digest: entry.digest.clone(),
+            pushed_ms: entry.pushed_ms,
+            by_hand_ms: entry.by_hand_ms,
+        };
         let mut refusal = String::new();
         for peer in peers {
             refusal = match self.ask::<Option<String>>(*peer, request.clone()).await {
@@ -92,11 +116,16 @@ impl ImageStore {
                 continue;
             }
             let taken = self.copy_to_first(&peers, &entry).await;
+            let mut next = Instant::now() + RECHECK_AFTER;
             match &taken {
                 Ok(keeper) => peers.truncate(peers.iter().take_while(|peer| *peer != keeper).count() + 1),
-                Err(why) => tracing::warn!(image = image.name, why, "no other node keeps a copy of an image"),
+                // Peers with little room refuse such an image.
+                Err(_) if self.is_for_old_rollback(&image).await => {}
+                Err(why) => {
+                    tracing::warn!(image = image.name, why, "no other node keeps a copy of an image");
+                    next = Instant::now() + RETRY_AFTER;
+                }
             }
-            let next = Instant::now() + if taken.is_ok() { RECHECK_AFTER } else { RETRY_AFTER };
             copied.insert(image, Copied { asked: peers, has_copy: taken.is_ok(), next });
         }
     }

@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use dunlin_core::contract::{ImageProblem, NodeEvent, Problem};
+use dunlin_core::images::uploads::PushTimes;
 use dunlin_gossip::id::NodeId;
 use dunlin_net::{RecvHalf, SendHalf};
 use dunlin_store::{Descriptor, Digest, Entry, MAX_MANIFEST, StoreError};
@@ -146,13 +147,18 @@ impl ImageStore {
     }
 
     /// Gets the blobs of an image that this node lacks, and adds the image to its catalog.
-    pub(crate) async fn fetch(&self, name: &str, image: &Digest, pushed_ms: u64) -> Result<Entry, Problem> {
-        let is_same = |entry: &Entry| entry.name == name && entry.digest == *image && entry.pushed_ms >= pushed_ms;
+    pub(crate) async fn fetch(&self, name: &str, image: &Digest, times: PushTimes) -> Result<Entry, Problem> {
+        let is_same = |entry: &Entry| {
+            entry.name == name
+                && entry.digest == *image
+                && entry.pushed_ms >= times.pushed_ms
+                && entry.by_hand_ms >= times.by_hand_ms
+        };
         if let Some(entry) = self.disk.entries().into_iter().find(is_same) {
             return Ok(entry);
         }
         let peers = self.facts().await?.peers_in_order(self.me, image.as_str());
-        self.fetch_from(peers, self.track(image), (name, image), pushed_ms).await
+        self.fetch_from(peers, self.track(image), (name, image), times).await
     }
 
     /// Gets the blobs of an image from these peers, in this order, and adds the image to the catalog.
@@ -161,24 +167,27 @@ impl ImageStore {
         peers: Vec<NodeId>,
         progress: Arc<Mutex<Progress>>,
         (name, image): (&str, &Digest),
-        pushed_ms: u64,
+        times: PushTimes,
     ) -> Result<Entry, Problem> {
+        self.make_room(0).await;
         let mut fetch = Fetch { store: self, image, peers, progress, done_bytes: 0 };
         let blobs = fetch.get_manifests().await?;
         let total_bytes = blobs.values().fold(0, |sum: u64, size| sum.saturating_add(*size));
         let missing = self.on_disk(move |disk| {
             let missing: Vec<_> = blobs.into_iter().filter(|(digest, _)| disk.reuse(digest).is_none()).collect();
             let bytes = missing.iter().fold(0, |sum: u64, (_, size)| sum.saturating_add(*size));
-            disk.check_space(bytes).map(|()| (missing, bytes))
+            Ok((missing, bytes))
         });
         let (missing, missing_bytes) = missing.await?;
+        self.make_room(missing_bytes).await;
+        self.on_disk(move |disk| disk.check_space(missing_bytes)).await?;
         fetch.done_bytes = total_bytes - missing_bytes;
         *lock(&fetch.progress) = Progress { done_bytes: fetch.done_bytes, total_bytes, puller: None };
         for (digest, size) in missing {
             fetch.get_blob(&digest, size).await?;
             fetch.done_bytes += size;
         }
-        let entry = self.add(name, image, pushed_ms).await?;
+        let entry = self.add(name, image, times).await?;
         tracing::info!(image = name, digest = %image, received_bytes = missing_bytes, "an image has arrived");
         Ok(entry)
     }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_core::images::stored::{Presence, store_name};
+use dunlin_core::images::uploads::PushTimes;
 use dunlin_gossip::id::NodeId;
 use dunlin_net::{RecvHalf, SendHalf};
 use dunlin_store::{Digest, Entry};
@@ -48,7 +49,13 @@ pub(crate) enum Request {
     /// Pull this image from its registry and share it. Answered with a [`PullAnswer`](super::PullAnswer).
     Pull { image: String },
     /// Fetch this image and keep it. Answered, once that is over, with the error or null.
-    Keep { name: String, digest: Digest, pushed_ms: u64 },
+    Keep {
+        name: String,
+        digest: Digest,
+        pushed_ms: u64,
+        #[serde(default)]
+        by_hand_ms: u64,
+    },
     /// A blob of this image arrived with a wrong digest. Answered with true if the image was damaged and is dropped.
     Verify { digest: Digest },
     /// Remove these images. Answered with the freed bytes, or null if the disk failed.
@@ -126,8 +133,11 @@ impl ImageStore {
             Request::Presence { image } => send_line(send, &self.presence(drivers, &image).await).await,
             Request::Blob { digest, is_overdue } => self.send_blob(&digest, is_overdue, send, recv).await,
             Request::Pull { image } => send_line(send, &drivers.pull_for_peer(self, &image).await).await,
-            Request::Keep { name, digest, pushed_ms } => {
-                let failure = self.fetch(&name, &digest, pushed_ms).await.err();
+            Request::Keep { name, digest, .. } if self.would_evict(&name, &digest).await => {
+                send_line(send, &"the disk has no room for the images of old revisions").await
+            }
+            Request::Keep { name, digest, pushed_ms, by_hand_ms } => {
+                let failure = self.fetch(&name, &digest, PushTimes { pushed_ms, by_hand_ms }).await.err();
                 send_line(send, &failure.map(|problem| problem.to_string())).await
             }
             Request::Verify { digest } => send_line(send, &self.drop_if_damaged(&digest).await).await,

@@ -28,7 +28,7 @@ use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
-use super::store::{ImageStore, STALL, append_body, lock, parse_digest, read_pieces};
+use super::store::{ImageStore, STALL, lock, parse_digest, read_pieces};
 use crate::api::types::status_of;
 
 /// Maximum number of connections. Further clients wait.
@@ -122,10 +122,17 @@ impl Registry {
         match (parts.method.clone(), kind) {
             (Method::GET | Method::HEAD, "manifests") => self.get_manifest(repository, last).await,
             (Method::PUT, "manifests") => self.put_manifest(repository, last, body).await,
-            (Method::GET | Method::HEAD, "blobs") => self.get_blob(parse_digest(last)?).await,
+            (Method::GET, "blobs") => self.get_blob(parse_digest(last)?).await,
+            (Method::HEAD, "blobs") => {
+                // A client that pushes asks first, and leaves out the blobs that are here.
+                let digest = parse_digest(last)?;
+                let reused = digest.clone();
+                self.store.on_disk(move |disk| Ok(disk.reuse(&reused))).await?;
+                self.get_blob(digest).await
+            }
             (Method::GET, "tags") if last == "list" => self.list_tags(repository).await,
             (Method::POST, "uploads") => {
-                let writer = self.store.on_disk(|disk| disk.create_blob(0)).await?;
+                let writer = self.store.create_blob().await?;
                 let id = self.next_upload.fetch_add(1, Ordering::Relaxed);
                 self.upload(repository, (id, writer), digest, body).await
             }
@@ -173,7 +180,7 @@ impl Registry {
         });
         let digest = stored.await?.digest;
         if let Some(name) = name
-            && let Some(Err(why)) = self.store.publish(&name, &digest).await?
+            && let Some(Err(why)) = self.store.publish(&name, &digest, true).await?
         {
             tracing::warn!(image = name, why, "no other node keeps a copy of an image");
         }
@@ -182,8 +189,7 @@ impl Registry {
 
     async fn get_blob(&self, digest: Digest) -> Result<Answer, Problem> {
         let head = head(StatusCode::OK).header(DIGEST_HEADER, digest.as_str());
-        // A client that pushes asks first, and leaves out the blobs that are here.
-        let (file, size) = self.store.on_disk(move |disk| (disk.reuse(&digest), disk.open_blob(&digest)).1).await?;
+        let (file, size) = self.store.on_disk(move |disk| disk.open_blob(&digest)).await?;
         let head = head.header(header::CONTENT_TYPE, "application/octet-stream").header(header::CONTENT_LENGTH, size);
         Ok(finish(head, UnsyncBoxBody::new(StreamBody::new(read_pieces(file).map_ok(Frame::data)))))
     }
@@ -204,7 +210,7 @@ impl Registry {
         digest: Option<Digest>,
         body: Incoming,
     ) -> Result<Answer, Problem> {
-        let writer = append_body(writer, body).await?;
+        let writer = self.store.append_body(writer, body).await?;
         if let Some(digest) = digest {
             let digest = self.store.on_disk(move |_| writer.commit(Some(&digest))).await?.digest;
             return Ok(created(&format!("/v2/{blobs}/{digest}"), &digest));

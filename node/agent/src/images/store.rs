@@ -10,6 +10,7 @@ use bytes::Bytes;
 use dunlin_core::contract::{ImageProblem, Problem};
 use dunlin_core::images::cache;
 use dunlin_core::images::stored::StoreFacts;
+use dunlin_core::images::uploads::PushTimes;
 use dunlin_gossip::id::NodeId;
 use dunlin_net::Net;
 use dunlin_store::{BlobWriter, Digest, Entry, Store, StoreError};
@@ -27,6 +28,8 @@ use crate::settings::Settings;
 
 /// The bytes of a blob that one transfer holds in memory.
 pub(super) const PIECE: usize = 256 << 10;
+/// An upload, whose size is unknown, makes room for this many bytes at a time.
+const ROOM_STEP: u64 = 8 << 20;
 /// A transfer fails when its sender or its receiver stalls for this long.
 pub(super) const STALL: Duration = Duration::from_secs(60);
 
@@ -71,9 +74,39 @@ impl ImageStore {
     }
 
     /// Adds an image to the catalog. All of its blobs must be here.
-    pub(super) async fn add(&self, name: &str, digest: &Digest, pushed_ms: u64) -> Result<Entry, ImageProblem> {
+    pub(super) async fn add(&self, name: &str, digest: &Digest, times: PushTimes) -> Result<Entry, ImageProblem> {
         let (name, digest) = (name.to_owned(), digest.clone());
-        self.on_disk(move |disk| disk.add_image(&name, &digest, pushed_ms, clock::wall().0)).await
+        self.on_disk(move |disk| disk.add_image(&name, &digest, times.pushed_ms, times.by_hand_ms, clock::wall().0))
+            .await
+    }
+
+    /// Starts the upload of a blob.
+    pub(crate) async fn create_blob(&self) -> Result<BlobWriter, ImageProblem> {
+        self.make_room(ROOM_STEP).await;
+        self.on_disk(|disk| disk.create_blob(0)).await
+    }
+
+    /// Appends the body of a request to a blob.
+    pub(crate) async fn append_body<B>(&self, mut writer: BlobWriter, body: B) -> Result<BlobWriter, ImageProblem>
+    where
+        B: Body<Data = Bytes>,
+    {
+        let broke_off = || ImageProblem::InvalidContent { error: "the upload broke off".to_owned() };
+        let mut body = pin!(body);
+        let mut piece = Vec::new();
+        loop {
+            let frame =
+                timeout(STALL, body.frame()).await.map_err(|_| broke_off())?.transpose().map_err(|_| broke_off())?;
+            let Some(frame) = frame else { return append(writer, piece).await };
+            piece.extend_from_slice(&frame.into_data().unwrap_or_default());
+            if piece.len() >= PIECE {
+                let step = writer.size() / ROOM_STEP;
+                writer = append(writer, std::mem::take(&mut piece)).await?;
+                if writer.size() / ROOM_STEP > step {
+                    self.make_room(ROOM_STEP).await;
+                }
+            }
+        }
     }
 
     /// Deletes the damaged blobs of an image, so that the next fetch replaces them. True if it found any.
@@ -92,6 +125,10 @@ pub(crate) fn current<'a>(entries: impl IntoIterator<Item = &'a Entry>) -> BTree
     let mut entries: Vec<&Entry> = entries.into_iter().filter(|entry| cache::split(&entry.name).is_none()).collect();
     entries.sort_by_key(|entry| (entry.pushed_ms, &entry.digest));
     entries.into_iter().map(|entry| (entry.name.as_str(), entry)).collect()
+}
+
+pub(super) const fn push_times(entry: &Entry) -> PushTimes {
+    PushTimes { pushed_ms: entry.pushed_ms, by_hand_ms: entry.by_hand_ms }
 }
 
 pub(crate) fn parse_digest(text: &str) -> Result<Digest, ImageProblem> {
@@ -124,24 +161,6 @@ pub(super) fn to_problem(error: StoreError) -> ImageProblem {
 
 pub(super) async fn append(mut writer: BlobWriter, piece: Vec<u8>) -> Result<BlobWriter, ImageProblem> {
     blocking(move || writer.append(&piece).map(|()| writer)).await.map_err(to_problem)
-}
-
-/// Appends the body of a request to a blob.
-pub(crate) async fn append_body<B>(mut writer: BlobWriter, body: B) -> Result<BlobWriter, ImageProblem>
-where
-    B: Body<Data = Bytes>,
-{
-    let broke_off = || ImageProblem::InvalidContent { error: "the upload broke off".to_owned() };
-    let (mut body, mut piece) = (pin!(body), Vec::new());
-    loop {
-        let frame =
-            timeout(STALL, body.frame()).await.map_err(|_| broke_off())?.transpose().map_err(|_| broke_off())?;
-        let Some(frame) = frame else { return append(writer, piece).await };
-        piece.extend_from_slice(&frame.into_data().unwrap_or_default());
-        if piece.len() >= PIECE {
-            writer = append(writer, std::mem::take(&mut piece)).await?;
-        }
-    }
 }
 
 /// Streams a file or an archive in pieces.

@@ -24,7 +24,7 @@ enum Source {
     NewBuild,
     /// The image that the local engine has, through the store.
     LocalImage,
-    /// The image that the cluster's store has. Another host may have built it after this one built its own.
+    /// An image that the cluster's store has. The agent chooses which: the build that the stack runs, if it has one.
     Store,
     /// Wherever they would get it without `build`.
     Elsewhere,
@@ -38,15 +38,19 @@ struct Facts<'a> {
     may_pull: bool,
     local: Option<LocalImage>,
     is_stored: bool,
+    /// True if the stack runs a stored image of this name.
+    is_running: bool,
 }
 
 impl Facts<'_> {
     /// Decides as `docker compose up` does. The registry is queried only if its answer matters.
     fn source(&self, is_in_registry: impl FnOnce() -> bool) -> Source {
-        let Self { build, flags, policy, may_pull, local, is_stored } = *self;
+        let Self { build, flags, policy, may_pull, local, is_stored, is_running } = *self;
         if flags.build || (build.is_always_built && !flags.no_build) {
             return Source::NewBuild;
         }
+        // Another project may have built under the same name.
+        let local = local.filter(|local| *local != LocalImage::BuiltByDeploy || is_running || flags.no_build);
         let prefers_registry = matches!(policy, Some(PullPolicy::Always | PullPolicy::EverySeconds(_)));
         let checks_registry = match local {
             None => true,
@@ -57,7 +61,7 @@ impl Facts<'_> {
         match local {
             _ if checks_registry && build.has_image_key && may_pull && is_in_registry() => Source::Elsewhere,
             Some(LocalImage::FromRegistry) if build.has_image_key => Source::Elsewhere,
-            Some(LocalImage::BuiltByDeploy) if is_stored => Source::Store,
+            Some(LocalImage::BuiltByDeploy) if is_running => Source::Store,
             Some(_) => Source::LocalImage,
             None if flags.no_build && is_stored => Source::Store,
             None if flags.no_build => Source::Elsewhere,
@@ -66,22 +70,29 @@ impl Facts<'_> {
     }
 }
 
-/// Builds the images that the project needs, uploads them, and points its services at the stored images.
-pub(super) fn build_images(client: &Client, project: &mut Project, flags: BuildFlags) -> Result<(), Failure> {
+/// Builds the images that the project needs, uploads them, and points its services at the stored images. Returns
+/// the services that got an earlier upload.
+pub(super) fn build_images(
+    client: &Client,
+    stack: &str,
+    project: &mut Project,
+    flags: BuildFlags,
+) -> Result<BTreeSet<ServiceName>, Failure> {
+    let mut reused = BTreeSet::new();
     if project.builds.is_empty() {
-        return Ok(());
+        return Ok(reused);
     }
     let stored: Vec<ImageRow> = match client.get("images") {
         Ok(stored) => stored,
         // An agent of the first version has no store.
         Err(failure) if !flags.build && project.builds.values().all(|build| build.has_image_key) => {
             eprintln!("warning: nothing is built, and nodes use each service's 'image': {}", failure.message());
-            return Ok(());
+            return Ok(reused);
         }
         Err(failure) => return Err(failure),
     };
     let mut sources = match Builder::find() {
-        Ok(builder) => Run { builder, project, flags, built: BTreeSet::new() }.build_all(client, &stored)?,
+        Ok(builder) => Run { builder, project, flags, built: BTreeSet::new() }.build_all(client, stack, &stored)?,
         Err(why) => {
             check_without_builder(project, flags, &why)?;
             let source =
@@ -96,7 +107,10 @@ pub(super) fn build_images(client: &Client, project: &mut Project, flags: BuildF
         let reference = match (source, find_stored(&stored, &image)) {
             _ if containers_of(project, &image).next().is_none() => continue,
             (Source::NewBuild | Source::LocalImage, _) => image::push(client, &image)?,
-            (Source::Store, Some(found)) => found.to_string(),
+            (Source::Store, Some(found)) => {
+                reused.extend(containers_of(project, &image).map(|(service, _)| service.clone()));
+                found.to_string()
+            }
             // The agent would prefer a stored build of this name, however old.
             (Source::Elsewhere, Some(_)) => {
                 project.pulls.insert(name.clone(), PullPolicy::Always);
@@ -104,9 +118,18 @@ pub(super) fn build_images(client: &Client, project: &mut Project, flags: BuildF
             }
             (Source::Store | Source::Elsewhere, None) => continue,
         };
-        containers_of(project, &image).for_each(|container| container.image.clone_from(&reference));
+        for (_, container) in containers_of(project, &image) {
+            container.image.clone_from(&reference);
+        }
     }
-    Ok(())
+    Ok(reused)
+}
+
+/// True if a service of the stack runs a stored image of this name.
+fn is_run_by(stack: &str, stored: &[ImageRow], image: &str) -> bool {
+    let Ok(name) = store_name(image) else { return false };
+    let mut services = stored.iter().filter(|row| !row.cached && row.name == name).flat_map(|row| &row.services);
+    services.any(|service| service.split_once('/').is_some_and(|(of, _)| of == stack))
 }
 
 /// The image that was pushed last under this name.
@@ -117,9 +140,12 @@ fn find_stored(stored: &[ImageRow], image: &str) -> Option<StoredImage> {
 }
 
 /// The project's containers that name this image.
-fn containers_of<'a>(project: &'a mut Project, image: &'a str) -> impl Iterator<Item = &'a mut Image> {
-    project.services.values_mut().filter_map(move |service| match &mut service.spec.workload {
-        Workload::Docker(container) => (container.image == image).then_some(container),
+fn containers_of<'a>(
+    project: &'a mut Project,
+    image: &'a str,
+) -> impl Iterator<Item = (&'a ServiceName, &'a mut Image)> {
+    project.services.iter_mut().filter_map(move |(name, service)| match &mut service.spec.workload {
+        Workload::Docker(container) => (container.image == image).then_some((name, container)),
         Workload::Exec(_) => None,
     })
 }
@@ -170,14 +196,20 @@ struct Run<'a> {
 
 impl<'a> Run<'a> {
     /// Decides the source of each service's image, and builds those that need it.
-    fn build_all(mut self, client: &Client, stored: &[ImageRow]) -> Result<Vec<(ServiceName, Source)>, Failure> {
+    fn build_all(
+        mut self,
+        client: &Client,
+        stack: &str,
+        stored: &[ImageRow],
+    ) -> Result<Vec<(ServiceName, Source)>, Failure> {
         let (project, flags, mut sources) = (self.project, self.flags, Vec::new());
         for name in start_order(project) {
             let Some((build, service)) = project.builds.get(name).zip(project.services.get(name)) else { continue };
             let may_pull = matches!(&service.spec.workload, Workload::Docker(container) if container.may_pull());
             let (policy, local) = (project.pulls.get(name).copied(), Builder::inspect(&build.image));
             let is_stored = find_stored(stored, &build.image).is_some();
-            let facts = Facts { build, flags, policy, may_pull, local, is_stored };
+            let is_running = is_run_by(stack, stored, &build.image);
+            let facts = Facts { build, flags, policy, may_pull, local, is_stored, is_running };
             let source = facts.source(|| is_in_registry(client, &build.image));
             match source {
                 Source::NewBuild => self.build(name)?,
@@ -218,12 +250,14 @@ mod tests {
         for (words, local, expected) in [
             ("", None, Source::NewBuild),
             ("in-registry", None, Source::NewBuild),
-            ("", Some(BuiltByDeploy), Source::LocalImage),
+            ("", Some(BuiltByDeploy), Source::NewBuild),
             ("--build", Some(BuiltByDeploy), Source::NewBuild),
             ("build", Some(BuiltByDeploy), Source::NewBuild),
             ("build --no-build", Some(BuiltByDeploy), Source::LocalImage),
             ("--no-build", None, Source::Elsewhere),
-            ("stored", Some(BuiltByDeploy), Source::Store),
+            ("stored", Some(BuiltByDeploy), Source::NewBuild),
+            ("stored running", Some(BuiltByDeploy), Source::Store),
+            ("stored --no-build", Some(BuiltByDeploy), Source::LocalImage),
             ("stored", Some(BuiltByHand), Source::LocalImage),
             ("stored", None, Source::NewBuild),
             ("stored build --no-build", None, Source::Store),
@@ -231,9 +265,9 @@ mod tests {
             ("image in-registry", None, Source::Elsewhere),
             ("image in-registry --build", None, Source::NewBuild),
             ("image in-registry never", None, Source::NewBuild),
-            ("image in-registry", Some(BuiltByDeploy), Source::LocalImage),
-            ("image in-registry always", Some(BuiltByDeploy), Source::Elsewhere),
-            ("image always", Some(BuiltByDeploy), Source::LocalImage),
+            ("image in-registry running", Some(BuiltByDeploy), Source::Store),
+            ("image in-registry always running", Some(BuiltByDeploy), Source::Elsewhere),
+            ("image always running", Some(BuiltByDeploy), Source::Store),
             ("image in-registry", Some(BuiltByHand), Source::Elsewhere),
             ("image", Some(BuiltByHand), Source::LocalImage),
             ("image", Some(FromRegistry), Source::Elsewhere),
@@ -247,6 +281,7 @@ mod tests {
                 may_pull: !has("never"),
                 local,
                 is_stored: has("stored"),
+                is_running: has("running"),
             };
             assert_eq!(facts.source(|| has("in-registry")), expected, "{words} {local:?}");
         }

@@ -1,5 +1,6 @@
 //! `dunlin deploy`: reads a Compose project, builds and pushes its images, and sends it to the agent.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Instant;
 
@@ -17,12 +18,13 @@ pub(super) fn run(client: &Client, args: &Deploy) -> CommandResult {
     let (stack, mut project) = read_project(&args.source)?;
     secret::require_values(&project)?;
     print_warnings(&mut project);
-    build::build_images(client, &mut project, args.builds)?;
+    let reused_builds = build::build_images(client, &stack, &mut project, args.builds)?;
     image::push_local_images(client, &mut project)?;
     let started = Instant::now();
     let stack_wait = args.wait.then(|| StackWait::new(&stack, &project));
     let mut body = build_body(stack.clone(), project, &args.source, client, Some(client))?;
     body.waves = body.waves.filter(|_| !args.activate);
+    body.reused_builds = reused_builds;
     body.ack = write::ack(&args.durability)?;
     body.timeout_ms = write::timeout_ms(&args.durability);
     let within = write::timeout(&args.durability);
@@ -71,6 +73,7 @@ pub(super) fn build_body(
         waves: project.waves,
         policies: project.policies,
         pulls: project.pulls,
+        reused_builds: BTreeSet::new(),
         ack: Ack::Default,
         timeout_ms: default_timeout_ms(),
     })
@@ -78,8 +81,6 @@ pub(super) fn build_body(
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use serde_json::json;
 
     use super::*;

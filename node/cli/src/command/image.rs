@@ -4,6 +4,7 @@ mod engine;
 mod files;
 
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -37,11 +38,13 @@ const COPY_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 impl From<StoreError> for Failure {
     fn from(error: StoreError) -> Self {
-        Self::new(
-            Kind::Failed,
-            format!("cannot read the image: {error}"),
-            "check the free space in $TMPDIR or /var/tmp",
-        )
+        let remedy = match &error {
+            StoreError::Io(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
+                "make room in $TMPDIR or /var/tmp"
+            }
+            _ => "check that `docker save` works for it, and that $TMPDIR or /var/tmp is writable",
+        };
+        Self::new(Kind::Failed, format!("cannot read the image: {error}"), remedy)
     }
 }
 
@@ -49,7 +52,7 @@ pub(super) fn run(client: &Client, args: &Image) -> CommandResult {
     match args {
         Image::Ls(listing) => return show(&fetch(client, "images", listing)?, listing, print_images),
         Image::Push { name, json } => {
-            let pushed = upload(client, inspect(name)?)?;
+            let pushed = upload(client, inspect(name)?, false)?;
             if *json { render::json(&pushed) } else { render::print_line(&pushed.reference) }?;
         }
         Image::Rm { name, json } => remove(client, name, *json)?,
@@ -127,13 +130,13 @@ fn inspect(name: &str) -> Result<LocalImageBody, Failure> {
     engine::inspect(name).map(|image| image.body).map_err(failure)
 }
 
-/// Pushes an image of the local engine, and returns the reference for a specification.
+/// Pushes an image of the local engine for a deploy, and returns the reference for a specification.
 pub(super) fn push(client: &Client, local_name: &str) -> Result<String, Failure> {
-    Ok(upload(client, inspect(local_name)?)?.reference)
+    Ok(upload(client, inspect(local_name)?, true)?.reference)
 }
 
 /// Uploads the layers that the agent's store lacks, and waits until a second node has the image.
-fn upload(client: &Client, image: LocalImageBody) -> Result<PushedImage, Failure> {
+fn upload(client: &Client, image: LocalImageBody, for_deploy: bool) -> Result<PushedImage, Failure> {
     let missing: MissingParts = client.post("images/prepare", &image, QUERY_TIMEOUT)?;
     let (name, layers, mut sent) = (image.name.clone(), image.diff_ids.len(), Vec::new());
     let mut config = None;
@@ -152,7 +155,7 @@ fn upload(client: &Client, image: LocalImageBody) -> Result<PushedImage, Failure
         config =
             Some(String::from_utf8(read?).map_err(|_| Failure::failed(format!("{name} has no JSON configuration")))?);
     }
-    let body = PushBody { image, config };
+    let body = PushBody { image, config, for_deploy };
     let pushed: PushedImage =
         with_progress(|| format!("{name}: copying to a second node"), || client.post("images", &body, COPY_TIMEOUT))?;
     let copy = pushed.copy_on.as_ref().map(|node| format!("; {node} keeps a copy")).unwrap_or_default();

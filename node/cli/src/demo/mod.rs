@@ -176,6 +176,7 @@ fn deploy_web(cluster: &Cluster, exe: &Path) -> Result<f64, Failure> {
         stack: "shop".to_owned(),
         services: project.services,
         pulls: project.pulls,
+        reused_builds: BTreeSet::new(),
         policies: project.policies,
         waves: None,
         options: dunlin_core::contract::DeployOptions::default(),

@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::hash::hash64;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{DriverKind, Phase, Service, ServiceName, Workload};
+use dunlin_gossip::model::{DriverKind, Phase, Service, Workload};
 use serde::{Deserialize, Serialize};
 
 use super::{PullPolicy, Reference, cache, container, short_name, unpinned};
@@ -95,22 +95,6 @@ pub fn name_to_look_up(service: &Service, policy: Option<&PullPolicy>) -> Option
     store_name(unpinned(&service.spec).filter(|_| policy != Some(&PullPolicy::Always))?).ok()
 }
 
-/// Pins each service whose image name is in the stores. `current` maps each name to the digest pushed last.
-pub fn pin(
-    services: &mut BTreeMap<ServiceName, Service>,
-    policies: &BTreeMap<ServiceName, PullPolicy>,
-    current: &BTreeMap<String, String>,
-) {
-    for (key, service) in services {
-        if let Some(name) = name_to_look_up(service, policies.get(key))
-            && let Some(digest) = current.get(&name).cloned()
-            && let Workload::Docker(container) = &mut service.spec.workload
-        {
-            container.image = StoredImage { name, digest }.to_string();
-        }
-    }
-}
-
 /// A node's position in the order of nodes for an image (rendezvous hashing).
 pub(super) fn rank(node: NodeId, digest: &str) -> u64 {
     hash64(&[node.0.as_slice(), digest.as_bytes()].concat())
@@ -184,6 +168,14 @@ impl StoreFacts {
                 if matches!(alloc.phase, Phase::Pending | Phase::Starting) || alloc.revision != force.revision {
                     let replica = replica_text(view, &alloc.replica);
                     facts.waiting.push(Waiting { replica, node, image: image.clone() });
+                }
+            }
+        }
+        for (key, service) in view.all_staged() {
+            for image in needed_by(service) {
+                let users = facts.services.entry(image.digest).or_default();
+                if !users.contains(&key.to_string()) {
+                    users.push(key.to_string());
                 }
             }
         }

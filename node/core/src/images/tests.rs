@@ -4,19 +4,19 @@ use dunlin_gossip::model::{ContainerOption, Dependency, Mode, RevisionId, StartC
 
 use super::*;
 
-const DAY_MS: u64 = 86_400_000;
+pub(super) const DAY_MS: u64 = 86_400_000;
 
-fn name(text: &str) -> ServiceName {
+pub(super) fn name(text: &str) -> ServiceName {
     ServiceName::new(text).expect("a name")
 }
 
-fn service(image: &str) -> Service {
+pub(super) fn service(image: &str) -> Service {
     let image = Image { image: image.into(), entrypoint: None, command: None, working_dir: None, options: Vec::new() };
     Service { mode: Mode::Replicated(1), spec: ServiceSpec::bare(Workload::Docker(image)) }
 }
 
 /// A stack whose service `web` runs this image.
-fn running(image: Option<&str>) -> Pinning {
+pub(super) fn running(image: Option<&str>) -> Pinning {
     let running = image.map(|image| (name("web"), image.to_string())).into_iter().collect();
     Pinning { engines: Vec::from([NodeId([1; 16])]), running, last_deploy: Wall(DAY_MS), now: Wall(DAY_MS + 5) }
 }

@@ -126,6 +126,11 @@ impl View {
         self.waves.staged.keys().filter(move |key| key.stack == *stack)
     }
 
+    /// The specifications that waves have staged.
+    pub(crate) fn all_staged(&self) -> impl Iterator<Item = (&ServiceKey, &Arc<Service>)> {
+        self.waves.staged.iter().map(|(key, register)| (key, &register.value))
+    }
+
     /// True if the batch with this stamp staged a deploy whose records have not all arrived.
     pub(super) fn misses_staged(&self, hlc: Hlc) -> bool {
         self.waves.open.iter().any(|(stack, (at, wave))| *at == hlc && !self.is_staged(stack, &wave.services))

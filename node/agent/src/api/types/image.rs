@@ -12,7 +12,7 @@ pub struct ImageRow {
     pub digest: String,
     /// True if it is the cache's copy of a registry's image.
     pub cached: bool,
-    /// True if a deploy of the name gets this image: it was pushed last.
+    /// True if it was pushed last under its name. A new stack gets this image.
     pub current: bool,
     /// Its compressed size. Images that share a layer each count it.
     pub bytes: u64,
@@ -92,6 +92,9 @@ pub struct PushBody {
     pub image: LocalImageBody,
     /// Its configuration exactly as the engine has it; null if the store has the image already.
     pub config: Option<String>,
+    /// True if a deploy pushes the image for its own stack. Other stacks then keep the images that they run.
+    #[serde(default)]
+    pub for_deploy: bool,
 }
 
 /// The answer of `POST /v1/images`.

@@ -7,13 +7,16 @@
 mod bindings;
 mod bounds;
 mod cached;
+mod description;
 mod digests;
 mod image_env;
 mod logins;
 mod long_calls;
 mod pulls;
+mod queue;
 mod raw;
 mod restarts;
+mod space;
 mod stored;
 
 use std::future::Future;
@@ -67,6 +70,7 @@ pub(in crate::driver) struct Engine {
     node: NodeId,
     host: String,
     last_ping: Mutex<PingState>,
+    description: description::LastDescription,
     pulls: Pulls,
     logins: logins::Logins,
     publish_on: PublishOn,
@@ -156,6 +160,7 @@ impl Engine {
             node,
             host,
             last_ping,
+            description: description::LastDescription::default(),
             pulls,
             logins: logins::Logins::default(),
             publish_on,

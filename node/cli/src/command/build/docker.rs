@@ -7,13 +7,12 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use dunlin_compose::{Build, BuildContext, BuildSecret, Dockerfile};
+use dunlin_core::images::BUILT_LABEL;
 use dunlin_gossip::model::ServiceName;
 use serde_json::Value;
 
 use crate::failure::{Failure, Kind};
 
-/// The label of an image that a deploy has built. The agent reserves labels that begin with `dunlin.`.
-const BUILT_LABEL: &str = "org.dunlin.built";
 const INSTALL_BUILDX: &str = "install Docker's buildx plugin and leave DOCKER_BUILDKIT unset, or remove that setting";
 
 /// How an image came to the local engine.

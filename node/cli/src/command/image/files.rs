@@ -43,8 +43,11 @@ fn push(client: &Client, name: String, packed: &Packed) -> Result<String, Failur
         let _stored: StoredLayer =
             client.put(&format!("images/layers/{}", packed.diff_id), packed.layer(), QUERY_TIMEOUT)?;
     }
-    let pushed: PushedImage =
-        client.post("images", &PushBody { image, config: Some(packed.config.clone()) }, COPY_TIMEOUT)?;
+    let pushed: PushedImage = client.post(
+        "images",
+        &PushBody { image, config: Some(packed.config.clone()), for_deploy: true },
+        COPY_TIMEOUT,
+    )?;
     if let Some(why) = &pushed.warning {
         eprintln!("warning: only this node has {}: {why}", pushed.reference);
     }

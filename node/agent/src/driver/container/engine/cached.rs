@@ -16,7 +16,8 @@ use futures_util::stream;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use tokio::time::timeout;
 
-use super::pulls::{Queue, STALL_TIMEOUT};
+use super::pulls::Job;
+use super::queue::{Queue, STALL_TIMEOUT};
 use super::stored::{check_architecture, give_to_engine, has_image};
 use super::{Engine, call, text};
 use crate::driver::Drivers;
@@ -82,7 +83,7 @@ impl Engine {
         let name = self.find_name(&docker, image).await;
         let (store, queue, reference) = (Arc::clone(store), Arc::clone(&self.pulls.queue), image.to_owned());
         let job = async move { queue.run(export(&store, docker, &queue, &reference, &name)).await };
-        self.pulls.wait_for_pull(&format!("export of {image}"), job).await
+        self.pulls.wait_for(Job::Export, image, job).await
     }
 }
 

@@ -1,8 +1,8 @@
 //! Image pulls. Each runs in its own task, so it continues if a caller gives up, and later callers join it.
+//! It is cancelled once no service needs its image.
 
-use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bollard::Docker;
@@ -11,74 +11,84 @@ use bollard::query_parameters::CreateImageOptionsBuilder;
 use dunlin_core::contract::{FETCH_PATIENCE, FetchOutcome, Problem, StartFailure};
 use dunlin_core::images::cache;
 use dunlin_core::images::stored::{StoredImage, files_of};
+use dunlin_core::images::uploads::PushTimes;
 use dunlin_gossip::model::Workload;
-use futures_util::StreamExt;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::digests::abbreviate;
+use super::queue::Queue;
 use super::{Engine, call, describe_error, status, stored, with_default_tag};
+use crate::driver::Drivers;
 use crate::images::{ImageStore, parse_digest};
 
 /// How long a start waits for a missing image. It is less than the core's timeout for a start (5 minutes), so that the
 /// driver's more specific reason is reported.
 const PULL_TIMEOUT: Duration = Duration::from_secs(240);
-/// A pull fails after this long without progress. A guess: unpacking a large layer may be silent for minutes.
-pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(600);
-/// The maximum number of concurrent pulls. More would only share the bandwidth.
-const MAX_CONCURRENT: usize = 3;
 /// The maximum number of running and queued pulls.
 const MAX_PENDING: usize = 100;
 
 /// The result of a pull, or none while it runs.
 type PullResult = Option<Result<(), String>>;
 
-/// Limits the number of concurrent pulls and exports, and tracks whether they make progress.
-#[derive(Debug)]
-pub(super) struct Queue {
-    turns: Semaphore,
-    activity: AtomicU64,
+/// What is done with an image.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Job {
+    /// Gets it onto this node.
+    Pull,
+    /// Copies it from the engine into the cache.
+    Export,
 }
 
-impl Queue {
-    /// Runs `work` as soon as the concurrency limit allows.
-    pub(super) async fn run<T>(&self, work: impl Future<Output = T>) -> T {
-        let _turn = self.turns.acquire().await;
-        work.await
-    }
-
-    pub(super) fn record_activity(&self) {
-        self.activity.fetch_add(1, Ordering::Relaxed);
-    }
-
-    /// A counter that grows while any pull or export advances, so that a queued pull does not count as stalled.
-    pub(super) fn activity(&self) -> u64 {
-        self.activity.load(Ordering::Relaxed)
-    }
-}
+/// The receivers of the results of jobs, by image reference. A job ends when its last receiver is dropped.
+type Pending = BTreeMap<(Job, String), watch::Receiver<PullResult>>;
 
 /// The pulls in progress, by image reference.
 #[derive(Debug)]
 pub(super) struct Pulls {
     pub(super) queue: Arc<Queue>,
-    pending: Mutex<BTreeMap<String, watch::Receiver<PullResult>>>,
+    pending: Mutex<Pending>,
     /// The source of the images that no registry has.
     pub(super) store: OnceLock<Arc<ImageStore>>,
 }
 
 impl Pulls {
     pub(super) fn new() -> Self {
-        let queue = Arc::new(Queue { turns: Semaphore::new(MAX_CONCURRENT), activity: AtomicU64::new(0) });
-        Self { queue, pending: Mutex::default(), store: OnceLock::new() }
+        Self { queue: Arc::new(Queue::new()), pending: Mutex::default(), store: OnceLock::new() }
     }
 
-    /// Waits for the result of an image's pull. Runs `fetch`, unless a pull of that image is already in progress.
-    pub(super) async fn wait_for_pull(
+    /// The jobs that have not ended.
+    fn pending(&self) -> MutexGuard<'_, Pending> {
+        // A poisoned lock is safe to use: each entry is valid by itself.
+        let mut pending = self.pending.lock().unwrap_or_else(PoisonError::into_inner);
+        pending.retain(|_, end| !end.is_closed());
+        pending
+    }
+
+    /// Cancels the jobs whose images `needed` does not name. A job that has a caller goes on until that caller leaves.
+    async fn cancel_unneeded(&self, needed: impl Future<Output = Option<BTreeSet<String>>>) {
+        // List first, so that the pull of a concurrent deploy is not cancelled.
+        let jobs: Vec<(Job, String)> = self.pending().keys().cloned().collect();
+        if jobs.is_empty() {
+            return;
+        }
+        let Some(needed) = needed.await else { return };
+        let needed: BTreeSet<String> = needed.iter().map(|image| with_default_tag(image)).collect();
+        for job in jobs.iter().filter(|(_, image)| !needed.contains(image)) {
+            if self.pending().remove(job).is_some() {
+                tracing::info!(image = job.1, "cancelled a pull that no service needs");
+            }
+        }
+    }
+
+    /// Waits for the result of a job. Runs `fetch`, unless that job is already in progress.
+    pub(super) async fn wait_for(
         &self,
+        job: Job,
         image: &str,
         fetch: impl Future<Output = Result<(), String>> + Send + 'static,
     ) -> Result<(), String> {
-        let mut end = self.join(image, fetch)?;
+        let mut end = self.join(job, image, fetch)?;
         match end.wait_for(Option::is_some).await.as_deref() {
             Ok(Some(ended)) => ended.clone(),
             // Happens only if the pull's task panicked.
@@ -88,20 +98,20 @@ impl Pulls {
 
     fn join(
         &self,
+        job: Job,
         image: &str,
         fetch: impl Future<Output = Result<(), String>> + Send + 'static,
     ) -> Result<watch::Receiver<PullResult>, String> {
-        // A poisoned lock is safe to use: each entry is valid by itself.
-        let mut pending = self.pending.lock().unwrap_or_else(PoisonError::into_inner);
-        pending.retain(|_, end| !end.is_closed());
-        if let Some(end) = pending.get(image) {
+        let key = (job, image.to_owned());
+        let mut pending = self.pending();
+        if let Some(end) = pending.get(&key) {
             return Ok(end.clone());
         }
         if pending.len() >= MAX_PENDING {
             return Err(format!("{MAX_PENDING} others are on their way"));
         }
         let (sender, end) = watch::channel(None);
-        pending.insert(image.to_owned(), end.clone());
+        pending.insert(key, end.clone());
         let name = image.to_owned();
         tokio::spawn(async move {
             tokio::select! {
@@ -112,11 +122,18 @@ impl Pulls {
                     }
                     sender.send_replace(Some(fetched));
                 }
-                // The drivers were dropped.
+                // The job was cancelled, or the drivers were dropped. The engine stops when its connection closes.
                 () = sender.closed() => {}
             }
         });
         Ok(end)
+    }
+}
+
+impl Drivers {
+    /// Cancels the pulls of all images that `needed` does not name. It is not awaited if there are no pulls.
+    pub(crate) async fn cancel_pulls(&self, needed: impl Future<Output = Option<BTreeSet<String>>>) {
+        self.shared.engine.pulls.cancel_unneeded(needed).await;
     }
 }
 
@@ -159,10 +176,9 @@ impl Engine {
                 return Ok(());
             }
             let options = CreateImageOptionsBuilder::default().from_image(&source).build();
-            let reports = client.create_image(Some(options), None, credentials).inspect(|_| queue.record_activity());
-            queue.run(stored::await_end(reports)).await
+            queue.pull(|| client.create_image(Some(options.clone()), None, credentials.clone())).await
         };
-        self.pulls.wait_for_pull(&name, fetch).await?;
+        self.pulls.wait_for(Job::Pull, &name, fetch).await?;
         if self.find_name(&docker, image).await == image {
             self.retain_image(image).await;
             self.move_plain_tag(image).await;
@@ -194,7 +210,11 @@ impl Engine {
             let wanted = files.clone();
             let fetch = async move {
                 let digest = parse_digest(&wanted.digest).map_err(|problem| Problem::from(problem).to_string())?;
-                store.fetch(&wanted.name, &digest, 0).await.map(drop).map_err(|problem| problem.to_string())
+                store
+                    .fetch(&wanted.name, &digest, PushTimes::default())
+                    .await
+                    .map(drop)
+                    .map_err(|problem| problem.to_string())
             };
             self.await_stored(&files, fetch).await?;
         }
@@ -208,7 +228,7 @@ impl Engine {
     ) -> Result<(), StartFailure> {
         let queue = Arc::clone(&self.pulls.queue);
         let fetch = async move { queue.run(fetch).await };
-        let why = match timeout(PULL_TIMEOUT, self.pulls.wait_for_pull(&image.to_string(), fetch)).await {
+        let why = match timeout(PULL_TIMEOUT, self.pulls.wait_for(Job::Pull, &image.to_string(), fetch)).await {
             Ok(Ok(())) => return Ok(()),
             Ok(Err(why)) => format!("did not reach this node: {why}"),
             Err(_) => "is still on its way to this node, which tries again later".to_owned(),
@@ -253,24 +273,44 @@ mod tests {
     async fn pull_continues_without_waiter_and_later_caller_joins() {
         let pulls = Pulls::new();
         let (arrive, arrived) = oneshot::channel::<()>();
-        let first = pulls.wait_for_pull("a:1", async { arrived.await.map_err(|_| "nobody fetches it".to_owned()) });
+        let first =
+            pulls.wait_for(Job::Pull, "a:1", async { arrived.await.map_err(|_| "nobody fetches it".to_owned()) });
         assert!(timeout(Duration::ZERO, first).await.is_err(), "the pull is still running");
         let anew = || async { Err("it began anew".to_owned()) };
-        let (second, sent) = tokio::join!(pulls.wait_for_pull("a:1", anew()), async { arrive.send(()) });
+        let (second, sent) = tokio::join!(pulls.wait_for(Job::Pull, "a:1", anew()), async { arrive.send(()) });
         assert_eq!((second, sent), (Ok(()), Ok(())));
         assert_eq!(
-            pulls.wait_for_pull("a:1", anew()).await,
+            pulls.wait_for(Job::Pull, "a:1", anew()).await,
             Err("it began anew".to_owned()),
             "a finished pull is not cached"
         );
     }
 
     #[tokio::test]
+    async fn pull_is_cancelled_only_if_no_service_needs_its_image() {
+        let pulls = Pulls::new();
+        let start = |image: &str| {
+            let (alive, is_alive) = oneshot::channel::<()>();
+            let fetch = async move {
+                let _alive = alive;
+                std::future::pending().await
+            };
+            pulls.join(Job::Pull, image, fetch).unwrap();
+            is_alive
+        };
+        let (removed, mut needed) = (start("removed:1"), start("needed:latest"));
+        pulls.cancel_unneeded(async { Some(["needed".to_owned()].into()) }).await;
+        assert!(timeout(PULL_TIMEOUT, removed).await.is_ok(), "the pull of the removed service has ended");
+        assert_eq!(needed.try_recv(), Err(oneshot::error::TryRecvError::Empty));
+    }
+
+    #[tokio::test]
     async fn pending_pulls_are_limited() {
         let pulls = Pulls::new();
-        let ends: Vec<_> = (0..MAX_PENDING).map(|n| pulls.join(&n.to_string(), std::future::pending())).collect();
+        let ends: Vec<_> =
+            (0..MAX_PENDING).map(|n| pulls.join(Job::Pull, &n.to_string(), std::future::pending())).collect();
         assert!(ends.iter().all(Result::is_ok));
-        assert!(pulls.join("another", std::future::pending()).is_err());
-        assert!(pulls.join("0", std::future::pending()).is_ok(), "a pending pull can be joined");
+        assert!(pulls.join(Job::Pull, "another", std::future::pending()).is_err());
+        assert!(pulls.join(Job::Pull, "0", std::future::pending()).is_ok(), "a pending pull can be joined");
     }
 }

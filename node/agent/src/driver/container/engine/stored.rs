@@ -16,11 +16,12 @@ use bollard::query_parameters::{
 use dunlin_core::contract::{ImageProblem, Problem};
 use dunlin_core::images::Reference;
 use dunlin_core::images::stored::StoredImage;
+use dunlin_core::images::uploads::PushTimes;
 use dunlin_store::{Digest, Entry, Password, archive};
 use futures_util::{Stream, StreamExt as _};
 use tokio::time::timeout;
 
-use super::pulls::STALL_TIMEOUT;
+use super::queue::STALL_TIMEOUT;
 use super::{Engine, call, status, text, with_default_tag};
 use crate::driver::Drivers;
 use crate::host;
@@ -74,7 +75,7 @@ pub(super) async fn install(
 ) -> Result<(), String> {
     let digest = parse_digest(&image.digest).map_err(|problem| Problem::from(problem).to_string())?;
     let _shown_as_on_its_way = store.track(&digest);
-    let entry = store.fetch(&image.name, &digest, 0).await.map_err(|problem| problem.to_string())?;
+    let entry = store.fetch(&image.name, &digest, PushTimes::default()).await.map_err(|problem| problem.to_string())?;
     check_architecture(&image.name, &entry)?;
     give_to_engine(&store, &docker, &entry, local_name).await
 }
@@ -99,7 +100,7 @@ pub(super) async fn give_to_engine(
     let (digest, architecture) = (image.digest.clone(), host::platform().arch);
     let Err(why) = pull(store, docker, &digest, &local_name).await else { return Ok(()) };
     if store.drop_if_damaged(&digest).await {
-        store.fetch(&image.name, &digest, 0).await.map_err(|problem| problem.to_string())?;
+        store.fetch(&image.name, &digest, PushTimes::default()).await.map_err(|problem| problem.to_string())?;
     }
     tracing::info!(image = image.name, why, "the engine did not pull from the store, so it gets a whole archive");
     let written = store.on_disk(move |disk| archive::write(disk, &digest, &architecture, &local_name)).await;
@@ -130,7 +131,7 @@ async fn pull(store: &Arc<ImageStore>, docker: &Docker, digest: &Digest, local_n
 }
 
 /// Reads the engine's progress reports to their end.
-pub(super) async fn await_end<T>(reports: impl Stream<Item = Result<T, Error>>) -> Result<(), String> {
+async fn await_end<T>(reports: impl Stream<Item = Result<T, Error>>) -> Result<(), String> {
     let mut reports = pin!(reports);
     loop {
         match timeout(STALL_TIMEOUT, reports.next()).await {

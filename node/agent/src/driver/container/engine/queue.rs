@@ -1,0 +1,183 @@
+//! Limits the number of concurrent pulls and exports, and keeps a stalled pull from blocking the others.
+//!
+//! A pull also occupies the engine's own download slots, of which Docker has three for all layers. Only ending the pull
+//! frees them. So a stalled pull ends when other work is pending, and begins again at the end of the queue.
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use bollard::errors::Error;
+use bollard::models::CreateImageInfo;
+use futures_util::{Stream, StreamExt as _};
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, timeout};
+
+use super::text;
+
+/// A pull fails after this long without progress. A guess: unpacking a large layer may be silent for minutes.
+pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(600);
+/// A download that makes no progress for this long gives way to other work. A guess.
+const GIVE_WAY_AFTER: Duration = Duration::from_secs(60);
+/// The fewest bytes that count as progress. Docker reports a large layer every 512 KiB.
+const PROGRESS_BYTES: i64 = 256 << 10;
+/// The maximum number of concurrent pulls. More would only share the bandwidth.
+const MAX_CONCURRENT: usize = 3;
+/// The states of a layer whose bytes have not all arrived, in Docker and in Podman.
+const DOWNLOADING: [&str; 3] = ["Pulling fs layer", "Waiting", "Downloading"];
+const EXTRACTING: &str = "Extracting";
+
+/// The pulls and exports that run or wait.
+#[derive(Debug)]
+pub(super) struct Queue {
+    turns: Semaphore,
+    activity: AtomicU64,
+    /// Each job holds a clone until it ends or stalls. Jobs that have stalled do not restart each other.
+    healthy: Arc<()>,
+    give_way_after: Duration,
+}
+
+impl Queue {
+    pub(super) fn new() -> Self {
+        Self {
+            turns: Semaphore::new(MAX_CONCURRENT),
+            activity: AtomicU64::new(0),
+            healthy: Arc::default(),
+            give_way_after: GIVE_WAY_AFTER,
+        }
+    }
+
+    /// Runs `work` as soon as the concurrency limit allows.
+    pub(super) async fn run<T>(&self, work: impl Future<Output = T>) -> T {
+        let _healthy = Arc::clone(&self.healthy);
+        let _turn = self.turns.acquire().await;
+        work.await
+    }
+
+    /// Runs a pull from a registry to its end. `begin` starts it, and starts it again after it has given way.
+    pub(super) async fn pull<S>(&self, begin: impl Fn() -> S) -> Result<(), String>
+    where
+        S: Stream<Item = Result<CreateImageInfo, Error>>,
+    {
+        let mut healthy = Some(Arc::clone(&self.healthy));
+        loop {
+            let _turn = self.turns.acquire().await;
+            let mut reports = pin!(begin());
+            let mut progress = Progress::default();
+            let mut advanced_at = Instant::now();
+            loop {
+                match timeout(self.give_way_after / 30, reports.next()).await {
+                    Ok(Some(Ok(report))) => {
+                        if progress.record(report) {
+                            advanced_at = Instant::now();
+                            self.record_activity();
+                        }
+                    }
+                    Ok(Some(Err(error))) => return Err(text(&error)),
+                    Ok(None) => return Ok(()),
+                    Err(_silent) => {}
+                }
+                if advanced_at.elapsed() >= STALL_TIMEOUT {
+                    return Err(format!("the pull has made no progress for {STALL_TIMEOUT:?}"));
+                }
+                if advanced_at.elapsed() >= self.give_way_after && progress.is_waiting_for_registry() {
+                    drop(healthy.take());
+                    if Arc::strong_count(&self.healthy) > 1 {
+                        tracing::info!("a stalled image pull gives way to others, and begins again");
+                        break;
+                    }
+                }
+            }
+        }
+    }
+
+    pub(super) fn record_activity(&self) {
+        self.activity.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// A counter that grows while any pull or export advances, so that a queued pull does not count as stalled.
+    pub(super) fn activity(&self) -> u64 {
+        self.activity.load(Ordering::Relaxed)
+    }
+}
+
+/// The state of each layer of a pull, with its byte count at its last progress.
+#[derive(Default)]
+struct Progress(BTreeMap<String, (String, i64)>);
+
+impl Progress {
+    /// Records a report, and returns true if it shows progress. The containerd image store repeats its reports.
+    fn record(&mut self, report: CreateImageInfo) -> bool {
+        let status = report.status.unwrap_or_default();
+        // Docker sends "Pulling from" with the tag as its id.
+        let Some(layer) = report.id.filter(|_| !status.starts_with("Pulling from")) else { return true };
+        let bytes = report.progress_detail.and_then(|detail| detail.current).unwrap_or(0);
+        let has_advanced = self.0.get(&layer).is_none_or(|(last_status, last_bytes)| {
+            *last_status != status || status == EXTRACTING || bytes.saturating_sub(*last_bytes) >= PROGRESS_BYTES
+        });
+        if has_advanced {
+            self.0.insert(layer, (status, bytes));
+        }
+        has_advanced
+    }
+
+    /// False while the engine unpacks layers, which is silent in Podman and would be lost in a restart.
+    fn is_waiting_for_registry(&self) -> bool {
+        self.0.is_empty() || self.0.values().any(|(status, _)| DOWNLOADING.contains(&status.as_str()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::AtomicUsize;
+
+    use bollard::models::ProgressDetail;
+    use futures_util::{future, stream};
+
+    use super::*;
+
+    fn report(status: &str, bytes: i64) -> CreateImageInfo {
+        CreateImageInfo {
+            id: Some("layer".to_owned()),
+            status: Some(status.to_owned()),
+            progress_detail: Some(ProgressDetail { current: Some(bytes), total: None }),
+            ..CreateImageInfo::default()
+        }
+    }
+
+    #[tokio::test]
+    async fn stalled_pulls_give_way_to_a_later_one() {
+        let queue = Queue { give_way_after: Duration::from_millis(30), ..Queue::new() };
+        let begun = AtomicUsize::new(0);
+        let stall = || {
+            begun.fetch_add(1, Ordering::Relaxed);
+            stream::iter([Ok(report("Downloading", 1))]).chain(stream::pending())
+        };
+        let stalled = future::join_all((0..MAX_CONCURRENT).map(|_| queue.pull(stall)));
+        tokio::select! {
+            biased;
+            ended = stalled => panic!("the stalled pulls have ended: {ended:?}"),
+            pulled = timeout(STALL_TIMEOUT / 10, queue.pull(stream::empty)) => assert_eq!(pulled, Ok(Ok(()))),
+        }
+        assert!(begun.load(Ordering::Relaxed) >= MAX_CONCURRENT, "the stalled pulls came first");
+    }
+
+    #[test]
+    fn trickle_of_bytes_is_no_progress() {
+        let mut progress = Progress::default();
+        assert!(progress.record(report("Downloading", 1)));
+        assert!(!progress.record(report("Downloading", PROGRESS_BYTES)));
+        assert!(progress.record(report("Downloading", PROGRESS_BYTES + 1)));
+    }
+
+    #[test]
+    fn pull_that_only_unpacks_does_not_wait_for_its_registry() {
+        let mut progress = Progress::default();
+        progress.record(CreateImageInfo { id: Some("1".to_owned()), ..report("Pulling from library/web", 0) });
+        assert!(progress.is_waiting_for_registry());
+        progress.record(report("Download complete", 0));
+        assert!(!progress.is_waiting_for_registry());
+    }
+}

@@ -1,0 +1,39 @@
+//! The free space of the engine's disk, and the builds that a later build has left without a name.
+
+use bollard::query_parameters::PruneImagesOptionsBuilder;
+use dunlin_core::images::BUILT_LABEL;
+use dunlin_core::images::eviction::Pressure;
+use dunlin_store::Space;
+
+use super::call;
+use crate::driver::Drivers;
+
+/// A younger image may belong to a build that is still running. A guess.
+const MIN_AGE: &str = "10m";
+
+impl Drivers {
+    /// The pressure on the engine's disk. None if the agent cannot see that disk.
+    pub(crate) async fn measure_engine_pressure(&self) -> Pressure {
+        let description = self.shared.engine.describe().await;
+        let Some(folder) = description.ok().and_then(|found| found.root_dir.clone()) else { return Pressure::None };
+        match tokio::task::spawn_blocking(move || Space::measure(folder.as_ref())).await {
+            Ok(Ok(space)) => Pressure::of(space.free, space.total),
+            Ok(Err(_)) | Err(_) => Pressure::None,
+        }
+    }
+
+    /// Deletes the images that deploys have built in this engine, and that have neither a tag nor a container.
+    pub(crate) async fn prune_old_builds(&self) {
+        let Ok(docker) = self.shared.engine.client() else { return };
+        let filters = [("dangling", vec!["true"]), ("label", vec![BUILT_LABEL]), ("until", vec![MIN_AGE])].into();
+        let options = PruneImagesOptionsBuilder::default().filters(&filters).build();
+        match call(docker.prune_images(Some(options))).await {
+            Ok(pruned) => {
+                if let Some(freed_bytes) = pruned.space_reclaimed.filter(|bytes| *bytes > 0) {
+                    tracing::info!(freed_bytes, "the disk is filling: the engine deleted old builds");
+                }
+            }
+            Err(error) => tracing::warn!(%error, "the engine did not delete old builds"),
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! Makes room on the disks of the store and of the engine. [`dunlin_core::images::eviction`] decides which images go.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dunlin_core::contract::Problem;
+use dunlin_core::images::eviction::{GRACE, HeldImage, Need, Pressure, order_evictions};
+use dunlin_core::images::stored::StoredImage;
+use dunlin_store::{Digest, Entry};
+use tokio::time::{Instant, sleep};
+
+use super::store::ImageStore;
+use crate::driver::Drivers;
+use crate::host::clock;
+
+/// How often the free space is checked. Data fills a disk too, not only images.
+const CHECK_EVERY: Duration = Duration::from_secs(60);
+/// How often the engine releases images while its disk has room. A guess.
+const RELEASE_EVERY: Duration = Duration::from_secs(3_600);
+
+fn identify(entry: &Entry) -> StoredImage {
+    StoredImage { name: entry.name.clone(), digest: entry.digest.to_string() }
+}
+
+impl ImageStore {
+    /// The pressure on the store's disk once `bytes` more are written.
+    async fn measure_pressure(&self, bytes: u64) -> Result<Pressure, Problem> {
+        let space = self.on_disk(|disk| disk.measure_space()).await?;
+        Ok(Pressure::of(space.free.saturating_sub(bytes), space.total))
+    }
+
+    /// Evicts images until the disk has room for `bytes` more, or until all that are left have to stay.
+    pub(crate) async fn make_room(&self, bytes: u64) {
+        if let Err(problem) = self.evict(bytes).await {
+            tracing::warn!(why = %problem, "old images did not make room");
+        }
+    }
+
+    async fn evict(&self, bytes: u64) -> Result<(), Problem> {
+        if self.measure_pressure(bytes).await? == Pressure::None {
+            return Ok(());
+        }
+        let now_ms = clock::wall().0;
+        self.on_disk(move |disk| disk.remove_loose_blobs(GRACE, now_ms)).await?;
+        let describe = |entry: &Entry| HeldImage {
+            image: identify(entry),
+            pushed_ms: entry.pushed_ms,
+            idle: Duration::from_millis(now_ms.saturating_sub(entry.used_ms)),
+        };
+        let held: Vec<HeldImage> = self.disk.entries().iter().map(describe).collect();
+        for (least, image) in order_evictions(&held, &self.handle.image_needs().await?) {
+            if self.measure_pressure(bytes).await? < least {
+                break;
+            }
+            let chosen = image.clone();
+            let freed_bytes = self.on_disk(move |disk| disk.remove_images(|entry| identify(entry) == chosen)).await?;
+            tracing::info!(
+                image = image.name,
+                digest = image.digest,
+                freed_bytes,
+                "the disk is filling: evicted an image"
+            );
+        }
+        Ok(())
+    }
+
+    /// True if this node would soon evict an image again, so that it should not take a copy of it.
+    pub(super) async fn would_evict(&self, name: &str, digest: &Digest) -> bool {
+        let image = StoredImage { name: name.to_owned(), digest: digest.to_string() };
+        if self.disk.entries().iter().any(|entry| identify(entry) == image) {
+            return false;
+        }
+        // Refusing earlier than evicting keeps two images from pushing each other out.
+        self.measure_pressure(0).await.is_ok_and(|pressure| pressure > Pressure::None)
+            && self.is_for_old_rollback(&image).await
+    }
+
+    /// True if only a rollback to an older revision than the previous one needs an image.
+    pub(super) async fn is_for_old_rollback(&self, image: &StoredImage) -> bool {
+        self.handle.image_needs().await.is_ok_and(|needs| needs.get(&image.to_string()) == Some(&Need::OldRollback))
+    }
+}
+
+/// Deletes images from the store and from the engine, until the agent stops.
+pub(super) async fn maintain(store: Arc<ImageStore>, drivers: Arc<Drivers>) {
+    let mut next_release = Instant::now() + RELEASE_EVERY;
+    loop {
+        sleep(CHECK_EVERY).await;
+        store.make_room(0).await;
+        let pressure = drivers.measure_engine_pressure().await;
+        if pressure == Pressure::None && Instant::now() < next_release {
+            continue;
+        }
+        next_release = Instant::now() + RELEASE_EVERY;
+        let in_use = async {
+            let needs = store.handle.image_needs().await.ok()?;
+            Some(
+                needs
+                    .into_iter()
+                    .filter(|(_, need)| pressure.spares(*need))
+                    .map(|(image, _)| image)
+                    .collect::<BTreeSet<_>>(),
+            )
+        };
+        drivers.release_images(in_use).await;
+        if pressure > Pressure::None {
+            drivers.prune_old_builds().await;
+        }
+    }
+}

@@ -1,0 +1,175 @@
+//! Chooses which upload of an image name a service gets.
+//!
+//! Stacks share the names in the stores, and two projects may both build an image `app`. So the upload of one deploy
+//! changes nothing for another: a service keeps the image that it runs until somebody pushes that name by hand.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+use dunlin_gossip::model::{Service, ServiceName, Workload};
+
+use super::stored::{StoredImage, name_to_look_up, store_name};
+use super::{Pinning, PullPolicy, Reference, container};
+use crate::text::listed;
+
+/// When an image was pushed under a name, in milliseconds since 1970. Zero means never, or unknown.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct PushTimes {
+    /// Its last push of any kind.
+    pub pushed_ms: u64,
+    /// Its last push that was not part of a deploy.
+    pub by_hand_ms: u64,
+}
+
+/// The images that live nodes have under one name, by digest.
+pub type Uploads = BTreeMap<String, PushTimes>;
+
+/// The name under which a deploy looks for a service's image in the stores, if it does.
+///
+/// `reused` has the services with `build` that this deploy has not built. The client gave those the latest upload of
+/// their name, which is only a proposal.
+#[must_use]
+pub fn name_to_choose_from(
+    name: &ServiceName,
+    service: &Service,
+    policies: &BTreeMap<ServiceName, PullPolicy>,
+    reused: &BTreeSet<ServiceName>,
+) -> Option<String> {
+    if reused.contains(name) {
+        return Some(StoredImage::parse(&container(&service.spec)?.image)?.name);
+    }
+    name_to_look_up(service, policies.get(name))
+}
+
+/// The name that an image of a specification has or would have in the stores.
+fn name_in_store(image: &str) -> Option<String> {
+    match StoredImage::parse(image) {
+        Some(stored) => Some(stored.name),
+        None => store_name(&Reference::parse(image).tagged()).ok(),
+    }
+}
+
+/// The digest with the latest of these times, and that time.
+fn find_latest(uploads: &Uploads, time: impl Fn(&PushTimes) -> u64) -> Option<(u64, &str)> {
+    uploads.iter().map(|(digest, times)| (time(times), digest.as_str())).max()
+}
+
+impl Pinning {
+    /// Pins the services whose images come from the stores, and returns the warnings.
+    pub fn choose_uploads(
+        &self,
+        services: &mut BTreeMap<ServiceName, Service>,
+        policies: &BTreeMap<ServiceName, PullPolicy>,
+        reused: &BTreeSet<ServiceName>,
+        uploads: &BTreeMap<String, Uploads>,
+    ) -> Vec<String> {
+        let no_uploads = Uploads::new();
+        let mut passed_over = BTreeSet::new();
+        for (key, service) in services {
+            let Some(name) = name_to_choose_from(key, service, policies, reused) else { continue };
+            let uploads = uploads.get(&name).unwrap_or(&no_uploads);
+            let chosen = self.choose_upload(key, &name, uploads);
+            // A reused image keeps the client's proposal if there is no other choice.
+            let is_decided = chosen.is_some() || !reused.contains(key);
+            let latest = find_latest(uploads, |times| times.pushed_ms);
+            if is_decided && latest.is_some_and(|(_, latest)| chosen.as_deref() != Some(latest)) {
+                passed_over.insert(name.clone());
+            }
+            if let (Some(digest), Workload::Docker(container)) = (chosen, &mut service.spec.workload) {
+                container.image = StoredImage { name, digest }.to_string();
+            }
+        }
+        if passed_over.is_empty() {
+            return Vec::new();
+        }
+        let names = listed(passed_over.into_iter().collect());
+        Vec::from([format!(
+            "this stack does not get another deploy's upload of {names}; to run that, use `dunlin image push`"
+        )])
+    }
+
+    /// The digest that a service gets from the stores. None if its image comes from elsewhere.
+    fn choose_upload(&self, service: &ServiceName, name: &str, uploads: &Uploads) -> Option<String> {
+        // A new service gets the image that the rest of its stack runs.
+        let mut images = self.running.get(service).into_iter().chain(self.running.values());
+        let Some(running) = images.find(|image| name_in_store(image).as_deref() == Some(name)) else {
+            return find_latest(uploads, |times| times.pushed_ms).map(|(_, digest)| digest.to_string());
+        };
+        let kept = StoredImage::parse(running).map(|image| image.digest);
+        let since = match kept.as_ref().map(|digest| uploads.get(digest)) {
+            None => 0,
+            Some(Some(times)) if times.pushed_ms > 0 => times.pushed_ms,
+            // The nodes that know when it was pushed are down.
+            Some(_) => self.last_deploy.0,
+        };
+        let by_hand = find_latest(uploads, |times| times.by_hand_ms).filter(|(at, _)| *at > since);
+        by_hand.map(|(_, digest)| digest.to_string()).or(kept)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::{DAY_MS, name, running, service};
+    use super::*;
+
+    const OWN: &str = "dunlin.invalid/app:latest@own";
+    const OTHER: &str = "dunlin.invalid/app:latest@other";
+
+    fn by_deploy(pushed_ms: u64) -> PushTimes {
+        PushTimes { pushed_ms, by_hand_ms: 0 }
+    }
+
+    fn by_hand(pushed_ms: u64) -> PushTimes {
+        PushTimes { pushed_ms, by_hand_ms: pushed_ms }
+    }
+
+    /// Deploys one service to a stack whose `web` runs `current`. A stored image in `written` counts as a proposal.
+    /// Returns the service's image and the number of warnings.
+    fn deploy(key: &str, written: &str, current: Option<&str>, uploads: &[(&str, PushTimes)]) -> (String, usize) {
+        let mut services = BTreeMap::from([(name(key), service(written))]);
+        let reused = StoredImage::parse(written).map(|_| name(key)).into_iter().collect();
+        let uploads = uploads.iter().map(|(digest, times)| (digest.to_string(), *times)).collect();
+        let uploads = BTreeMap::from([("app:latest".to_string(), uploads)]);
+        let warnings = running(current).choose_uploads(&mut services, &BTreeMap::new(), &reused, &uploads);
+        (container(&services[&name(key)].spec).expect("a container").image.clone(), warnings.len())
+    }
+
+    #[test]
+    fn service_keeps_its_build_after_another_deploy_uploads_the_same_name() {
+        let uploads = [("own", by_deploy(1)), ("other", by_deploy(2))];
+        assert_eq!(deploy("web", OTHER, Some(OWN), &uploads), (OWN.into(), 1));
+        assert_eq!(deploy("web", "app", Some(OWN), &uploads), (OWN.into(), 1));
+    }
+
+    #[test]
+    fn new_service_gets_the_build_that_its_stack_runs() {
+        assert_eq!(deploy("worker", "app", Some(OWN), &[("own", by_deploy(1)), ("other", by_deploy(2))]).0, OWN);
+    }
+
+    #[test]
+    fn new_stack_gets_the_latest_upload() {
+        assert_eq!(deploy("web", "app", None, &[("own", by_hand(1)), ("other", by_deploy(2))]), (OTHER.into(), 0));
+    }
+
+    #[test]
+    fn only_a_later_push_by_hand_replaces_a_build() {
+        assert_eq!(deploy("web", "app", Some(OWN), &[("own", by_deploy(1)), ("other", by_hand(2))]), (OTHER.into(), 0));
+        assert_eq!(deploy("web", "app", Some(OWN), &[("own", by_deploy(2)), ("other", by_hand(1))]), (OWN.into(), 0));
+    }
+
+    #[test]
+    fn only_a_push_by_hand_replaces_the_image_of_a_registry() {
+        let pulled = Some("app:latest@sha256:01");
+        assert_eq!(deploy("web", "app", pulled, &[("other", by_deploy(2))]), ("app".into(), 1));
+        assert_eq!(deploy("web", "app", pulled, &[("other", by_hand(2))]), (OTHER.into(), 0));
+    }
+
+    #[test]
+    fn service_keeps_a_build_whose_nodes_are_down() {
+        assert_eq!(deploy("web", "app", Some(OWN), &[]), (OWN.into(), 0));
+        assert_eq!(deploy("web", "app", Some(OWN), &[("other", by_hand(DAY_MS - 1))]).0, OWN);
+        assert_eq!(deploy("web", "app", Some(OWN), &[("other", by_hand(DAY_MS + 1))]).0, OTHER);
+    }
+}
