@@ -16,7 +16,7 @@ use tokio::sync::{Semaphore, watch};
 
 use crate::forward::{Forwarder, ReplyChannel};
 use crate::reply::{ClientQuery, Shared};
-use crate::resolver::Upstream;
+use crate::resolver::{SocketSource, Upstream};
 use crate::tally::Tally;
 
 /// How long a query waits for the address of a starting client. Workloads retry after 1 s, so this is shorter.
@@ -36,6 +36,7 @@ pub struct ClientUpstreams {
 
 struct Route {
     servers: Vec<SocketAddr>,
+    sockets: Option<Arc<dyn SocketSource>>,
     /// Started with the first query.
     forwarder: OnceLock<Arc<Forwarder>>,
 }
@@ -92,8 +93,13 @@ impl ClientUpstreams {
 impl ExpectedClient {
     /// Enters the client's address and resolvers into the table.
     #[must_use]
-    pub fn register(self, client: IpAddr, servers: Vec<SocketAddr>) -> ClientEntry {
-        let route = Arc::new(Route { servers, forwarder: OnceLock::new() });
+    pub fn register(
+        self,
+        client: IpAddr,
+        servers: Vec<SocketAddr>,
+        sockets: Option<Arc<dyn SocketSource>>,
+    ) -> ClientEntry {
+        let route = Arc::new(Route { servers, sockets, forwarder: OnceLock::new() });
         self.0.routes.rcu(|routes| {
             let mut routes = BTreeMap::clone(routes);
             routes.insert(client, Arc::clone(&route));
@@ -142,7 +148,7 @@ impl Clients {
             let upstream = |address: &SocketAddr| Upstream { zone: None, address: *address, is_fallback: false };
             let upstreams: Vec<Upstream> = route.servers.iter().map(upstream).collect();
             let seed = self.seed.nth(self.started.fetch_add(1, Ordering::Relaxed));
-            Forwarder::start(&upstreams, seed, Arc::clone(&self.tally))
+            Forwarder::start_for_client(&upstreams, route.sockets.as_ref(), seed, Arc::clone(&self.tally))
         };
         Some(Arc::clone(route.forwarder.get_or_init(start)))
     }

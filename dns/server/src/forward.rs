@@ -22,7 +22,7 @@ use crate::cache::{Cache, CachedResponse, Key, STALE_TTL};
 use crate::limits::{ConcurrencyLimit, Permit};
 use crate::mmsg::{Peer, send_one};
 use crate::reply::{ClientQuery, Sections};
-use crate::resolver::{Resolver, Upstream};
+use crate::resolver::{Resolver, SocketSource, Upstream};
 use crate::tally::{Forwarded, Tally, add};
 use crate::tcp::Reservation;
 
@@ -119,7 +119,7 @@ struct State {
 }
 
 /// Groups resolvers by zone, longest zone first. Resolvers in `known` keep their health state.
-fn group_by_zone(upstreams: &[Upstream], known: &[Group]) -> Vec<Group> {
+fn group_by_zone(upstreams: &[Upstream], known: &[Group], sockets: Option<&Arc<dyn SocketSource>>) -> Vec<Group> {
     let mut groups: Vec<Group> = Vec::new();
     for upstream in upstreams {
         let zone = upstream.zone.as_deref().map(Fqdn::parse);
@@ -129,7 +129,7 @@ fn group_by_zone(upstreams: &[Upstream], known: &[Group]) -> Vec<Group> {
         let member = known.iter().filter(|group| group.zone == zone).find_map(held);
         let member = member.filter(|member| member.is_fallback == is_fallback).unwrap_or_else(|| {
             let resolver = known.iter().find_map(held).map(|member| Arc::clone(&member.resolver));
-            let resolver = resolver.unwrap_or_else(|| Arc::new(Resolver::new(upstream.address)));
+            let resolver = resolver.unwrap_or_else(|| Arc::new(Resolver::new(upstream.address, sockets.cloned())));
             Arc::new(Member { resolver, probe: AtomicU64::new(0), loops: AtomicBool::new(false), is_fallback })
         });
         match groups.iter_mut().find(|group| group.zone == zone) {
@@ -166,8 +166,18 @@ pub(crate) struct Forwarder {
 impl Forwarder {
     /// Creates the forwarder and starts its loop probes. Needs a tokio runtime.
     pub(crate) fn start(upstreams: &[Upstream], seed: Seed, tally: Arc<Tally>) -> Arc<Self> {
+        Self::start_for_client(upstreams, None, seed, tally)
+    }
+
+    /// Starts the forwarder of one client, whose resolvers may need sockets of that client.
+    pub(crate) fn start_for_client(
+        upstreams: &[Upstream],
+        sockets: Option<&Arc<dyn SocketSource>>,
+        seed: Seed,
+        tally: Arc<Tally>,
+    ) -> Arc<Self> {
         let forwarder = Arc::new(Self {
-            groups: ArcSwap::from_pointee(group_by_zone(upstreams, &[])),
+            groups: ArcSwap::from_pointee(group_by_zone(upstreams, &[], sockets)),
             has_new: Arc::default(),
             state: Mutex::default(),
             waiting: ConcurrencyLimit::new(MAX_WAITING, MAX_PER_CLIENT),
@@ -193,7 +203,7 @@ impl Forwarder {
 
     /// Replaces the resolvers and clears the cache, because another network may resolve names differently.
     pub(crate) fn set_upstreams(&self, upstreams: &[Upstream]) {
-        self.groups.store(Arc::new(group_by_zone(upstreams, &self.groups.load())));
+        self.groups.store(Arc::new(group_by_zone(upstreams, &self.groups.load(), None)));
         self.state().cache = Cache::default();
         self.has_new.notify_one();
     }

@@ -2,15 +2,18 @@
 //! TCP, and tracks the resolver's health.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::os::fd::OwnedFd;
 use std::str::FromStr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
+use std::{fmt, io};
 
 use dunlin_names::{Fqdn, MAX_PAYLOAD};
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::Name;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{TcpStream, UdpSocket};
+use tokio::net::{TcpSocket, TcpStream, UdpSocket};
 use tokio::sync::Semaphore;
 use tokio::time::{MissedTickBehavior, interval_at, timeout};
 
@@ -64,10 +67,32 @@ impl FromStr for Upstream {
     }
 }
 
+/// How a query travels.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Transport {
+    /// In a datagram.
+    Udp,
+    /// Over a connection.
+    Tcp,
+}
+
+/// Opens the sockets for resolvers that this process cannot reach from its own network namespace.
+pub trait SocketSource: fmt::Debug + Send + Sync {
+    /// True if queries to this resolver need such a socket.
+    fn is_needed_for(&self, resolver: IpAddr) -> bool;
+
+    /// Opens an IPv4 socket that is not bound and does not block. The call itself may block.
+    ///
+    /// # Errors
+    /// The system refuses.
+    fn open(&self, transport: Transport) -> io::Result<OwnedFd>;
+}
+
 /// An upstream resolver and its health state.
 #[derive(Debug)]
 pub(crate) struct Resolver {
     pub(crate) address: SocketAddr,
+    sockets: Option<Arc<dyn SocketSource>>,
     start: Instant,
     /// Failures since the last answer.
     failures: AtomicU32,
@@ -80,9 +105,10 @@ pub(crate) struct Resolver {
 }
 
 impl Resolver {
-    pub(crate) fn new(address: SocketAddr) -> Self {
+    pub(crate) fn new(address: SocketAddr, sockets: Option<Arc<dyn SocketSource>>) -> Self {
         Self {
             address,
+            sockets,
             start: Instant::now(),
             failures: AtomicU32::new(0),
             backoff_until: AtomicU64::new(0),
@@ -141,11 +167,22 @@ impl Resolver {
         timeout(TIMEOUT, self.by_tcp(&question, key, id)).await.ok()?
     }
 
+    /// A socket from the [`SocketSource`], if this resolver needs one.
+    async fn open_special(&self, transport: Transport) -> io::Result<Option<OwnedFd>> {
+        let Some(sockets) = self.sockets.clone().filter(|sockets| sockets.is_needed_for(self.address.ip())) else {
+            return Ok(None);
+        };
+        tokio::task::spawn_blocking(move || sockets.open(transport)).await?.map(Some)
+    }
+
     async fn by_udp(&self, question: &[u8], key: &Key, id: u16) -> Option<(Message, usize)> {
         let any =
             if self.address.is_ipv4() { IpAddr::V4(Ipv4Addr::UNSPECIFIED) } else { IpAddr::V6(Ipv6Addr::UNSPECIFIED) };
         // The kernel picks a random port, which a spoofed answer must also guess (RFC 5452).
-        let socket = UdpSocket::bind(SocketAddr::new(any, 0)).await.ok()?;
+        let socket = match self.open_special(Transport::Udp).await.ok()? {
+            Some(socket) => UdpSocket::from_std(socket.into()).ok()?,
+            None => UdpSocket::bind(SocketAddr::new(any, 0)).await.ok()?,
+        };
         socket.connect(self.address).await.ok()?;
         socket.send(question).await.ok()?;
         let mut buffer = vec![0; 4_096];
@@ -171,7 +208,10 @@ impl Resolver {
     }
 
     async fn by_tcp(&self, question: &[u8], key: &Key, id: u16) -> Option<(Message, usize)> {
-        let mut stream = TcpStream::connect(self.address).await.ok()?;
+        let mut stream = match self.open_special(Transport::Tcp).await.ok()? {
+            Some(socket) => TcpSocket::from_std_stream(socket.into()).connect(self.address).await.ok()?,
+            None => TcpStream::connect(self.address).await.ok()?,
+        };
         let mut bytes = u16::try_from(question.len()).ok()?.to_be_bytes().to_vec();
         bytes.extend_from_slice(question);
         stream.write_all(&bytes).await.ok()?;

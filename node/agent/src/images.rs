@@ -66,19 +66,24 @@ pub(crate) async fn pin(
 
 /// The digest that an image has in its registry; none if the registry lacks it or does not answer.
 pub(crate) async fn digest_in_registry(context: &Context, image: &str) -> Result<Option<String>, Problem> {
-    let (engines, lookup) =
-        (context.handle.engines().await?, Lookup { image: image.to_owned(), local: LocalImage::Ignored });
-    Ok(match tokio::time::timeout(ALL_LOOKUPS, resolve(context, &engines, &lookup)).await {
-        Ok(Some(Resolved::Digest(digest))) => Some(digest),
-        Ok(Some(Resolved::Built) | None) | Err(_) => None,
+    Ok(match ask_registry(context, image).await? {
+        Some(Resolved::Digest(digest)) => Some(digest),
+        Some(Resolved::Built | Resolved::Failed { .. }) | None => None,
     })
+}
+
+/// Has an engine look an image up in its registry. None if no engine answers.
+pub(crate) async fn ask_registry(context: &Context, image: &str) -> Result<Option<Resolved>, Problem> {
+    let engines = context.handle.engines().await?;
+    let lookup = Lookup { image: image.to_owned(), local: LocalImage::Ignored };
+    Ok(tokio::time::timeout(ALL_LOOKUPS, resolve(context, &engines, &lookup)).await.ok().flatten())
 }
 
 /// Returns the answer of the first reachable engine.
 async fn resolve(context: &Context, engines: &[NodeId], lookup: &Lookup) -> Option<Resolved> {
     for node in engines.iter().copied().take(MAX_ENGINES) {
         if node == context.me {
-            return context.drivers.resolve_image(lookup).await;
+            return Some(context.drivers.resolve_image(lookup).await);
         }
         match relay::resolve_image(&context.net, node, lookup).await {
             Ok(answer) => return answer,
@@ -88,13 +93,14 @@ async fn resolve(context: &Context, engines: &[NodeId], lookup: &Lookup) -> Opti
     None
 }
 
-/// Maintains the images of the engine and of the store, until the agent stops.
+/// Maintains the images of the engine and of the store and logs the engine's warnings, until the agent stops.
 pub(crate) async fn maintain(handle: LoopHandle, drivers: Arc<Drivers>) {
     let Ok(store) = drivers.image_store() else { return };
     tokio::join!(
         cache::maintain(Arc::clone(&store)),
         copies::maintain(Arc::clone(&store)),
         eviction::maintain(store, Arc::clone(&drivers)),
+        crate::engines::log_warnings(handle.clone(), Arc::clone(&drivers)),
         cancel_unneeded_pulls(handle, drivers),
     );
 }

@@ -11,6 +11,7 @@ pub mod api;
 pub mod disk;
 pub mod dns;
 pub mod driver;
+mod engines;
 mod error;
 pub mod host;
 pub mod identity;

@@ -6,6 +6,7 @@
 
 pub mod cache;
 pub mod eviction;
+pub mod origin;
 pub mod stored;
 pub mod uploads;
 
@@ -111,6 +112,13 @@ pub enum Resolved {
     Digest(String),
     /// The image was built or imported on that host, and has no digest.
     Built,
+    /// The registry gave no digest.
+    Failed {
+        /// The registry's or the engine's words, for people.
+        reason: String,
+        /// True if the registry has answered that it has no such image, or none for this cluster.
+        is_absent: bool,
+    },
 }
 
 /// The cluster state that a deploy needs to pin the images of one stack.
@@ -189,38 +197,51 @@ impl Pinning {
         policies: &BTreeMap<ServiceName, PullPolicy>,
         answers: &BTreeMap<Lookup, Resolved>,
     ) -> Vec<String> {
-        let (mut by_tag, mut kept) = (BTreeSet::new(), BTreeSet::new());
+        let mut by_tag = ImagesByReason::new();
+        let mut kept = ImagesByReason::new();
         for (name, service) in services.iter_mut() {
             let Some(written) = unpinned(&service.spec).map(ToString::to_string) else { continue };
             let image = Reference::parse(&written);
             let lookup = self.lookup(name, image, policies.get(name));
-            let digest = match lookup.as_ref().map(|lookup| answers.get(lookup)) {
-                Some(Some(Resolved::Digest(digest))) => Some(digest.as_str()),
-                Some(Some(Resolved::Built)) => None,
-                Some(None) => self.last_digest(name, image).inspect(|_| kept.extend([written.clone()])),
-                None => self.last_digest(name, image),
+            let answer = lookup.as_ref().and_then(|lookup| answers.get(lookup));
+            let (digest, reason) = match answer {
+                Some(Resolved::Digest(digest)) => (Some(digest.as_str()), None),
+                Some(Resolved::Built) => (None, None),
+                Some(Resolved::Failed { reason, .. }) => (self.last_digest(name, image), Some(reason.as_str())),
+                None => (self.last_digest(name, image), None),
             };
-            match (digest, &mut service.spec.workload) {
-                (Some(digest), Workload::Docker(container)) => {
-                    container.image = format!("{}@{digest}", image.tagged());
-                    let labels = &mut service.spec.labels;
-                    labels.insert(WRITTEN_LABEL.to_string(), written);
-                }
-                (None, _) | (_, Workload::Exec(_)) => by_tag.extend([written]),
+            let (Some(digest), Workload::Docker(container)) = (digest, &mut service.spec.workload) else {
+                by_tag.entry(reason).or_default().insert(written);
+                continue;
+            };
+            if lookup.is_some() && !matches!(answer, Some(Resolved::Digest(_))) {
+                kept.entry(reason).or_default().insert(written.clone());
             }
+            container.image = format!("{}@{digest}", image.tagged());
+            service.spec.labels.insert(WRITTEN_LABEL.to_string(), written);
         }
         renew_dependents(services);
         // The deploy's own check already reports that no node has an engine.
         if self.engines.is_empty() {
             return Vec::new();
         }
-        let warning = |images: BTreeSet<String>, what: &str, outcome: &str| {
-            (!images.is_empty()).then(|| format!("{what} {}; {outcome}", listed(images.into_iter().collect())))
-        };
-        let by_tag = warning(by_tag, "no registry digest for", "each node runs the image it has under that tag");
-        let kept = warning(kept, "no registry answers for", "the digest of the last deploy stays");
-        by_tag.into_iter().chain(kept).collect()
+        let mut warnings = warn(by_tag, "no registry digest for", "each node runs the image it has under that tag");
+        warnings.extend(warn(kept, "no registry answers for", "the digest of the last deploy stays"));
+        warnings
     }
+}
+
+/// Images as written in the file, by the reason why their lookups failed, if one is known.
+type ImagesByReason<'a> = BTreeMap<Option<&'a str>, BTreeSet<String>>;
+
+/// Makes one warning for each reason.
+fn warn(images: ImagesByReason<'_>, what: &str, outcome: &str) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for (reason, images) in images {
+        let reason = reason.map(|reason| format!(" ({reason})")).unwrap_or_default();
+        warnings.push(format!("{what} {}; {outcome}{reason}", listed(images.into_iter().collect())));
+    }
+    warnings
 }
 
 /// The live nodes that have a container engine, this node first.

@@ -29,6 +29,7 @@ pub mod contract;
 mod counts;
 mod dns_names;
 mod engine;
+pub mod engines;
 mod event_log;
 mod forecast;
 pub mod images;

@@ -23,6 +23,7 @@ fn shop() -> String {
         &server("web", "h2", probed),
         &server("db", "h2", "networks: {back: {aliases: [database], ipv4_address: 172.28.0.5}}"),
         &server("cache", "h1", "networks: [back]"),
+        &server("mail", "h1", "networks: [front, back], dns: [172.28.0.5]"),
         &server_with_deploy("pair", "mode: global, endpoint_mode: dnsrr", "networks: [front]"),
         "  sidecar: {image: busybox, command: [httpd, -f, -p, '81', -h, /etc], network_mode: 'service:web'}\n",
         process,
@@ -69,6 +70,8 @@ fn containers_reach_the_members_of_their_networks_and_nobody_else() {
     server_sees_the_address_of_its_client(&stacks);
     udp_and_icmp_arrive(&stacks);
     large_answer_arrives(&stacks);
+    service_at_a_fixed_address_is_a_name_server(&hosts, &stacks);
+    deploy_warns_of_a_network_that_exists_in_docker(&hosts, &stacks);
     other_networks_are_closed(&stacks);
     internal_network_has_no_way_out(&hosts, &stacks);
     dnsrr_returns_the_replicas(&hosts, &stacks);
@@ -107,6 +110,47 @@ fn server_sees_the_address_of_its_client(Stacks { client, .. }: &Stacks) {
     for name in ["db", "cache"] {
         expect_page(client, &format!("http://{name}/cgi-bin/client"), &address(client).to_string());
     }
+}
+
+fn service_at_a_fixed_address_is_a_name_server(hosts: &Hosts, Stacks { db, .. }: &Stacks) {
+    let mail = container(&hosts.all[0], "shop/mail.1");
+    let server = db.within(|| UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 53))).expect("a socket");
+    // Answers each query with 192.0.2.99, until the test ends.
+    std::thread::spawn(move || {
+        let mut query = [0; 512];
+        while let Ok((_, client)) = server.recv_from(&mut query) {
+            let question = &query[12..][..query[12..].iter().position(|byte| *byte == 0).expect("a name") + 5];
+            let header = [query[0], query[1], 0x81, 0x80, 0, 1, 0, 1, 0, 0, 0, 0];
+            let record = [0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 1, 0, 4, 192, 0, 2, 99];
+            server.send_to(&[&header, question, &record].concat(), client).expect("it is sent");
+        }
+    });
+    assert_eq!(resolve_one(&mail, "nas.example."), Ipv4Addr::new(192, 0, 2, 99));
+    expect_page(&mail, "http://web/", "web");
+}
+
+fn deploy_warns_of_a_network_that_exists_in_docker(hosts: &Hosts, Stacks { web, .. }: &Stacks) {
+    let [h1, h2] = &hosts.all[..] else { unreachable!() };
+    let plan = || {
+        let file = hosts.write_file(
+            "wiki",
+            "{services: {wiki: {image: busybox, networks: [proxy]}}, networks: {proxy: {external: true}}}",
+        );
+        h1.json(&["plan", "--stack", "wiki", "-f", &file.display().to_string()]).expect("a plan")["warnings"]
+            .to_string()
+    };
+    h2.docker(&["network", "create", "proxy"]).expect("a network");
+    assert!(!plan().contains("is not joined"), "nothing is in that network");
+    h2.docker(&["run", "-d", "--name", "ingress", "--network", "proxy", "busybox", "sleep", "1000"]).expect("a proxy");
+    until("the warning", TIMEOUT, || match plan() {
+        warnings if warnings.contains("network proxy on h2 is not joined") && warnings.contains("ingress") => Ok(()),
+        warnings => Err(warnings),
+    });
+
+    // The warning's remedy.
+    let published = format!("http://{}:8080/", h2.address);
+    assert_eq!(h2.docker(&["exec", "ingress", "wget", "-qO-", &published]), web.fetch("http://127.0.0.1/"));
+    h2.docker(&["rm", "--force", "ingress"]).expect("docker rm");
 }
 
 fn udp_and_icmp_arrive(Stacks { client, db, .. }: &Stacks) {

@@ -482,7 +482,7 @@ async fn client_with_own_resolvers_gets_their_answers_and_the_zone() {
     let (_server, at) = started(config).await;
     assert_eq!(first(&udp(at, &ask("example.org")).await), "192.0.2.1");
 
-    let entry = clients.expect_client().register([127, 0, 0, 1].into(), vec![own.at]);
+    let entry = clients.expect_client().register([127, 0, 0, 1].into(), vec![own.at], None);
     assert_eq!(first(&udp(at, &ask("example.org")).await), "192.0.2.2", "the default cache is not shared");
     assert_eq!(first(&tcp(at, &ask("example.org")).await), "192.0.2.2");
     assert_eq!(udp(at, &ask("no.shop.dunlin.internal")).await.code(), 3);
@@ -505,8 +505,8 @@ async fn expected_client_that_never_registers_does_not_block_others() {
 async fn ended_client_does_not_remove_the_next_owner_of_its_address() {
     let clients = config().clients;
     let (address, server) = ([172, 17, 0, 2].into(), SocketAddr::from(([192, 0, 2, 53], 53)));
-    let ended = clients.expect_client().register(address, Vec::new());
-    let _next = clients.expect_client().register(address, vec![server]);
+    let ended = clients.expect_client().register(address, Vec::new(), None);
+    let _next = clients.expect_client().register(address, vec![server], None);
     drop(ended);
     assert_eq!(clients.servers_of(address), Some(vec![server]));
 }

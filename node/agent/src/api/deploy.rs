@@ -12,8 +12,8 @@ use super::Context;
 use super::call::Question;
 use super::routes::{Answer, answer_question, deployable_stack, json, submit, write_timeout};
 use super::types::DeployBody;
-use crate::images;
 use crate::storage::{disk, survey};
+use crate::{engines, images};
 
 /// How long a deploy waits for all nodes to store a volume's home. A slower node may get the services first.
 const SPREAD_MS: u64 = 3_000;
@@ -24,7 +24,8 @@ const CONCURRENCY: usize = 64;
 pub(super) async fn plan(context: &Arc<Context>, body: DeployBody) -> Result<Answer, Problem> {
     let DeployBody { stack, mut services, paths, policies, pulls, reused_builds, options, .. } = body;
     let stack = deployable_stack(&stack)?;
-    let warnings = images::pin(context, &stack, &mut services, &pulls, &reused_builds).await?;
+    let mut warnings = images::pin(context, &stack, &mut services, &pulls, &reused_builds).await?;
+    warnings.extend(engines::survey(context, &services).await?);
     let decided = decide(context, Deploy { stack: stack.clone(), services, paths }, &options).await?;
     answer_question(context, Question::Plan { stack, decided, policies, options, warnings }).await
 }
@@ -34,7 +35,8 @@ pub(super) async fn deploy(context: &Arc<Context>, by: &Requester, body: DeployB
     let DeployBody { stack, mut services, paths, policies, pulls, reused_builds, waves, options, ack, timeout_ms } =
         body;
     let stack = deployable_stack(&stack)?;
-    let warnings = images::pin(context, &stack, &mut services, &pulls, &reused_builds).await?;
+    let mut warnings = images::pin(context, &stack, &mut services, &pulls, &reused_builds).await?;
+    warnings.extend(engines::survey(context, &services).await?);
     let decided = decide(context, Deploy { stack: stack.clone(), services, paths }, &options).await?;
     if !decided.homes.is_empty() {
         // A deploy that the core would refuse must leave no homes behind.

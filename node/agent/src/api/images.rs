@@ -8,10 +8,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dunlin_core::contract::{ImageProblem, Problem};
-use dunlin_core::images::cache;
 use dunlin_core::images::stored::{Presence, StoreFacts, StoredImage, store_name};
+use dunlin_core::images::{Reference, cache};
 use dunlin_gossip::id::NodeId;
 use dunlin_store::{Digest, Entry, Manifest, Password, Store, StoreError};
+use futures_util::future::try_join_all;
 use hyper::StatusCode;
 use hyper::body::Body;
 
@@ -22,12 +23,14 @@ use super::types::image::{
     ImageEndpoint, ImageRow, LocalImageBody, MissingParts, PushAdvice, PushBody, PushedImage, RemoveImageBody,
     RemovedImages, StoredLayer, TransferRow,
 };
-use crate::images::{ImageStore, Request, SURVEY, current, parse_digest};
+use crate::images::{ImageStore, Request, SURVEY, ask_registry, current, parse_digest};
 
 /// How long all nodes together get to delete an image.
 const REMOVAL: Duration = Duration::from_secs(30);
 /// The most nodes that are asked for their progress. A waiting deploy asks every second.
 const MAX_PROGRESS_NODES: usize = 64;
+/// The most digests of one image that are looked up. Podman lists two for each pull that gave that image.
+const MAX_DIGESTS: usize = 8;
 
 pub(super) async fn answer<B>(context: &Context, route: ImageRoute, id: &str, body: B) -> Result<Answer, Problem>
 where
@@ -128,11 +131,17 @@ async fn list_transfers(store: &ImageStore) -> Result<Vec<TransferRow>, Problem>
 
 async fn advise(context: &Context, store: &ImageStore, image: LocalImageBody) -> Result<PushAdvice, Problem> {
     let (facts, request) = (store.facts().await?, Request::Presence { image: image.name.clone() });
+    let repository = Reference::parse(&image.name).repository;
+    let ask = |digest| async move { ask_registry(context, &format!("{repository}@{digest}")).await };
+    let published = try_join_all(image.unverified_digests.iter().take(MAX_DIGESTS).map(ask)).await?;
+    if !facts.counts_as_built(&image.name, &published) {
+        return Ok(PushAdvice { push: false, built: Some(false) });
+    }
     let mut answers: BTreeMap<NodeId, Option<Presence>> =
         store.ask_all(facts.members.keys().copied().collect(), &request, SURVEY).await;
     answers.insert(context.me, store.presence(&context.drivers, &image.name).await);
     let answers = answers.into_iter().filter_map(|(node, answer)| Some((node, answer?))).collect();
-    Ok(PushAdvice { push: facts.should_push(&image.architecture, &answers) })
+    Ok(PushAdvice { push: facts.should_push(&image.architecture, &answers), built: Some(true) })
 }
 
 /// The image's id and the diff ids of its layers.

@@ -11,12 +11,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dunlin_core::contract::{AgentProblem, Problem};
+use dunlin_core::engines;
 use dunlin_core::images::{Lookup, Resolved};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, Requester, VolumeName};
 use dunlin_net::{Net, RecvHalf, SendHalf};
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream, Stream};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, duplex};
 use tokio::sync::mpsc;
@@ -37,6 +39,8 @@ pub(crate) const ACCEPTED: u8 = 0;
 const REFUSED: u8 = 1;
 /// Maximum length of a refusal's reason.
 const MAX_REASON: u64 = 4 * 1024;
+/// The longest answer about an image or an engine.
+const MAX_ENGINE_ANSWER: u64 = 64 << 10;
 /// Timeout for the other agent's status byte.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for the status byte if the other agent calls its engine, which has a timeout of 30 s.
@@ -68,6 +72,8 @@ enum Request {
     Exec { by: String, command: ExecBody },
     /// The digest of an image, as JSON of an optional [`Resolved`].
     ResolveImage(Lookup),
+    /// What the node's engine cannot do for a deploy, as JSON of an [`engines::Report`].
+    Engine(engines::Inquiry),
     /// A request of one image store to another.
     Images(images::Request),
     /// The usage of the node's allocations, as JSON of [`UsageRow`]s.
@@ -178,6 +184,7 @@ async fn send_request(net: &Net, node: NodeId, request: &Request) -> Result<(Sen
         | Request::Survey
         | Request::Usage
         | Request::ResolveImage(_)
+        | Request::Engine(_)
         | Request::Images(_) => REPLY_TIMEOUT,
     };
     let status = tokio::time::timeout(limit, recv.read_u8()).await;
@@ -238,8 +245,21 @@ pub(crate) async fn remove_volume(
 
 /// Has the engine of another node look up an image.
 pub(crate) async fn resolve_image(net: &Net, node: NodeId, lookup: &Lookup) -> Result<Option<Resolved>, Problem> {
-    let (_send, recv) = send_request(net, node, &Request::ResolveImage(lookup.clone())).await?;
-    let (mut recv, mut text) = (recv.take(MAX_REASON), Vec::new());
+    ask_for_json(net, node, &Request::ResolveImage(lookup.clone())).await
+}
+
+/// Asks another node about its engine.
+pub(crate) async fn ask_engine(
+    net: &Net,
+    node: NodeId,
+    inquiry: &engines::Inquiry,
+) -> Result<engines::Report, Problem> {
+    ask_for_json(net, node, &Request::Engine(inquiry.clone())).await
+}
+
+async fn ask_for_json<T: DeserializeOwned>(net: &Net, node: NodeId, request: &Request) -> Result<T, Problem> {
+    let (_send, recv) = send_request(net, node, request).await?;
+    let (mut recv, mut text) = (recv.take(MAX_ENGINE_ANSWER), Vec::new());
     let read = tokio::time::timeout(LOOKUP_TIMEOUT + REPLY_TIMEOUT, recv.read_to_end(&mut text)).await;
     read.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(|e| unavailable(e.to_string()))?;
     serde_json::from_slice(&text).map_err(|e| unavailable(e.to_string()))
@@ -354,6 +374,10 @@ pub(crate) fn serve(
                 Ok(Request::ResolveImage(lookup)) => {
                     send.write_u8(ACCEPTED).await?;
                     send.write_all(&serde_json::to_vec(&drivers.resolve_image(&lookup).await)?).await?;
+                }
+                Ok(Request::Engine(inquiry)) => {
+                    send.write_u8(ACCEPTED).await?;
+                    send.write_all(&serde_json::to_vec(&drivers.report_on_engine(&inquiry).await)?).await?;
                 }
                 Ok(Request::Images(request)) => {
                     send.write_u8(ACCEPTED).await?;

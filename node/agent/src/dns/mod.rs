@@ -164,7 +164,9 @@ impl NameServer {
         let (WorkloadDns::Auto, Some(ip)) = (self.workloads, bridge) else { return };
         // Try only once: a port that another program holds is unlikely to become free.
         self.workloads = WorkloadDns::At(ip);
-        if let Err(error) = self.listen(ip) {
+        let at = SocketAddr::new(ip, resolvers::PORT);
+        let is_early = self.resolvers.is_bridge_expected() && !listen_addresses::covers(self.server.addresses(), at);
+        if let Err(error) = if is_early { self.server.listen_early(at) } else { self.listen(ip) } {
             tracing::info!(%error, "cannot serve DNS to containers; set --workload-dns to another address, or to off");
             return;
         }

@@ -51,6 +51,8 @@ pub(crate) const STUBS: [IpAddr; 2] =
 /// Resolver options for workloads. A name with a dot is tried unchanged first. glibc skips a silent server after the
 /// timeout. musl uses the timeout for the whole lookup, so it must cover a slow forwarded query.
 const OPTIONS: [&str; 2] = ["ndots:1", "timeout:3"];
+/// musl ignores a longer line of `resolv.conf`, and with it the stack's own domain.
+const MAX_LINE: usize = 254;
 /// The environment variable that overrides the search path in glibc.
 const SEARCH_VARIABLE: &str = "LOCALDOMAIN";
 
@@ -93,12 +95,16 @@ struct Found {
     /// The host's search path. Set only if the host's first resolver knows the cluster's zone, because that resolver is
     /// this node or forwards the zone.
     host: Option<Vec<String>>,
+    /// The host's search domains outside the cluster's zone.
+    host_domains: Vec<String>,
     /// The addresses of other nodes that answered a probe on port 53.
     answering: BTreeSet<IpAddr>,
     /// The servers of containers in the service network.
     pool: PoolServers,
     /// True while this node takes part in the service network and has no map of it yet.
     is_map_pending: bool,
+    /// True if the engine creates its bridge on this host only with the first container, as Podman does.
+    is_bridge_expected: bool,
 }
 
 /// The name servers for workloads. The drivers read them, and the probe task updates them.
@@ -211,6 +217,11 @@ impl Resolvers {
         let knows_us =
             servers(text).first().is_some_and(|first| answers || listen_addresses::is_ours(&found.listens, *first));
         found.host = knows_us.then(|| search(text));
+        // systemd-resolved writes a dot for none. A domain in the zone would make another stack's bare names resolve.
+        let zone = format!(".{}", self.zone);
+        let is_outside = |domain: &String| !format!(".{}", domain.to_ascii_lowercase()).ends_with(&zone);
+        let domains = search(text).into_iter().map(|domain| domain.trim_end_matches('.').to_owned());
+        found.host_domains = domains.filter(|domain| !domain.is_empty() && is_outside(domain)).collect();
     }
 
     /// Probes whether the host's resolver knows this cluster.
@@ -220,6 +231,15 @@ impl Resolvers {
 
     fn search(&self, stack: &StackName) -> String {
         format!("{stack}.{}", self.zone)
+    }
+
+    /// Notes that the host will get the address of the engine's bridge, even if it does not have it now.
+    pub(crate) fn expect_bridge(&self) {
+        self.found().is_bridge_expected = true;
+    }
+
+    pub(crate) fn is_bridge_expected(&self) -> bool {
+        self.found().is_bridge_expected
     }
 
     pub(super) fn expect_network(&self) {
@@ -264,7 +284,16 @@ impl Resolvers {
         } else {
             (found.here, elsewhere)
         };
-        Some(self.conf(here?, elsewhere, stack))
+        let mut conf = self.conf(here?, elsewhere, stack);
+        // As in Docker, `dns_search` replaces the host's domains.
+        if !options.iter().any(|option| matches!(option, ContainerOption::DnsSearch(_))) {
+            for domain in &found.host_domains {
+                if format!("search {} {domain}", conf.search.join(" ")).len() <= MAX_LINE {
+                    conf.search.push(domain.clone());
+                }
+            }
+        }
+        Some(conf)
     }
 
     /// True while this node takes part in the service network and cannot tell yet which containers are attached.
@@ -281,8 +310,6 @@ impl Resolvers {
     fn conf(&self, here: IpAddr, elsewhere: Option<IpAddr>, stack: &StackName) -> ResolvConf {
         let servers = [here].iter().chain(&elsewhere).map(ToString::to_string).collect();
         let options = OPTIONS.map(str::to_owned).to_vec();
-        // Leave out the host's search path. glibc also tries it after SERVFAIL and empty answers, as while an agent
-        // starts or a service is not ready. A bare name would then resolve to an unrelated host.
         ResolvConf { servers, search: vec![self.search(stack)], options }
     }
 
@@ -502,7 +529,18 @@ mod tests {
     }
 
     #[test]
-    fn process_with_own_resolv_conf_gets_the_same_lines_as_a_container() {
+    fn container_gets_the_host_s_search_domains_unless_it_has_dns_search() {
+        let resolvers = Resolvers::new("dunlin.internal");
+        resolvers.set_container_server("172.17.0.1".parse().unwrap());
+        resolvers.read_host(&[], &format!("search lan. . blog.dunlin.internal {} corp.example", "long.".repeat(50)));
+        let search =
+            |options: &[ContainerOption]| resolvers.conf_for_container(AllocId(1), &shop(), options).unwrap().search;
+        assert_eq!(search(&[]), ["shop.dunlin.internal", "lan", "corp.example"]);
+        assert_eq!(search(&[ContainerOption::DnsSearch(vec![".".to_owned()])]), ["shop.dunlin.internal"]);
+    }
+
+    #[test]
+    fn process_with_own_resolv_conf_gets_the_servers_and_the_stack_s_domain() {
         let resolvers = Resolvers::new("dunlin.internal");
         resolvers.set_container_server("172.17.0.1".parse().unwrap());
         // The host's search path is left out, even if the host knows the zone.

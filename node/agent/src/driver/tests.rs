@@ -23,7 +23,7 @@ const TIMEOUT: Duration = Duration::from_secs(25);
 /// A mock engine that ignores this path returns an error instead of hanging.
 const NETWORKS: &str = "/networks/";
 
-async fn start(dir: &Path, engine: String) -> (Drivers, mpsc::Receiver<DriverEvent>) {
+pub(super) async fn start(dir: &Path, engine: String) -> (Drivers, mpsc::Receiver<DriverEvent>) {
     let (sender, events) = mpsc::channel(64);
     let config = DriversConfig {
         data_dir: dir.to_owned(),

@@ -11,7 +11,7 @@ use dunlin_test_host::engine::docker;
 use crate::host::{Host, image};
 use crate::registry::Registry;
 
-async fn resolve(host: &Host, image: &str, local: LocalImage) -> Option<Resolved> {
+async fn resolve(host: &Host, image: &str, local: LocalImage) -> Resolved {
     host.drivers.resolve_image(&Lookup { image: image.to_owned(), local }).await
 }
 
@@ -24,8 +24,12 @@ fn tags(repository: &str) -> Vec<String> {
 async fn imported_image_and_closed_registry_have_no_digest() {
     let Some(image) = image("imported_image_and_closed_registry_have_no_digest", &[]) else { return };
     let host = Host::new().await;
-    assert_eq!(resolve(&host, &image.name, LocalImage::IfBuilt).await, Some(Resolved::Built));
-    assert_eq!(resolve(&host, "127.0.0.1:9/dunlin-test/none:1", LocalImage::Ignored).await, None);
+    assert_eq!(resolve(&host, &image.name, LocalImage::IfBuilt).await, Resolved::Built);
+    let closed = resolve(&host, "127.0.0.1:9/dunlin-test/none:1", LocalImage::Ignored).await;
+    assert!(
+        matches!(&closed, Resolved::Failed { reason, is_absent: false } if reason.contains("refused")),
+        "{closed:?}"
+    );
 }
 
 #[tokio::test]
@@ -36,7 +40,7 @@ async fn image_pulled_by_digest_has_a_tag_until_no_revision_names_it() {
     let mut host = first.neighbour(ClusterId([0xd1; 16]), first.node()).await;
     host.adopted().await;
     let repository = format!("{}/dunlin-test/pinned", registry.address);
-    let Some(Resolved::Digest(digest)) = resolve(&host, &format!("{repository}:1"), LocalImage::Ignored).await else {
+    let Resolved::Digest(digest) = resolve(&host, &format!("{repository}:1"), LocalImage::Ignored).await else {
         panic!("the registry has that tag");
     };
     let pinned = format!("{repository}:1@{digest}");
@@ -47,7 +51,7 @@ async fn image_pulled_by_digest_has_a_tag_until_no_revision_names_it() {
     let keeping = format!("1-{}-dunlind1d1", &digest[7..19]);
     assert_eq!(tags(&repository), ["1", &keeping]);
     let local = resolve(&host, &format!("{repository}:1"), LocalImage::Preferred).await;
-    assert_eq!(local, Some(Resolved::Digest(digest)));
+    assert_eq!(local, Resolved::Digest(digest));
 
     host.drivers.release_images(async { Some([pinned].into()) }).await;
     assert_eq!(tags(&repository), ["1", &keeping]);

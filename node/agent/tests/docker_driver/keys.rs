@@ -303,3 +303,17 @@ async fn variable_without_a_value_unsets_the_image_s() {
     host.exit(1).await;
     assert_eq!(host.log(None).await, "unset 2 hello\n");
 }
+
+#[tokio::test]
+async fn warning_of_the_engine_becomes_an_event() {
+    let Some(image) = image("warning_of_the_engine_becomes_an_event", &[]) else { return };
+    let mut host = Host::new().await;
+    // Docker warns of this option with either version of control groups.
+    let options = vec![ContainerOption::OomKillDisable];
+    host.run(with(host.spec(1, &image.name, LOOP_SCRIPT), options)).await;
+    let event = tokio::time::timeout(TIMEOUT, host.drivers.next_engine_warning()).await.unwrap().to_string();
+    assert!(
+        event.starts_with("the container engine warns about t/web: ") && event.to_lowercase().contains("oom"),
+        "{event}"
+    );
+}

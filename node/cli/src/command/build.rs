@@ -10,8 +10,8 @@ use dunlin_core::images::stored::{StoredImage, store_name};
 use dunlin_core::images::{PullPolicy, Reference};
 use dunlin_gossip::model::{Image, ServiceName, Workload};
 
-use self::docker::{Builder, LocalImage};
-use super::image;
+use self::docker::Builder;
+use super::image::{self, LocalImage};
 use crate::args::BuildFlags;
 use crate::client::{Client, percent_encode};
 use crate::failure::{Failure, Kind};
@@ -206,7 +206,7 @@ impl<'a> Run<'a> {
         for name in start_order(project) {
             let Some((build, service)) = project.builds.get(name).zip(project.services.get(name)) else { continue };
             let may_pull = matches!(&service.spec.workload, Workload::Docker(container) if container.may_pull());
-            let (policy, local) = (project.pulls.get(name).copied(), Builder::inspect(&build.image));
+            let (policy, local) = (project.pulls.get(name).copied(), image::classify(client, &build.image));
             let is_stored = find_stored(stored, &build.image).is_some();
             let is_running = is_run_by(stack, stored, &build.image);
             let facts = Facts { build, flags, policy, may_pull, local, is_stored, is_running };
@@ -231,7 +231,7 @@ impl<'a> Run<'a> {
         let builds = &self.project.builds;
         let Some(build) = builds.get(name).filter(|_| self.built.insert(name)) else { return Ok(()) };
         for base in build.base_services() {
-            let is_due = |it: &Build| self.flags.build || it.is_always_built || Builder::inspect(&it.image).is_none();
+            let is_due = |it: &Build| self.flags.build || it.is_always_built || !image::is_in_engine(&it.image);
             if builds.get(base).is_some_and(is_due) {
                 self.build(base)?;
             }

@@ -14,6 +14,7 @@ use dunlin_agent::api::types::image::{
     StoredLayer,
 };
 use dunlin_compose::Project;
+use dunlin_core::images::origin::Origin;
 use dunlin_core::images::stored::name_to_look_up;
 use dunlin_core::images::{PullPolicy, Reference};
 use dunlin_gossip::model::Workload;
@@ -127,7 +128,13 @@ fn remove(client: &Client, name: &str, json: bool) -> Result<(), Failure> {
 fn inspect(name: &str) -> Result<LocalImageBody, Failure> {
     let failure =
         |error| Failure::new(Kind::Failed, format!("cannot read {name} from the engine: {error}"), "docker images");
-    engine::inspect(name).map(|image| image.body).map_err(failure)
+    let image = engine::inspect(name).map_err(failure)?.body;
+    // The containerd store leaves out the configuration of an image if it lacks the download of one of its layers.
+    if image.architecture.is_empty() {
+        let remedy = "copy it from its registry with skopeo; `dunlin image endpoint` prints the address";
+        return Err(Failure::new(Kind::Failed, format!("the engine has not kept all layers of {name}"), remedy));
+    }
+    Ok(image)
 }
 
 /// Pushes an image of the local engine for a deploy, and returns the reference for a specification.
@@ -193,8 +200,46 @@ pub(super) fn push_local_images(client: &Client, project: &mut Project) -> Resul
 
 /// True if the image was built locally and the cluster needs it. False without a local engine or an image store.
 fn is_push_needed(client: &Client, name: &str) -> bool {
-    let advice = |body| client.post::<_, PushAdvice>("images/check", &body, QUERY_TIMEOUT);
-    engine::inspect(name).is_ok_and(|image| image.is_built && advice(image.body).is_ok_and(|advice| advice.push))
+    let Ok(image) = engine::inspect(name) else { return false };
+    match image.origin {
+        Origin::Pulled(_) => false,
+        Origin::Built => check(client, &image.body).is_some_and(|advice| advice.push),
+        // An agent of version 0.2.0 does not ask the registry, and would have a pulled image pushed.
+        Origin::Unknown(_) => {
+            check(client, &image.body).is_some_and(|advice| advice.push && advice.built == Some(true))
+        }
+    }
+}
+
+fn check(client: &Client, image: &LocalImageBody) -> Option<PushAdvice> {
+    client.post("images/check", image, QUERY_TIMEOUT).ok()
+}
+
+/// How an image came to the local engine.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum LocalImage {
+    BuiltByDeploy,
+    BuiltByHand,
+    /// It was pulled, or built by hand and pushed.
+    FromRegistry,
+}
+
+/// Finds out how the local engine got an image. None if it does not have the image.
+pub(super) fn classify(client: &Client, name: &str) -> Option<LocalImage> {
+    let image = engine::inspect(name).ok()?;
+    Some(match image.origin {
+        _ if image.is_built_by_deploy => LocalImage::BuiltByDeploy,
+        Origin::Pulled(_) => LocalImage::FromRegistry,
+        Origin::Unknown(_) if check(client, &image.body).is_some_and(|advice| advice.built == Some(false)) => {
+            LocalImage::FromRegistry
+        }
+        Origin::Built | Origin::Unknown(_) => LocalImage::BuiltByHand,
+    })
+}
+
+/// True if the local engine has an image of this name.
+pub(super) fn is_in_engine(name: &str) -> bool {
+    engine::inspect(name).is_ok()
 }
 
 /// Fetches the replicas that wait for a stored image. Empty if the request fails, as it does with an older agent.

@@ -13,7 +13,7 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{DriverKind, Phase, Service, Workload};
 use serde::{Deserialize, Serialize};
 
-use super::{PullPolicy, Reference, cache, container, short_name, unpinned};
+use super::{PullPolicy, Reference, Resolved, cache, container, short_name, unpinned};
 use crate::contract::ImageProblem;
 use crate::text::{node_name, replica_text};
 use crate::view::View;
@@ -138,6 +138,8 @@ pub struct StoreFacts {
     pub in_use: BTreeSet<StoredImage>,
     /// The digests of the registries' images that such revisions name.
     pub pinned: BTreeSet<String>,
+    /// The names of those images, as [`store_name`] gives them.
+    pub pinned_names: BTreeSet<String>,
     /// The services that run or are about to run each digest.
     pub services: BTreeMap<String, Vec<String>>,
     /// The replicas that do not yet run the stored or cached image of their service.
@@ -155,8 +157,10 @@ impl StoreFacts {
             facts.members.insert(*node, Member { name: node_name(view, *node), engine });
         }
         facts.in_use = view.all_revisions().flat_map(|service| needed_by(service)).collect();
-        let pinned = view.all_revisions().filter_map(|service| cache::pinned_image(service));
-        facts.pinned = pinned.map(|(_, digest)| digest.to_string()).collect();
+        for (name, digest) in view.all_revisions().filter_map(|service| cache::pinned_image(service)) {
+            facts.pinned.insert(digest.to_string());
+            facts.pinned_names.extend(store_name(name));
+        }
         let needs = view.services().iter().flat_map(|(key, force)| {
             let pinned = cache::pinned_image(&force.service)
                 .map(|(name, digest)| StoredImage { name: name.to_string(), digest: digest.to_string() });
@@ -205,6 +209,20 @@ impl StoreFacts {
         }
         let offered = offered.into_iter().collect::<Vec<_>>().join(", ");
         Err(ImageProblem::WrongArchitecture { name: name.to_string(), built_for: architecture.to_string(), offered })
+    }
+
+    /// True if an image whose engine does not know its origin counts as built. `answers` are the registry's, one for
+    /// each digest of the image.
+    ///
+    /// Without an answer it counts as built, so that the image at hand runs. The exception is a name that the cluster
+    /// already gets from a registry: an outage of that registry must not replace replicas.
+    #[must_use]
+    pub fn counts_as_built(&self, name: &str, answers: &[Option<Resolved>]) -> bool {
+        let is_absent = |answer: &Option<Resolved>| matches!(answer, Some(Resolved::Failed { is_absent: true, .. }));
+        if answers.iter().any(|answer| matches!(answer, Some(Resolved::Digest(_)))) {
+            return false;
+        }
+        answers.iter().all(is_absent) || !store_name(name).is_ok_and(|name| self.pinned_names.contains(&name))
     }
 
     /// True if a deploy should push an image that was built on the deploying host.
@@ -272,6 +290,16 @@ mod tests {
         let facts = cluster(&[Some("amd64"), None]);
         assert_eq!(facts.check_architecture("web:1", "amd64"), Ok(()));
         assert!(facts.check_architecture("web:1", "arm64").is_err());
+    }
+
+    #[test]
+    fn image_counts_as_built_unless_a_registry_has_it_or_had_its_name() {
+        let failed = |is_absent| Some(Resolved::Failed { reason: String::new(), is_absent });
+        let facts = StoreFacts { pinned_names: ["redis:7".to_string()].into(), ..StoreFacts::default() };
+        assert!(!facts.counts_as_built("web", &[failed(true), Some(Resolved::Digest("sha256:00".into()))]));
+        assert!(facts.counts_as_built("web", &[failed(false)]));
+        assert!(facts.counts_as_built("redis:7", &[failed(true)]));
+        assert!(!facts.counts_as_built("redis:7", &[failed(false)]));
     }
 
     #[test]

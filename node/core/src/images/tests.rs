@@ -70,6 +70,15 @@ fn unreachable_registry_keeps_the_revision() {
 }
 
 #[test]
+fn warning_has_the_reason_of_the_registry() {
+    let failed = || Some(Resolved::Failed { reason: "too many requests".into(), is_absent: false });
+    let (image, warnings) = pin(&running(Some("web:1@sha256:01")), "web:1", None, failed());
+    assert_eq!(image, "web:1@sha256:01");
+    assert_eq!(warnings, ["no registry answers for web:1; the digest of the last deploy stays (too many requests)"]);
+    assert!(pin(&running(None), "web:1", None, failed()).1[0].ends_with("under that tag (too many requests)"));
+}
+
+#[test]
 fn digest_of_another_tag_is_not_kept() {
     let (image, warnings) = pin(&running(Some("web:1@sha256:01")), "web:2", None, None);
     assert_eq!(image, "web:2");

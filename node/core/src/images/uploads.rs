@@ -86,7 +86,7 @@ impl Pinning {
         }
         let names = listed(passed_over.into_iter().collect());
         Vec::from([format!(
-            "this stack does not get another deploy's upload of {names}; to run that, use `dunlin image push`"
+            "this stack does not get another deploy's upload of {names}; `dunlin image push` on that host overrides this"
         )])
     }
 

@@ -58,6 +58,9 @@ pub struct LocalImageBody {
     pub architecture: String,
     /// The digests of its uncompressed layers, the lowest first.
     pub diff_ids: Vec<String>,
+    /// Its digests, if the engine cannot tell whether it built or pulled the image. `check` asks the registry.
+    #[serde(default)]
+    pub unverified_digests: Vec<String>,
 }
 
 /// The answer of `POST /v1/images/check`.
@@ -65,6 +68,9 @@ pub struct LocalImageBody {
 pub struct PushAdvice {
     /// True if a deploy should push the image.
     pub push: bool,
+    /// False if the image came from its registry, judging by `unverified_digests`.
+    #[serde(default)]
+    pub built: Option<bool>,
 }
 
 /// The answer of `POST /v1/images/prepare`.

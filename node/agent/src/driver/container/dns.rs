@@ -81,17 +81,21 @@ impl Engine {
         if let Some(expected) = expected {
             let (engine, id, servers) = (Arc::clone(self), id.to_owned(), DnsSettings::of(options).servers.to_vec());
             registration.spawn(async move {
-                let address = engine.address_of(&id).await?;
+                let (address, pid) = engine.locate(&id).await?;
                 // A loopback address means a server in the container itself.
                 let reach = |server: IpAddr| SocketAddr::new(if server.is_loopback() { address } else { server }, PORT);
-                Some(expected.register(address, servers.into_iter().map(reach).collect()))
+                Some(expected.register(
+                    address,
+                    servers.into_iter().map(reach).collect(),
+                    engine.find_dns_sockets(&id, pid),
+                ))
             });
         }
         registration
     }
 
-    /// A container's IPv4 address. None if it has ended, or has no network of its own.
-    async fn address_of(&self, id: &str) -> Option<IpAddr> {
+    /// A container's IPv4 address and main process. None if it has ended, or has no network of its own.
+    async fn locate(&self, id: &str) -> Option<(IpAddr, i64)> {
         loop {
             if let Ok(docker) = self.client() {
                 match call(self.inspect(&docker, id)).await {
@@ -99,7 +103,8 @@ impl Engine {
                         // A container that joined the service network late is also on the engine's `bridge`.
                         let networks = container.network_settings?.networks?.into_iter();
                         let (_, network) = networks.min_by_key(|(name, _)| name == "bridge")?;
-                        return network.ip_address?.parse().ok();
+                        let pid = container.state.and_then(|state| state.pid).unwrap_or_default();
+                        return Some((network.ip_address?.parse().ok()?, pid));
                     }
                     Err(error) if status(&error) == Some(404) => return None,
                     Err(_) => {}

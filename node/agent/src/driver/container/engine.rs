@@ -7,30 +7,37 @@
 mod bindings;
 mod bounds;
 mod cached;
+mod connect;
 mod description;
 mod digests;
+mod head;
 mod image_env;
 mod logins;
 mod long_calls;
+mod lookup;
 mod pulls;
 mod queue;
 mod raw;
 mod restarts;
+mod routes;
 mod space;
 mod stored;
+mod survey;
+mod warnings;
 
 use std::future::Future;
 use std::net::IpAddr;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use bollard::Docker;
 use bollard::errors::Error;
 use bollard::models::{ContainerCreateBody, ContainerSummary, ContainerSummaryStateEnum, HostConfig, PortMap};
 use bollard::query_parameters::{
     KillContainerOptionsBuilder, LogsOptionsBuilder, RemoveContainerOptionsBuilder, StartContainerOptions,
     WaitContainerOptions,
 };
-use bollard::{API_DEFAULT_VERSION, Docker};
 use bytes::Bytes;
 use dunlin_core::contract::{Exit, StartFailure, StartSpec};
 use dunlin_gossip::id::{ClusterId, NodeId};
@@ -39,7 +46,9 @@ use futures_util::{Stream, StreamExt};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-pub(crate) use digests::LOOKUP_TIMEOUT;
+pub(in crate::driver) use connect::host_from_environment;
+pub(in crate::driver) use digests::with_default_tag;
+pub(crate) use lookup::LOOKUP_TIMEOUT;
 use pulls::Pulls;
 
 use super::bridge;
@@ -71,6 +80,8 @@ pub(in crate::driver) struct Engine {
     host: String,
     last_ping: Mutex<PingState>,
     description: description::LastDescription,
+    is_podman: AtomicBool,
+    warnings: warnings::Warnings,
     pulls: Pulls,
     logins: logins::Logins,
     publish_on: PublishOn,
@@ -134,12 +145,6 @@ pub(in crate::driver) enum CreateError {
     Failed(StartFailure),
 }
 
-/// The engine's address from `DOCKER_HOST`, or the default.
-pub(in crate::driver) fn host_from_environment() -> String {
-    let host = std::env::var("DOCKER_HOST").ok().filter(|host| !host.is_empty());
-    host.unwrap_or_else(|| "unix:///var/run/docker.sock".to_owned())
-}
-
 impl Engine {
     pub(in crate::driver) fn new(
         cluster: ClusterId,
@@ -161,6 +166,8 @@ impl Engine {
             host,
             last_ping,
             description: description::LastDescription::default(),
+            is_podman: AtomicBool::new(false),
+            warnings: warnings::Warnings::new(),
             pulls,
             logins: logins::Logins::default(),
             publish_on,
@@ -189,10 +196,7 @@ impl Engine {
             match &known {
                 Some(known) => known.ping().await.map(|_| known.clone()),
                 None if !self.has_unix_socket() => Err(Error::UnsupportedURISchemeError { uri: self.host.clone() }),
-                None => {
-                    let new = Docker::connect_with_unix(&self.host, CALL_TIMEOUT.as_secs(), API_DEFAULT_VERSION)?;
-                    new.negotiate_version().await
-                }
+                None => self.connect().await,
             }
         });
         let pinged = pinged.await;
@@ -257,6 +261,7 @@ impl Engine {
         self.save_options(spec).await.map_err(CreateError::Failed)?;
         match self.create_with_dns(&docker, &name, spec, body).await {
             Ok(made) => {
+                self.warnings.record(&spec.replica.service, &made.warnings);
                 if is_pulled {
                     self.retain_image(&image.image).await;
                 }
@@ -429,12 +434,6 @@ impl Engine {
     }
 }
 
-/// Adds `:latest` to an image without a tag or digest. Otherwise the API would pull all tags.
-pub(in crate::driver) fn with_default_tag(image: &str) -> String {
-    let tagged = image.rsplit('/').next().is_some_and(|last| last.contains([':', '@']));
-    if tagged { image.to_owned() } else { format!("{image}:latest") }
-}
-
 pub(in crate::driver) async fn call<T>(call: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
     timeout(CALL_TIMEOUT, call).await.unwrap_or(Err(Error::RequestTimeoutError))
 }
@@ -497,17 +496,11 @@ fn read(container: &ContainerSummary) -> Option<ContainerInfo> {
 }
 
 #[cfg(test)]
+mod mock_tests;
+
+#[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn image_without_tag_means_latest() {
-        assert_eq!(with_default_tag("nginx"), "nginx:latest");
-        assert_eq!(with_default_tag("registry.example:5000/a/web"), "registry.example:5000/a/web:latest");
-        for whole in ["nginx:1.29", "registry.example:5000/web:2", "web@sha256:00"] {
-            assert_eq!(with_default_tag(whole), whole);
-        }
-    }
 
     #[test]
     fn container_is_leased_only_if_label_has_value() {

@@ -5,6 +5,7 @@
 
 mod attach;
 mod cleanup;
+mod namespace;
 mod routes;
 
 use std::net::Ipv4Addr;
@@ -28,7 +29,7 @@ pub(in crate::driver) use attach::Interfaces;
 pub(crate) use cleanup::remove_docker_networks;
 
 use super::bridge::BRIDGE_OPTION;
-use super::engine::{Engine, call, describe_error, status};
+use super::engine::{Engine, PING_TIMEOUT, call, describe_error, status};
 use super::volumes::sees_host;
 use crate::driver::Drivers;
 use crate::host;
@@ -83,6 +84,10 @@ impl Drivers {
     /// Fails if the engine is known to be unfit for the service network. An absent engine passes.
     pub(crate) async fn check_engine_for_network(&self) -> Result<(), EngineObstacle> {
         let engine = &self.shared.engine;
+        // An engine that its socket has just started may be Podman, and its answer decides for the agent's lifetime.
+        if engine.client().is_err() && engine.is_silent() {
+            engine.ping(PING_TIMEOUT).await;
+        }
         let if_slow = if engine.is_bridge_elsewhere() { Err(EngineObstacle::Remote) } else { Ok(()) };
         timeout(CHECK_TIMEOUT, engine.check_for_network()).await.unwrap_or(if_slow)
     }
@@ -120,12 +125,12 @@ impl Engine {
         if !self.has_unix_socket() {
             return Err(EngineObstacle::Remote);
         }
+        if self.is_podman() {
+            return Err(EngineObstacle::Podman);
+        }
         let Ok(docker) = self.client() else { return Ok(()) };
-        let (info, version) = tokio::join!(call(docker.info()), call(docker.version()));
-        let (info, version) = (info.unwrap_or_default(), version.unwrap_or_default());
-        if version.components.iter().flatten().any(|component| component.name.starts_with("Podman")) {
-            Err(EngineObstacle::Podman)
-        } else if info.security_options.iter().flatten().any(|option| option == "name=rootless") {
+        let info = call(docker.info()).await.unwrap_or_default();
+        if info.security_options.iter().flatten().any(|option| option == "name=rootless") {
             Err(EngineObstacle::Rootless)
         } else if self.is_bridge_elsewhere() || !sees_host(&info).await {
             Err(EngineObstacle::Remote)

@@ -9,20 +9,10 @@ use std::process::{Command, Stdio};
 use dunlin_compose::{Build, BuildContext, BuildSecret, Dockerfile};
 use dunlin_core::images::BUILT_LABEL;
 use dunlin_gossip::model::ServiceName;
-use serde_json::Value;
 
 use crate::failure::{Failure, Kind};
 
 const INSTALL_BUILDX: &str = "install Docker's buildx plugin and leave DOCKER_BUILDKIT unset, or remove that setting";
-
-/// How an image came to the local engine.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum LocalImage {
-    BuiltByDeploy,
-    BuiltByHand,
-    /// It was pulled, or built by hand and pushed.
-    FromRegistry,
-}
 
 /// The `docker` program, with an engine that answers.
 pub(super) struct Builder {
@@ -78,19 +68,6 @@ impl Builder {
 
     fn has(&self, option: &str) -> bool {
         self.options.contains(option)
-    }
-
-    /// Finds out how the engine got an image. Returns `None` if it does not have the image.
-    pub(super) fn inspect(image: &str) -> Option<LocalImage> {
-        let found: Value = serde_json::from_str(&output_of(docker().args(["image", "inspect", image])).ok()?).ok()?;
-        let found = found.get(0)?;
-        Some(if found["Config"]["Labels"][BUILT_LABEL] == image {
-            LocalImage::BuiltByDeploy
-        } else if found["RepoDigests"].as_array().is_none_or(Vec::is_empty) {
-            LocalImage::BuiltByHand
-        } else {
-            LocalImage::FromRegistry
-        })
     }
 
     /// Builds one image. The builder's output goes to standard error as it comes.

@@ -5,7 +5,8 @@ use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use dunlin_agent::api::types::image::LocalImageBody;
-use dunlin_core::images::{Reference, short_name};
+use dunlin_core::images::BUILT_LABEL;
+use dunlin_core::images::origin::{Origin, Provenance};
 use serde_json::Value;
 
 use crate::client::percent_encode;
@@ -18,30 +19,42 @@ const MAX_ANSWER: u64 = 4 << 20;
 /// An image in the local engine.
 pub(super) struct LocalImage {
     pub(super) body: LocalImageBody,
-    /// True if the engine has neither pulled it from a registry under this name, nor pushed it there.
-    pub(super) is_built: bool,
+    pub(super) origin: Origin,
+    /// True if a deploy built it under this name.
+    pub(super) is_built_by_deploy: bool,
 }
 
 pub(super) fn inspect(name: &str) -> io::Result<LocalImage> {
-    let answer = get(&format!("images/{}/json", percent_encode(name)), Some(INSPECT))?;
-    let image: Value = serde_json::from_reader(answer.take(MAX_ANSWER))?;
+    let Answer { body, is_podman } = get(&format!("images/{}/json", percent_encode(name)), Some(INSPECT))?;
+    let image: Value = serde_json::from_reader(body.take(MAX_ANSWER))?;
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let texts = |value: &Value| value.as_array().into_iter().flatten().map(text).collect::<Vec<_>>();
-    let repository = |image: &str| short_name(Reference::parse(image).repository).to_owned();
-    let is_built = texts(&image["RepoDigests"]).iter().all(|pulled| repository(pulled) != repository(name));
-    // Podman leaves out the algorithm.
-    let id = format!("sha256:{}", text(&image["Id"]).trim_start_matches("sha256:"));
-    let (architecture, diff_ids) = (text(&image["Architecture"]), texts(&image["RootFS"]["Layers"]));
-    Ok(LocalImage { body: LocalImageBody { name: name.to_owned(), id, architecture, diff_ids }, is_built })
+    let origin = serde_json::from_value::<Provenance>(image.clone())?.origin(name, is_podman);
+    let body = LocalImageBody {
+        name: name.to_owned(),
+        // Podman leaves out the algorithm.
+        id: format!("sha256:{}", text(&image["Id"]).trim_start_matches("sha256:")),
+        architecture: text(&image["Architecture"]),
+        diff_ids: image["RootFS"]["Layers"].as_array().into_iter().flatten().map(text).collect(),
+        unverified_digests: match &origin {
+            Origin::Unknown(digests) => digests.clone(),
+            Origin::Built | Origin::Pulled(_) => Vec::new(),
+        },
+    };
+    Ok(LocalImage { body, origin, is_built_by_deploy: image["Config"]["Labels"][BUILT_LABEL] == name })
 }
 
 /// Streams the archive of `docker save`. There is no timeout: the engine may be silent for minutes while it exports.
 pub(super) fn save(id: &str) -> io::Result<impl Read + use<>> {
-    get(&format!("images/{id}/get"), None)
+    Ok(get(&format!("images/{id}/get"), None)?.body)
+}
+
+struct Answer {
+    body: BufReader<UnixStream>,
+    is_podman: bool,
 }
 
 /// Sends a GET request. It uses HTTP/1.0, so that the body is not chunked and ends with the connection.
-fn get(path: &str, within: Option<Duration>) -> io::Result<BufReader<UnixStream>> {
+fn get(path: &str, within: Option<Duration>) -> io::Result<Answer> {
     let host = std::env::var("DOCKER_HOST").ok().filter(|host| !host.is_empty());
     let host = host.as_deref().unwrap_or("unix:///var/run/docker.sock");
     let socket =
@@ -51,9 +64,10 @@ fn get(path: &str, within: Option<Duration>) -> io::Result<BufReader<UnixStream>
     stream.write_all(format!("GET /{path} HTTP/1.0\r\nhost: docker\r\n\r\n").as_bytes())?;
     let (mut answer, mut status) = (BufReader::new(stream), String::new());
     answer.read_line(&mut status)?;
-    while answer.read_line(&mut String::new())? > "\r\n".len() {}
+    let mut headers = String::new();
+    while answer.read_line(&mut headers)? > "\r\n".len() {}
     if status.split(' ').nth(1) == Some("200") {
-        return Ok(answer);
+        return Ok(Answer { body: answer, is_podman: headers.to_ascii_lowercase().contains("libpod-api-version:") });
     }
     let error: Value = serde_json::from_reader(answer.take(MAX_ANSWER)).unwrap_or_default();
     Err(io::Error::other(error["message"].as_str().unwrap_or_else(|| status.trim()).to_owned()))

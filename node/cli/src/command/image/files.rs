@@ -37,7 +37,7 @@ pub(in crate::command) fn store_path(client: Option<&Client>, path: &str) -> Opt
 
 fn push(client: &Client, name: String, packed: &Packed) -> Result<String, Failure> {
     let (id, diff_ids) = (Digest::of(packed.config.as_bytes()).to_string(), vec![packed.diff_id.to_string()]);
-    let image = LocalImageBody { name, id, architecture: String::new(), diff_ids };
+    let image = LocalImageBody { name, id, architecture: String::new(), diff_ids, unverified_digests: Vec::new() };
     let missing: MissingParts = client.post("images/prepare", &image, QUERY_TIMEOUT)?;
     if !missing.layers.is_empty() {
         let _stored: StoredLayer =

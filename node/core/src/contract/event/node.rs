@@ -56,6 +56,8 @@ coded_enum! {
         "network-not-removed" => NetworkNotRemoved { error: String },
         /// A peer sent a part of an image whose content does not match its digest. The node did not store it.
         "wrong-digest" => WrongDigest { peer: String, digest: String },
+        /// The container engine created a container with a warning, for example that it discarded a limit.
+        "engine-warning" => EngineWarning { service: String, text: String },
         /// Too many events occurred at once, and some are missing.
         "events-dropped" => EventsDropped { count: u64 },
     }
@@ -77,6 +79,7 @@ impl NodeEvent {
             | Self::UnknownFields { .. }
             | Self::NetworkRepaired { .. }
             | Self::WrongDigest { .. }
+            | Self::EngineWarning { .. }
             | Self::EventsDropped { .. } => NoticeLevel::Warn,
             Self::DiskFailed { .. }
             | Self::StateOutdated
@@ -137,6 +140,7 @@ impl fmt::Display for NodeEvent {
             Self::WrongDigest { peer, digest } => {
                 write!(f, "{peer} sent a damaged image blob ({digest:.19}), which is not stored; check its disk")
             }
+            Self::EngineWarning { service, text } => write!(f, "the container engine warns about {service}: {text}"),
             Self::EventsDropped { count } => write!(f, "dropped {count} events: too many occurred at once"),
         }
     }

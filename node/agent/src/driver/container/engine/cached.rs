@@ -9,6 +9,7 @@ use std::io;
 use std::sync::Arc;
 
 use bollard::Docker;
+use bollard::errors::Error;
 use dunlin_core::contract::Problem;
 use dunlin_core::images::cache::split;
 use dunlin_store::Digest;
@@ -93,7 +94,12 @@ async fn export(store: &ImageStore, docker: Docker, queue: &Queue, image: &str, 
         return Ok(());
     }
     let describe = |problem| Problem::from(problem).to_string();
-    let found = call(docker.inspect_image(name)).await.map_err(|error| text(&error))?;
+    let found = call(docker.inspect_image(name)).await.map_err(|error| match error {
+        // The containerd store skips the download of a layer that it has unpacked for another image, in whatever
+        // compression. It then describes the image without its layers, and cannot export it.
+        Error::JsonDataError { .. } => "its engine has not kept all layers of the image".to_owned(),
+        other => text(&other),
+    })?;
     let layers = found.root_fs.and_then(|root| root.layers).unwrap_or_default();
     let diff_ids = layers.iter().map(|id| Digest::parse(id)).collect::<Option<Vec<_>>>();
     let (id, diff_ids) = found.id.zip(diff_ids).ok_or("the engine does not name the image's layers")?;

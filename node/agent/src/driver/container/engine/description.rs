@@ -6,11 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bollard::errors::Error;
+use dunlin_core::engines::Limit;
 use hyper::Method;
 use serde_json::Value;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
+use super::routes::RegistrySettings;
 use super::{Engine, call};
 
 /// How long a description is reused. Podman needs seconds for one, and Docker reloads some settings without a restart.
@@ -21,11 +23,19 @@ const FRESH_FOR: Duration = Duration::from_secs(30);
 pub(in crate::driver) struct Description {
     /// The folder of the engine's data, if it names one.
     pub(in crate::driver) root_dir: Option<String>,
+    /// The limits that it discards, because the kernel lacks their controller.
+    pub(super) unenforced: Vec<Limit>,
+    pub(super) registries: Arc<RegistrySettings>,
 }
 
 impl Description {
     fn read(info: &Value) -> Self {
-        Self { root_dir: info["DockerRootDir"].as_str().map(str::to_owned) }
+        let limits = [(Limit::Memory, "MemoryLimit"), (Limit::Cpu, "CpuCfsQuota")];
+        Self {
+            root_dir: info["DockerRootDir"].as_str().map(str::to_owned),
+            unenforced: limits.into_iter().filter(|(_, key)| info[key] == false).map(|(limit, _)| limit).collect(),
+            registries: Arc::new(RegistrySettings::read(info)),
+        }
     }
 }
 

@@ -1,37 +1,22 @@
-//! Resolves tags to digests, and manages the retention tags that protect images pulled by digest.
+//! Manages the retention tags that protect images pulled by digest.
 //!
 //! `docker image prune` deletes an image that has no tag. So a node tags what it runs by digest, and removes that tag
 //! once no revision names the digest any more.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
-use bollard::Docker;
-use bollard::auth::DockerCredentials;
 use bollard::query_parameters::{ListImagesOptions, RemoveImageOptions, TagImageOptionsBuilder};
-use dunlin_core::images::{LocalImage, Lookup, Reference, Resolved, short_name};
-use tokio::time::timeout;
+use dunlin_core::images::Reference;
 
-use super::{Engine, call, text};
+use super::{Engine, call};
 use crate::driver::Drivers;
 
-/// Timeout of a registry lookup. A guess: the engine needs several round trips to Docker Hub for one.
-pub(crate) const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Digits of a digest in a tag, as many as `docker images` shows of an id.
 const SHORT_DIGEST: usize = 12;
 /// Characters of the original tag in a retention tag. A tag has 128 at most.
 const MAX_TAG_PREFIX: usize = 96;
 
 impl Drivers {
-    /// Resolves a tag to its digest. None if neither the engine nor the registry answers within [`LOOKUP_TIMEOUT`].
-    pub async fn resolve_image(&self, lookup: &Lookup) -> Option<Resolved> {
-        let engine = &self.shared.engine;
-        let (docker, credentials) = engine.logins.authorize(engine.client().ok()?, &lookup.image);
-        let resolved = timeout(LOOKUP_TIMEOUT, resolve(&docker, lookup, credentials)).await;
-        let resolved = resolved.unwrap_or_else(|_| Err(format!("no answer within {LOOKUP_TIMEOUT:?}")));
-        resolved.inspect_err(|why| tracing::info!(image = lookup.image, why, "cannot resolve the image's digest")).ok()
-    }
-
     /// Removes this cluster's retention tags from images that `in_use` does not name. The engine deletes an image with
     /// its last tag, unless a container uses it.
     pub async fn release_images(&self, in_use: impl Future<Output = Option<BTreeSet<String>>>) {
@@ -59,24 +44,10 @@ impl Engine {
     }
 }
 
-async fn resolve(
-    docker: &Docker,
-    Lookup { image, local }: &Lookup,
-    credentials: Option<DockerCredentials>,
-) -> Result<Resolved, String> {
-    if *local != LocalImage::Ignored
-        && let Ok(found) = docker.inspect_image(image).await
-    {
-        let repository = short_name(Reference::parse(image).repository);
-        let pulled = found.repo_digests.iter().flatten().map(|pulled| Reference::parse(pulled));
-        match pulled.filter(|pulled| short_name(pulled.repository) == repository).find_map(|pulled| pulled.digest) {
-            None => return Ok(Resolved::Built),
-            Some(digest) if *local == LocalImage::Preferred => return Ok(Resolved::Digest(digest.to_owned())),
-            Some(_) => {}
-        }
-    }
-    let found = docker.inspect_registry_image(image, credentials).await.map_err(|error| text(&error))?;
-    found.descriptor.digest.map(Resolved::Digest).ok_or_else(|| "the answer has no digest".to_owned())
+/// Adds `:latest` to an image without a tag or digest. Otherwise the API would pull all tags.
+pub(in crate::driver) fn with_default_tag(image: &str) -> String {
+    let tagged = image.rsplit('/').next().is_some_and(|last| last.contains([':', '@']));
+    if tagged { image.to_owned() } else { format!("{image}:latest") }
 }
 
 /// Shortens a reference for messages. A full digest of 64 digits would crowd the rest out of a refusal.
@@ -149,6 +120,20 @@ impl Engine {
         let options = TagImageOptionsBuilder::default().repo(Reference::parse(image).repository).tag(tag).build();
         if let Err(error) = call(docker.tag_image(image, Some(options))).await {
             tracing::warn!(image, tag, %error, "the engine did not tag an image, so a prune may delete it");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn image_without_tag_means_latest() {
+        assert_eq!(with_default_tag("nginx"), "nginx:latest");
+        assert_eq!(with_default_tag("registry.example:5000/a/web"), "registry.example:5000/a/web:latest");
+        for whole in ["nginx:1.29", "registry.example:5000/web:2", "web@sha256:00"] {
+            assert_eq!(with_default_tag(whole), whole);
         }
     }
 }

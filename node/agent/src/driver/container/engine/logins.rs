@@ -27,8 +27,18 @@ impl Logins {
 
     /// The credentials for an image's registry, if there are any, and a client that can send them.
     pub(super) fn authorize(&self, docker: Docker, image: &str) -> (Docker, Option<DockerCredentials>) {
-        let found = host_of(image).and_then(|host| self.lock().iter().find(|it| it.registry == host).map(credentials));
-        (with_url_safe_credentials(docker), found)
+        (with_url_safe_credentials(docker), self.find(image).as_ref().map(credentials))
+    }
+
+    /// The login for an image's registry.
+    pub(super) fn find(&self, image: &str) -> Option<LoginBody> {
+        let host = host_of(image)?;
+        self.lock().iter().find(|login| login.registry == host).cloned()
+    }
+
+    /// Removes the password of an image's registry from a text that the registry wrote.
+    pub(super) fn hide_password(&self, image: &str, text: &str) -> String {
+        self.find(image).map_or_else(|| text.to_owned(), |login| text.replace(&login.password.0, "(hidden)"))
     }
 }
 

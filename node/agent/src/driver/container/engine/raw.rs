@@ -14,6 +14,7 @@ use bollard::{ClientVersion, Docker};
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full};
 use hyper::client::conn::http1;
+use hyper::http::response::Parts;
 use hyper::{Method, Request};
 use hyper_util::rt::TokioIo;
 use serde_json::Value;
@@ -91,20 +92,25 @@ impl Engine {
         path: &str,
         body: String,
     ) -> Result<Value, Error> {
+        let (head, body) = self.exchange(method, &format!("/v{}/{path}", docker.client_version()), body).await?;
+        let answer: Value = serde_json::from_slice(&body)?;
+        if head.status.is_success() {
+            return Ok(answer);
+        }
+        let message = answer["message"].as_str().unwrap_or_default().to_owned();
+        Err(Error::DockerResponseServerError { status_code: head.status.as_u16(), message })
+    }
+
+    /// Sends one request to the engine.
+    pub(super) async fn exchange(&self, method: Method, path: &str, body: String) -> Result<(Parts, Bytes), Error> {
         let stream = UnixStream::connect(self.host.trim_start_matches("unix://")).await?;
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-        let request = Request::builder().method(method).uri(format!("/v{}/{path}", docker.client_version()));
+        let request = Request::builder().method(method).uri(path);
         let request = request.header("host", "engine").header("content-type", "application/json");
         let request = request.body(Full::new(Bytes::from(body))).map_err(io::Error::other)?;
         let exchange = async move {
             let (head, body) = sender.send_request(request).await?.into_parts();
-            let body = body.collect().await?.to_bytes();
-            let answer: Value = serde_json::from_slice(&body)?;
-            if head.status.is_success() {
-                return Ok(answer);
-            }
-            let message = answer["message"].as_str().unwrap_or_default().to_owned();
-            Err(Error::DockerResponseServerError { status_code: head.status.as_u16(), message })
+            Ok((head, body.collect().await?.to_bytes()))
         };
         // The connection ends when the exchange drops its sender.
         tokio::join!(exchange, connection).0

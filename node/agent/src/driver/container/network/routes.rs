@@ -1,13 +1,14 @@
 //! Adds routes inside a container's network namespace. The image needs no program for that.
 
-use std::fs::{self, File};
 use std::io;
-use std::net::{Ipv4Addr, UdpSocket};
+use std::net::Ipv4Addr;
 use std::os::fd::AsRawFd as _;
 
 use ipnet::Ipv4Net;
 use nix::errno::Errno;
-use nix::sched::{CloneFlags, setns};
+use nix::sys::socket::SockType;
+
+use super::namespace::Namespace;
 
 nix::ioctl_write_ptr_bad!(
     /// Adds a route to the namespace of a socket.
@@ -18,17 +19,7 @@ nix::ioctl_write_ptr_bad!(
 
 /// Routes the destinations through a gateway, in the container with this id and main process. Existing routes stay.
 pub(super) fn add(id: &str, pid: i64, destinations: &[Ipv4Net], gateway: Ipv4Addr) -> io::Result<()> {
-    let namespace = File::open(format!("/proc/{pid}/ns/net"))?;
-    // The id belongs to another process if the container has just exited or the agent has its own PID namespace.
-    if !fs::read_to_string(format!("/proc/{pid}/cgroup"))?.contains(id) {
-        return Err(io::Error::other("the agent does not see the container's process"));
-    }
-    // A socket stays in the namespace in which it was created, so a short-lived thread enters it.
-    let open = std::thread::Builder::new().spawn(move || {
-        setns(namespace, CloneFlags::CLONE_NEWNET)?;
-        UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))
-    });
-    let socket = open?.join().map_err(|_| io::Error::other("a thread has panicked"))??;
+    let socket = Namespace::find(id, pid)?.open_socket(SockType::Datagram)?;
     for destination in destinations {
         // SAFETY: the struct has only numbers and a pointer that may be null.
         let mut route: libc::rtentry = unsafe { std::mem::zeroed() };

@@ -1,0 +1,48 @@
+//! Tells the user where container engines fall short: in a deploy's warnings, in `dunlin doctor`, and as events.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dunlin_core::contract::Problem;
+use dunlin_core::engines::{Inquiry, Report, find_gaps};
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{Service, ServiceName};
+use futures_util::{StreamExt as _, stream};
+use tokio::time::sleep;
+
+use crate::api::call::LoopHandle;
+use crate::api::{Context, relay};
+use crate::driver::Drivers;
+
+/// How long the engines get to answer. A deploy goes on without the answers of the others.
+const SURVEY: Duration = Duration::from_secs(3);
+/// Nodes that are asked at a time.
+const AT_A_TIME: usize = 32;
+
+/// Asks all engines about the services of a deploy, and returns the warnings.
+pub(crate) async fn survey(
+    context: &Context,
+    services: &BTreeMap<ServiceName, Service>,
+) -> Result<Vec<String>, Problem> {
+    let Some(inquiry) = &Inquiry::new(services) else { return Ok(Vec::new()) };
+    let ask = |node: NodeId| async move {
+        if node == context.me {
+            return Some((node, context.drivers.report_on_engine(inquiry).await));
+        }
+        Some((node, relay::ask_engine(&context.net, node, inquiry).await.ok()?))
+    };
+    let answers = stream::iter(context.handle.engines().await?).map(ask).buffer_unordered(AT_A_TIME);
+    let answers: Vec<_> = answers.take_until(sleep(SURVEY)).collect().await;
+    let (nodes, reports): (Vec<NodeId>, Vec<Report>) = answers.into_iter().flatten().unzip();
+    let mut reports: Vec<(String, Report)> = context.handle.names(nodes).await?.into_iter().zip(reports).collect();
+    reports.sort_by(|a, b| a.0.cmp(&b.0));
+    Ok(find_gaps(services, &reports).iter().map(ToString::to_string).collect())
+}
+
+/// Logs the engine's warnings as events, until the agent stops.
+pub(crate) async fn log_warnings(handle: LoopHandle, drivers: Arc<Drivers>) {
+    loop {
+        handle.log_event(drivers.next_engine_warning().await).await;
+    }
+}
