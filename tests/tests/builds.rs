@@ -117,7 +117,9 @@ fn stacks_with_one_image_name_keep_their_own_builds(first: &Host, second: &Host)
     let deploy = |host: &Host, stack: &str, setting: u8| {
         let build = format!(r#"{{dockerfile_inline: "FROM shop-web\nENV CODE={stack}"}}"#);
         let run = "command: sleep 1000, stop_signal: KILL, deploy: {mode: global, update_config: {monitor: 100ms}}";
-        let text = format!("services: {{app: {{image: app, build: {build}, environment: [N={setting}], {run}}}}}");
+        let text = format!(
+            "services: {{app: {{image: app, pull_policy: never, build: {build}, environment: [N={setting}], {run}}}}}"
+        );
         let file = folder.path().join("compose.yaml");
         std::fs::write(&file, text).expect("a file");
         succeed(host, &["deploy", "--stack", stack, "-f", &file.display().to_string(), "--wait", "--timeout", "240"])

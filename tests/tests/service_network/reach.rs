@@ -149,7 +149,10 @@ fn deploy_warns_of_a_network_that_exists_in_docker(hosts: &Hosts, Stacks { web, 
 
     // The warning's remedy.
     let published = format!("http://{}:8080/", h2.address);
-    assert_eq!(h2.docker(&["exec", "ingress", "wget", "-qO-", &published]), web.fetch("http://127.0.0.1/"));
+    assert_eq!(
+        h2.docker(&["exec", "ingress", "/bin/busybox", "wget", "-qO-", &published]),
+        web.fetch("http://127.0.0.1/")
+    );
     h2.docker(&["rm", "--force", "ingress"]).expect("docker rm");
 }
 

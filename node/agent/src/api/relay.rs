@@ -371,14 +371,8 @@ pub(crate) fn serve(
                     Ok(()) => send.write_u8(ACCEPTED).await?,
                     Err(why) => refuse(&mut send, &why).await?,
                 },
-                Ok(Request::ResolveImage(lookup)) => {
-                    send.write_u8(ACCEPTED).await?;
-                    send.write_all(&serde_json::to_vec(&drivers.resolve_image(&lookup).await)?).await?;
-                }
-                Ok(Request::Engine(inquiry)) => {
-                    send.write_u8(ACCEPTED).await?;
-                    send.write_all(&serde_json::to_vec(&drivers.report_on_engine(&inquiry).await)?).await?;
-                }
+                Ok(Request::ResolveImage(lookup)) => send_json(&mut send, drivers.resolve_image(&lookup)).await?,
+                Ok(Request::Engine(inquiry)) => send_json(&mut send, drivers.report_on_engine(&inquiry)).await?,
                 Ok(Request::Images(request)) => {
                     send.write_u8(ACCEPTED).await?;
                     drivers
@@ -417,6 +411,13 @@ fn answer_at_once(request: &Request, net: &Net, samples: &Samples) -> Vec<u8> {
         Request::Usage => super::read::json::<Vec<UsageRow>>(&samples.rows(clock::wall())),
         _ => Vec::new(),
     }
+}
+
+/// Accepts a request at once, and sends its answer when that is ready.
+async fn send_json(send: &mut SendHalf, answer: impl Future<Output = impl Serialize>) -> io::Result<()> {
+    send.write_u8(ACCEPTED).await?;
+    let document = serde_json::to_vec(&answer.await)?;
+    send.write_all(&document).await
 }
 
 async fn refuse(send: &mut SendHalf, why: &str) -> io::Result<()> {

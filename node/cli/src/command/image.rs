@@ -129,7 +129,7 @@ fn inspect(name: &str) -> Result<LocalImageBody, Failure> {
     let failure =
         |error| Failure::new(Kind::Failed, format!("cannot read {name} from the engine: {error}"), "docker images");
     let image = engine::inspect(name).map_err(failure)?.body;
-    // The containerd store leaves out the configuration of an image if it lacks the download of one of its layers.
+    // Docker 28's containerd store leaves out the configuration of an image if it has not downloaded one of its layers.
     if image.architecture.is_empty() {
         let remedy = "copy it from its registry with skopeo; `dunlin image endpoint` prints the address";
         return Err(Failure::new(Kind::Failed, format!("the engine has not kept all layers of {name}"), remedy));
