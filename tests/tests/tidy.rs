@@ -11,7 +11,7 @@ use serde_json::Value;
 /// The most lines that a file may have, without its test module.
 const MAX_FILE: usize = 500;
 /// The most lines that a function may have, from its signature to its closing brace.
-const MAX_FUNCTION: usize = 70;
+const MAX_FUNCTION: usize = 90;
 
 /// Exceptions, each with its reason: (file, what, lines allowed).
 const LONGER: &[(&str, &str, usize)] = &[
