@@ -421,8 +421,7 @@ fn volume_has_one_home_and_is_deleted_by_rm_volumes() {
     run_ok(&["scale", "shop/db=2"]);
     until("both to wait for their data", TIMEOUT, || {
         let rows = fixture.cluster.ps(0)?;
-        let waits =
-            |row: &&Value| row["detail"].as_str().is_some_and(|why| why.contains("whose data is said to be there"));
+        let waits = |row: &&Value| row["detail"].as_str().is_some_and(|why| why.contains("restore it, or give it up"));
         if rows.iter().filter(waits).count() == 2 { Ok(()) } else { Err(Value::from(rows).to_string()) }
     });
     assert!(docker(&["volume", "inspect", &volume]).is_err(), "the volume was not recreated");

@@ -1,5 +1,12 @@
 //! Tests the folders, files and volumes of a Compose project, on three agents with real engines.
 
+#[path = "storage/power.rs"]
+mod power;
+#[path = "storage/remedies.rs"]
+mod remedies;
+#[path = "storage/support.rs"]
+mod support;
+
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::process::Output;
@@ -122,9 +129,15 @@ fn deploy_replaces_files_but_keeps_one_that_its_container_changed() {
         assert_eq!(seen(), version.repeat(2));
     }
     shop.exec("web", "echo -n mine > /app.yml");
+    until("the file to have a home", TIMEOUT, || {
+        let listed = shop.run_ok(&["volume", "ls"]);
+        if listed.contains("app.yml") { Ok(()) } else { Err(listed) }
+    });
     let printed = deploy("3");
-    assert!(printed.contains("app.yml on n") && printed.contains("that version is kept"), "{printed}");
     assert_eq!(seen(), "3mine");
+    let flag = support::remedy(&printed, "--switch-data");
+    shop.run_ok(&["deploy", "--wait", flag[0], flag[1]]);
+    assert_eq!(seen(), "33");
 }
 
 #[test]

@@ -269,7 +269,7 @@ fn mounts_and_volume_homes_keep_their_bytes() {
         "1504022f610100042f737276010672736c617665017a022f62000101055f64617461010101056c6f63616c010474797065036e66730101610162022f630001000000000000022f640002fc00000004fbc001",
     );
     let shop = StackName::new("shop").unwrap();
-    let home = Home { since: Hlc(5), node: NODE, stack: Some(shop.clone()), vacant: false, name: None };
+    let home = Home::new(Hlc(5), NODE, Some(shop.clone()));
     golden(&home, "0511111111111111111111111111111111010473686f70");
     golden(&Home { vacant: true, ..home.clone() }, "0511111111111111111111111111111111010473686f700201");
     let named = Home { name: Some(NodeName::new("n1").unwrap()), ..home.clone() };
@@ -593,6 +593,26 @@ fn networks_of_a_service_keep_their_bytes() {
         [|s| s.naming.ttl = 5, |s| s.restarted_ms = 5, |s| s.host_ips = any_address()];
     let expected = "eeeeef01012102000161010162010a000009010101630000000101640101650166010167016801";
     extends(&hello(), &[PLACING_TAILS.as_slice(), &later].concat(), |s| s.networks = networks.clone(), expected);
+}
+
+#[test]
+fn caches_of_a_service_keep_their_bytes() {
+    extends(&hello(), &PLACING_TAILS, |s| s.caches = vec!["/a".into()], "eeeeef01020401022f61");
+}
+
+#[test]
+fn seed_and_owner_of_a_home_keep_their_bytes() {
+    let home = Home::new(Hlc(5), NODE, None);
+    let tails: [fn(&mut Home); 2] = [|home| home.vacant = true, |home| home.name = NodeName::new("n1").ok()];
+    extends(&home, &tails, |home| home.seed = Some(7), "eeeeef0101020107");
+
+    let stack = StackName::new("s").unwrap();
+    let service = ServiceKey { stack: stack.clone(), service: ServiceName::new("d").unwrap() };
+    let owner = DataOwner::Volume { replica: ReplicaKey { service, slot: Slot::Number(1) }, target: "/a".into() };
+    let volume = ImplicitData { owner, is_superseded: false };
+    extends(&home, &tails, |home| home.implicit = Some(volume.clone()), "eeeeef01020c0100017301640001022f6100");
+    let file = ImplicitData { owner: DataOwner::File { stack, source: "/a".into() }, is_superseded: true };
+    extends(&home, &tails, |home| home.implicit = Some(file.clone()), "eeeeef01020801010173022f6101");
 }
 
 #[test]

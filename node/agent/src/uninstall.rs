@@ -18,8 +18,19 @@ use crate::identity::setup::SetupError;
 use crate::network::{self, RemovalError};
 
 /// The files and folders of a data directory that never hold a workload's data. `packaging/debian/postrm` repeats them.
-pub const STATE_FILES: &[&str] =
-    &["keys", "state.redb", "twin", "dunlin.lock", "dunlin.sock", "arriving", "guards", "images", "network", "upgrade"];
+pub const STATE_FILES: &[&str] = &[
+    "keys",
+    "state.redb",
+    "twin",
+    "dunlin.lock",
+    "dunlin.sock",
+    "arriving",
+    "guards",
+    "images",
+    "network",
+    "upgrade",
+    "watched",
+];
 
 /// How long to wait for an agent that is exiting. A guess: as long as one call to the engine may take.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(30);

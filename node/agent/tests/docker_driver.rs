@@ -13,6 +13,8 @@ mod failures;
 mod host;
 #[path = "docker_driver/images.rs"]
 mod images;
+#[path = "docker_driver/implicit.rs"]
+mod implicit;
 #[path = "docker_driver/keys.rs"]
 mod keys;
 #[path = "docker_driver/names.rs"]

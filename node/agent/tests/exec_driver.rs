@@ -266,6 +266,7 @@ fn spec(attempt: u32, script: &str) -> StartSpec {
         pids_limit: 0,
         devices: Vec::new(),
         data: BTreeSet::new(),
+        implicit: Default::default(),
         peers: BTreeMap::new(),
         default_variables: BTreeSet::new(),
         stop: StopPolicy { signal: "SIGTERM".into(), grace: Duration::from_secs(5) },

@@ -297,6 +297,7 @@ pub(crate) const DUNLIN: Table = Table {
     extensible: false,
     keys: &[
         ("affinity", Used),
+        ("cache", Used),
         ("canary", Used),
         ("constraints", Used),
         ("devices", Used),

@@ -63,9 +63,9 @@ fn with_folder_homes(mut project: Project, is_file: &dyn Fn(&str) -> bool) -> Pr
     let is_folder = |path: &str| !is_file(path) && !is_file(path.trim_start_matches('/'));
     let folders = project.paths.iter().filter(|(path, usage)| usage.is_beside && is_folder(path));
     let paths = folders.map(|(path, usage)| (path.clone(), LocalPath { usage: *usage, ..LocalPath::default() }));
-    let deploy =
-        Deploy { stack: crate::operators::stack(), services: project.services.clone(), paths: paths.collect() };
-    if let Ok(decided) = deploy.decide(&Cluster::empty(), &Survey::new()) {
+    let cluster = Cluster::empty();
+    let deploy = Deploy::new(crate::operators::stack(), project.services.clone(), paths.collect(), [].into(), &cluster);
+    if let Ok(decided) = deploy.decide(&cluster, &Survey::new()) {
         project.services = decided.services;
     }
     project

@@ -246,6 +246,8 @@ impl Processes {
                 let event = DriverEvent::Attached { alloc, attempt, address, outcome };
                 vec![Effect::Report { after: rng.range(ATTACH), event }]
             }
+            // Simulated workloads have no engine, and so no unnamed volumes.
+            DriverCommand::Recorded(_) | DriverCommand::Protect(_) => Vec::new(),
             DriverCommand::Clear { alloc } | DriverCommand::Forget { alloc } => {
                 if self.all.get(&alloc).is_some_and(|p| matches!(p.stage, Stage::Ended(_))) {
                     self.all.remove(&alloc);

@@ -104,7 +104,7 @@ pub fn containers(label: &str) -> Vec<String> {
     listed.expect("docker ps").lines().map(str::to_owned).collect()
 }
 
-/// Removes every container with the label when dropped, so that a failed test leaves none behind.
+/// Removes every container and volume with the label when dropped, so that a failed test leaves none behind.
 #[derive(Debug)]
 pub struct ContainerCleanup(pub String);
 
@@ -112,6 +112,10 @@ impl Drop for ContainerCleanup {
     fn drop(&mut self) {
         for id in containers(&self.0) {
             let _gone = docker(&["rm", "--force", "--volumes", &id]);
+        }
+        let volumes = docker(&["volume", "ls", "--quiet", "--filter", &format!("label={}", self.0)]);
+        for name in volumes.unwrap_or_default().lines() {
+            let _gone = docker(&["volume", "rm", name]);
         }
     }
 }

@@ -129,7 +129,8 @@ pub enum ContainerOption {
     IpcMode(String),
     /// The container mounts everything that these peers mount.
     VolumesFrom(Vec<VolumesFrom>),
-    /// Other containers mount this container's volumes, so a restart keeps its anonymous volumes.
+    /// Other containers mount this container's volumes. Only versions up to 0.2.0 act on this: they otherwise give each
+    /// run new anonymous volumes.
     SharesVolumes,
     /// The files and folders that are shipped with the container from the deploying host.
     Shipments(Vec<Shipment>),

@@ -65,6 +65,6 @@ pub use service::{
     RestartPolicy, RevisionId, Service, ServiceSpec, StackManifest, StopPolicy, Workload,
 };
 pub use shipment::{EntryKind, FileBytes, FileTree, Purpose, Shipment, TreeEntry};
-pub use volume::{Home, HostPath, Mount, MountSource, Volume, VolumeName};
+pub use volume::{DataOwner, Home, HostPath, ImplicitData, Mount, MountSource, Volume, VolumeName};
 pub use voters::{Accepted, Ballot, MAX_VOTERS, Promised, VoterList};
 pub use wave::{Outcome, Verdict, Wave, WaveSize, Waves};

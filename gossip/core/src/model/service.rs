@@ -113,6 +113,8 @@ pub struct ServiceSpec {
     pub restarted_ms: u64,
     /// The networks that it joins.
     pub networks: ServiceNetworks,
+    /// Paths in the container. Unnamed volumes and shipped files at or below them may be lost.
+    pub caches: Vec<String>,
 }
 
 impl ServiceSpec {
@@ -149,6 +151,7 @@ impl ServiceSpec {
             depends_on: Vec::new(),
             restarted_ms: 0,
             networks: ServiceNetworks::default(),
+            caches: Vec::new(),
         }
     }
 }

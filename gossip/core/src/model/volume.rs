@@ -12,7 +12,9 @@ use core::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Constraint, ConstraintOp, ContainerOption, NodeName, ServiceSpec, StackName, Workload};
+use super::{
+    Constraint, ConstraintOp, ContainerOption, NodeName, Purpose, ReplicaKey, ServiceSpec, StackName, Workload,
+};
 use crate::hlc::Hlc;
 use crate::id::NodeId;
 use crate::limits::MAX_FOLDER;
@@ -78,12 +80,65 @@ pub struct Home {
     pub vacant: bool,
     /// The node's name at that time. After the node has left the cluster, no other record has its name.
     pub name: Option<NodeName>,
+    /// The digest of the content with which a deploy has filled the folder, if any.
+    pub seed: Option<u64>,
+    /// Set if no specification names the data, because a container created it by writing.
+    pub implicit: Option<ImplicitData>,
+}
+
+impl Home {
+    /// A home with data that a specification names.
+    #[must_use]
+    pub const fn new(since: Hlc, node: NodeId, stack: Option<StackName>) -> Self {
+        Self { since, node, stack, vacant: false, name: None, seed: None, implicit: None }
+    }
+}
+
+/// The role of a volume or file that became data when a container wrote to it.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct ImplicitData {
+    /// The mount that the data belongs to.
+    pub owner: DataOwner,
+    /// True if the owner has continued with other data.
+    pub is_superseded: bool,
+}
+
+/// A mount that can hold data although the Compose file names no volume or folder for it.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub enum DataOwner {
+    /// An unnamed volume: a `VOLUME` of the image, or a mount without a source.
+    Volume {
+        /// The replica that mounts it.
+        replica: ReplicaKey,
+        /// The path in the container, without a trailing slash.
+        target: String,
+    },
+    /// A file that is shipped with the services of a stack.
+    File {
+        /// The stack.
+        stack: StackName,
+        /// The [`Shipment::source`](super::Shipment::source) of the file.
+        source: String,
+    },
+}
+
+impl DataOwner {
+    /// The stack whose services mount the data.
+    #[must_use]
+    pub const fn stack(&self) -> &StackName {
+        match self {
+            Self::Volume { replica, .. } => &replica.service.stack,
+            Self::File { stack, .. } => stack,
+        }
+    }
 }
 
 impl Ord for Home {
     fn cmp(&self, other: &Self) -> Ordering {
-        let key = |home: &Self| (home.vacant, home.since, home.node);
-        key(self).cmp(&key(other)).then_with(|| (&self.stack, &self.name).cmp(&(&other.stack, &other.name)))
+        const fn key(home: &Home) -> impl Ord {
+            (home.vacant, home.since, home.node, &home.stack, &home.name, home.seed, &home.implicit)
+        }
+        key(self).cmp(&key(other))
     }
 }
 
@@ -129,7 +184,9 @@ impl ServiceSpec {
     pub fn home(&self, stack: &StackName, volume: &VolumeName, since: Hlc, node: NodeId) -> Home {
         let is_made = !self.external_volumes(stack).any(|external| external == *volume);
         let stack = is_made.then(|| stack.clone());
-        Home { since, node, stack, vacant: false, name: None }
+        let mut seeds = self.workload.shipments().iter().filter(|shipment| shipment.purpose == Purpose::Seed);
+        let seed = seeds.find(|shipment| shipment.source == volume.0).map(|shipment| shipment.tree.digest());
+        Home { seed, ..Home::new(since, node, stack) }
     }
 }
 
@@ -199,7 +256,7 @@ pub struct HostPath {
 /// A volume of an engine.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Volume {
-    /// The name, which [`VolumeName::resolve`] resolves. `None` for an anonymous volume, removed with its container.
+    /// The name, which [`VolumeName::resolve`] resolves. `None` for an unnamed volume ([`DataOwner::Volume`]).
     pub name: Option<String>,
     /// True if the volume is created outside dunlin. A host without it does not start the container.
     pub external: bool,

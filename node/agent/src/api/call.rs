@@ -59,11 +59,13 @@ pub(crate) enum Question {
     /// What would this deploy do?
     Plan {
         stack: StackName,
-        decided: Decided,
+        decided: Box<Decided>,
         policies: BTreeMap<ServiceName, RolloutPolicy>,
         options: DeployOptions,
         /// Warnings about its images.
         warnings: Vec<String>,
+        /// Notes about its unnamed volumes.
+        notes: Vec<String>,
     },
     /// What would these changes to the cluster do?
     WhatIf(Vec<Change>),

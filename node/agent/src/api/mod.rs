@@ -26,6 +26,7 @@ pub mod session;
 mod table;
 mod trust;
 pub mod types;
+mod unnamed;
 mod upgrade;
 pub(crate) mod usage;
 mod volumes;

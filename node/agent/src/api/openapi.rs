@@ -109,6 +109,7 @@ fn types_of(route: Route) -> (Option<Content>, Content) {
         Route::RegistryDigest => answers::<types::registry::RegistryDigest>(),
         Route::RemoveToken => answers::<WrittenBody>(),
         Route::RemoveVolume => answers::<WrittenBody>(),
+        Route::UnnamedVolumes => answers::<Vec<types::UnnamedVolumesRow>>(),
         Route::HouseVolume => answers::<WrittenBody>(),
     }
 }

@@ -65,11 +65,12 @@ pub(crate) fn question(node: &Node, question: Question) -> Result<Vec<u8>, Probl
 
     match question {
         Question::Explain(replica) => ask::explain_at(node, &replica).map(|found| json(&found)),
-        Question::Plan { stack, decided, policies, options, warnings } => {
+        Question::Plan { stack, decided, policies, options, warnings, notes } => {
             let removals = node.check_replacement(&stack, &decided.services, &options)?;
-            let view = view.with_homes(&decided.homes);
+            let view = view.with_homes(&decided);
             let mut plan = ask::plan(&view, voters, &stack, &decided.services, &policies)?;
-            plan.warnings.splice(..0, decided.notes.iter().map(ToString::to_string));
+            plan.warnings.splice(..0, decided.warnings());
+            plan.notes = decided.remarks().chain(notes).collect();
             plan.warnings.extend(removals.into_iter().chain(warnings));
             Ok(json(&plan))
         }

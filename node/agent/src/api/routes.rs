@@ -42,7 +42,7 @@ use super::types::{
     WhatIfBody, WrittenBody,
 };
 use super::{Context, MAX_READERS};
-use super::{changes, network, upgrade, usage, volumes};
+use super::{changes, network, unnamed, upgrade, usage, volumes};
 use crate::api::read;
 use crate::api::relay::{self, OutputRange, Trips};
 use crate::dns::RESOLV_CONF;
@@ -129,6 +129,7 @@ where
             Route::RegistryDigest => registries::digest(&context, query.text("image")).await,
             Route::RemoveToken => remove_token(&context, &by, id).await,
             Route::RemoveVolume => volumes::remove(&context, &by, id, query.flag("forget")?).await,
+            Route::UnnamedVolumes => unnamed::list(&context, query.text("stack")).await,
             Route::HouseVolume => volumes::moved(&context, &by, id, query.text("node"), query.flag("now")?).await,
         }
     };
@@ -238,7 +239,7 @@ pub(super) async fn submit(context: &Context, by: &Requester, request: Request) 
         Reply::Written(Written { hlc, durable_on, wanted, warnings, revisions }) => {
             let revisions = revisions.iter().map(|(key, id)| (key.to_string(), id.to_string())).collect();
             let durable_on = context.handle.names(durable_on).await?;
-            Ok(WrittenBody { hlc, durable_on, wanted, warnings, revisions })
+            Ok(WrittenBody { hlc, durable_on, wanted, warnings, revisions, ..WrittenBody::default() })
         }
         other => Err(unexpected_reply(&other)),
     }

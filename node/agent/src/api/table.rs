@@ -39,6 +39,7 @@ pub(super) enum Route {
     RemoveToken,
     RemoveVolume,
     HouseVolume,
+    UnnamedVolumes,
     SetNetworkPool,
     Registries,
     RegistryLogin,
@@ -138,6 +139,7 @@ pub(super) const ROUTES: &[(Method, &str, Route)] = &[
     (Method::DELETE, "/v1/upgrade/runs/{id}", Route::Upgrade(UpgradeRoute::Finish)),
     (Method::POST, "/v1/upgrade/steps", Route::Upgrade(UpgradeRoute::Step)),
     (Method::GET, "/v1/usage", Route::Usage),
+    (Method::GET, "/v1/unnamed-volumes", Route::UnnamedVolumes),
     (Method::GET, "/v1/volumes", Route::List(Listing::Volumes)),
     (Method::DELETE, "/v1/volumes/{id}", Route::RemoveVolume),
     (Method::POST, "/v1/volumes/{id}", Route::HouseVolume),
@@ -250,6 +252,7 @@ impl Route {
             Self::RemoveVolume => {
                 "Remove an unused volume; the data stays with forget=true, and always for a host folder"
             }
+            Self::UnnamedVolumes => "What becomes of the unnamed volumes of each service in a stack",
             Self::HouseVolume => "Set the node that has the data of a volume, or of a folder (percent-encode its path)",
         }
     }
@@ -279,6 +282,7 @@ impl Route {
             ],
             Self::Explain => &[("replica", "string", true), AT_LEAST],
             Self::RemoveVolume => &[("forget", "boolean", false)],
+            Self::UnnamedVolumes => &[("stack", "string", true), AT_LEAST],
             Self::HouseVolume => &[("node", "string", true), ("now", "boolean", false)],
             Self::SetNetworkPool => &[("range", "string", true)],
             Self::NewVoters => &[("lost_are_off", "boolean", false)],

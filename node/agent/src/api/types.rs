@@ -359,7 +359,7 @@ impl std::fmt::Debug for NewToken {
 }
 
 /// The answer to a write.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct WrittenBody {
     /// The write's timestamp. Pass it as `at_least` to any node to read this write.
     pub hlc: u64,
@@ -372,6 +372,23 @@ pub struct WrittenBody {
     /// The revision of each service that it wrote, by `stack/service`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub revisions: BTreeMap<String, String>,
+    /// What a deploy does with the data of its services.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
+    /// The services of a deploy whose image no node had yet. `GET /v1/unnamed-volumes` has their notes once they run.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unknown_images: Vec<String>,
+}
+
+/// A row of `GET /v1/unnamed-volumes`.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct UnnamedVolumesRow {
+    /// The service, as `stack/service`.
+    pub service: String,
+    /// False if no node that was asked has its image. The notes then lack the image's `VOLUME` paths.
+    pub is_image_known: bool,
+    /// What becomes of its unnamed volumes, as sentences for people.
+    pub notes: Vec<String>,
 }
 
 impl WrittenBody {
@@ -467,7 +484,7 @@ mod tests {
 
     fn written(hlc: u64, durable_on: &[&str]) -> WrittenBody {
         let durable_on = durable_on.iter().map(|name| (*name).to_owned()).collect();
-        WrittenBody { hlc, durable_on, wanted: 2, warnings: vec![hlc.to_string()], revisions: BTreeMap::new() }
+        WrittenBody { hlc, durable_on, wanted: 2, warnings: vec![hlc.to_string()], ..WrittenBody::default() }
     }
 
     #[test]

@@ -2,6 +2,7 @@
 //!
 //! A removal deletes the data before the record, so that a failed removal can be retried.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use dunlin_core::contract::{Ack, Problem, Request, RequestProblem, VolumeProblem};
@@ -55,7 +56,11 @@ pub(super) async fn moved(
     };
     let (volume, node) = (volume_name(name)?, context.handle.node(to.to_owned()).await?.known);
     // Survey before the write: afterwards the service starts at once and writes to the volume too.
-    let inquiry = Inquiry { occasion: Occasion::NewHome { is_complete: now }, names: [volume.clone()].into() };
+    let inquiry = Inquiry {
+        occasion: Occasion::NewHome { is_complete: now },
+        names: [volume.clone()].into(),
+        images: BTreeSet::new(),
+    };
     let nodes =
         if context.handle.storage(None).await?.down.contains(&node.node) { Vec::new() } else { vec![node.node] };
     let survey = survey::ask(context.me, &context.net, &context.drivers, nodes, &inquiry).await;

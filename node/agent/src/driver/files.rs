@@ -70,9 +70,14 @@ impl AllocDirs {
         self.alloc(alloc).join("work")
     }
 
-    /// The folder of the writable copies of shipped files ([`super::container::copies`]).
+    /// The folder of the writable copies of shipped files ([`super::container::implicit`]).
     pub(super) fn copies(&self) -> PathBuf {
         self.root.with_file_name("files")
+    }
+
+    /// The folder that lists the unnamed volumes and copies without a home ([`super::container::implicit`]).
+    pub(super) fn watched(&self) -> PathBuf {
+        self.root.with_file_name("watched")
     }
 
     /// The folder of the markers for data that is being restored ([`super::container::arrivals`]).

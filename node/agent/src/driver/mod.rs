@@ -179,6 +179,7 @@ impl Drivers {
         });
         shared.runtime.spawn(adopt_and_monitor(Arc::downgrade(&shared)));
         shared.runtime.spawn(measure(Arc::downgrade(&shared)));
+        shared.runtime.spawn(container::implicit::watch(Arc::downgrade(&shared)));
         Ok(Self { shared })
     }
 
@@ -211,6 +212,11 @@ impl Drivers {
                 ended.into_iter().for_each(|ended| self.shared.dispatch(ended, TaskCommand::Forget));
             }
             DriverCommand::Forget { alloc } => self.shared.dispatch(alloc, TaskCommand::Forget),
+            DriverCommand::Recorded(volume) => {
+                let engine = Arc::clone(&self.shared.engine);
+                self.shared.runtime.spawn(async move { engine.unwatch(volume).await });
+            }
+            DriverCommand::Protect(volumes) => self.shared.engine.protect(volumes),
             DriverCommand::Probe { alloc, token, trial } => {
                 let ProbeRequest { probe, ports, address, timeout } = *trial;
                 let address = ports::probe_address(address, self.shared.bind);

@@ -11,7 +11,6 @@ use dunlin_gossip::id::{ClusterId, NodeId};
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 
-use super::container::copies;
 use super::container::engine::{self, Engine};
 use super::files::AllocDirs;
 pub(crate) use super::files::directories::REPLICAS;
@@ -35,7 +34,7 @@ pub(crate) struct Remains {
 }
 
 /// Stops processes and containers with their grace periods. Then removes the containers, the control groups, the
-/// retention tags of images, and the shipped files that no container has changed.
+/// retention tags of images, and the unnamed volumes and shipped files that no container has written to.
 pub(crate) async fn remove_workloads(data: &Path, cluster: ClusterId, node: NodeId) -> io::Result<Remains> {
     let dirs = AllocDirs::new(data, cluster, node)?;
     let processes = dirs.scan();
@@ -56,7 +55,6 @@ pub(crate) async fn remove_workloads(data: &Path, cluster: ClusterId, node: Node
         // A keeper removes its groups, unless it was killed.
         processes.iter().for_each(|process| cgroup::remove(&process.spec.cgroups));
         dirs.allocs().collect::<Vec<_>>().into_iter().try_for_each(|alloc| dirs.forget(alloc))?;
-        copies::sweep(&dirs)?;
     }
     Ok(Remains { workloads, is_engine_missing })
 }
@@ -75,6 +73,9 @@ async fn remove_containers(engine: &Engine) -> Option<Vec<String>> {
         sleep(engine::RETRY_PAUSE).await;
         containers = engine.list(None).await.ok()?;
     }
+    engine.protect(BTreeSet::new());
+    engine.clean_up_volumes().await;
+    engine.remove_holder_image().await;
     engine.release_images(async { Some(BTreeSet::new()) }).await;
     Some(containers.iter().map(|container| format!("container {:.12}", container.id)).collect())
 }

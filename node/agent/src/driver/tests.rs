@@ -263,6 +263,7 @@ async fn job_does_not_start_while_engine_run_id_is_unknown() {
         pids_limit: 0,
         devices: Vec::new(),
         data: BTreeSet::new(),
+        implicit: Default::default(),
         peers: BTreeMap::new(),
         default_variables: BTreeSet::new(),
         stop: StopPolicy { signal: "SIGTERM".into(), grace: Duration::ZERO },

@@ -25,7 +25,18 @@ const MAX_MESSAGE: u64 = 4 << 20;
 
 /// Sends the inquiry to `nodes`, and returns the reports that arrive in time.
 pub(crate) async fn ask(me: NodeId, net: &Net, drivers: &Drivers, nodes: Vec<NodeId>, inquiry: &Inquiry) -> Survey {
-    let until = Instant::now() + TIMEOUT;
+    ask_until(me, net, drivers, nodes, inquiry, Instant::now() + TIMEOUT).await
+}
+
+/// Sends the inquiry to `nodes`, and returns the reports that arrive before `until`.
+pub(crate) async fn ask_until(
+    me: NodeId,
+    net: &Net,
+    drivers: &Drivers,
+    nodes: Vec<NodeId>,
+    inquiry: &Inquiry,
+    until: Instant,
+) -> Survey {
     let report_of = |node: NodeId| async move {
         let asked =
             async { if node == me { Some(drivers.report(inquiry).await) } else { remote(net, node, inquiry).await } };

@@ -11,7 +11,7 @@ use std::time::Duration;
 use dunlin_agent::dns::resolvers::Resolvers;
 use dunlin_agent::driver::{Drivers, DriversConfig};
 use dunlin_core::contract::{
-    Adopted, DriverCommand, DriverEvent, Exit, ProbeOutcome, ProbeRequest, StartFailure, StartSpec,
+    Adopted, DriverCommand, DriverEvent, Exit, ProbeOutcome, ProbeRequest, StartFailure, StartSpec, WrittenData,
 };
 use dunlin_gossip::id::{ClusterId, NodeId};
 use dunlin_gossip::model::{
@@ -41,6 +41,8 @@ pub(crate) struct Host {
     /// This agent's resolvers, which start without any servers.
     pub(crate) resolvers: Arc<Resolvers>,
     events: mpsc::Receiver<DriverEvent>,
+    /// The writes that the drivers have reported so far, each once.
+    pub(crate) written: Vec<WrittenData>,
     pub(crate) dir: tempfile::TempDir,
     cluster: ClusterId,
     node: NodeId,
@@ -89,7 +91,7 @@ impl Host {
         let drivers = Drivers::start_with_engine(config, engine.clone(), sender).await.unwrap();
         let seen = drivers.kinds().contains(&DriverKind::Docker) && drivers.bridge().is_some();
         let late = !seen && Path::new(engine.trim_start_matches("unix://")).exists();
-        Self { drivers, resolvers, events, dir, cluster, node, engine, late, clean }
+        Self { drivers, resolvers, events, written: Vec::new(), dir, cluster, node, engine, late, clean }
     }
 
     /// Another node, or the same node of another cluster, on the same machine.
@@ -114,10 +116,28 @@ impl Host {
             let event = tokio::time::timeout(TIMEOUT, self.events.recv()).await;
             match event.expect("no event in time").expect("drivers ended") {
                 DriverEvent::Used { .. } => {}
+                DriverEvent::Written(written) => self.note_written(*written),
                 DriverEvent::Drivers(_) if std::mem::take(&mut self.late) => {}
                 event => return event,
             }
         }
+    }
+
+    fn note_written(&mut self, written: WrittenData) {
+        if self.written.iter().all(|known| known.volume != written.volume) {
+            self.written.push(written);
+        }
+    }
+
+    /// Waits for the first report of a write, while nothing else happens.
+    pub(crate) async fn first_write(&mut self) -> WrittenData {
+        while self.written.is_empty() {
+            let event = tokio::time::timeout(TIMEOUT, self.events.recv()).await.expect("no write in time");
+            if let Some(DriverEvent::Written(written)) = event {
+                self.note_written(*written);
+            }
+        }
+        self.written[0].clone()
     }
 
     pub(crate) async fn adopted(&mut self) -> Vec<Adopted> {
@@ -163,6 +183,7 @@ impl Host {
             pids_limit: 0,
             devices: Vec::new(),
             data: BTreeSet::new(),
+            implicit: Default::default(),
             peers: BTreeMap::new(),
             default_variables: BTreeSet::new(),
             stop: StopPolicy { signal: "SIGTERM".into(), grace: Duration::from_secs(5) },

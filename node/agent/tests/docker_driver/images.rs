@@ -59,7 +59,7 @@ async fn failed_start_reports_reason_and_leaves_no_container() {
     let cases = [
         (no_program, "no-such-program"),
         (no_image, "image 127.0.0.1:9/dunlin-test/none:1 is not on this node and could not be pulled (check its name"),
-        (bad_name, "refused: invalid reference"),
+        (bad_name, "invalid reference format"),
     ];
     for (spec, text) in cases {
         host.start(spec);

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use dunlin_core::contract::{DriverCommand, Exit, StartFailure, StartSpec};
+use dunlin_core::contract::{Exit, StartFailure, StartSpec};
 use dunlin_gossip::model::{
     AllocId, ContainerOption, Content, CpuScheduling, EngineDevices, Hook, Mount, MountSource, Peer, ServiceName,
     Volume, VolumesFrom, Workload,
@@ -182,7 +182,6 @@ async fn volumes_from_shares_anonymous_volumes_which_a_restart_of_the_peer_keeps
         host.run(with(host.spec(attempt, &image.name, &script), options.clone())).await;
         assert_eq!(host.exit(attempt).await, Exit::Code(0));
     }
-    let volumes = inspect(&host, "{{range .Mounts}}{{.Name}} {{end}}");
 
     let reader = host.spec(1, &image.name, "cat /file/runs /image/runs; touch /file/x");
     let source = VolumesFrom { peer: peer(), read_only: true };
@@ -191,12 +190,6 @@ async fn volumes_from_shares_anonymous_volumes_which_a_restart_of_the_peer_keeps
     assert_eq!(host.exit(1).await, Exit::Code(1));
     let log = collect(host.drivers.logs(reader.alloc, false, None)).await;
     assert!(log.contains("123123") && log.contains("Read-only file system"), "{log}");
-
-    host.forget();
-    until_true("the peer to go", TIMEOUT, async || host.containers().len() == 1).await;
-    host.drivers.command(DriverCommand::Forget { alloc: reader.alloc });
-    let is_gone = |volume| docker(&["volume", "inspect", volume]).is_err();
-    until_true("the volumes to go", TIMEOUT, async || volumes.split_whitespace().all(is_gone)).await;
 }
 
 #[tokio::test]

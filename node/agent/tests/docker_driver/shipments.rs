@@ -5,24 +5,29 @@ use std::fs;
 use dunlin_core::contract::{Exit, StartFailure, StartSpec};
 use dunlin_core::storage::{Inquiry, Occasion};
 use dunlin_gossip::model::{
-    ContainerOption, EntryKind, FileBytes, FileTree, HostPath, Mount, MountSource, Purpose, Shipment, StackName,
-    TreeEntry, Volume, VolumeName, Workload,
+    ContainerOption, EntryKind, FileBytes, FileTree, HostPath, Mount, MountSource, Purpose, Shipment, TreeEntry,
+    Volume, VolumeName, Workload,
 };
 use dunlin_test_host::engine::{ContainerCleanup, docker};
-use dunlin_test_host::wait::until_true;
 
-use crate::host::{Host, TIMEOUT, image};
+use crate::host::{Host, image};
 
 fn entry(path: &str, kind: EntryKind) -> TreeEntry {
     TreeEntry { path: path.to_owned(), kind, uid: 0, gid: 0, mode: 0o750 }
 }
 
-fn file(path: &str, text: &str) -> TreeEntry {
+pub(crate) fn file(path: &str, text: &str) -> TreeEntry {
     entry(path, EntryKind::File(FileBytes(text.into())))
 }
 
 /// A start that mounts `source` at `/it`, with this shipment.
-fn shipping(mut spec: StartSpec, source: &str, read_only: bool, purpose: Purpose, tree: Vec<TreeEntry>) -> StartSpec {
+pub(crate) fn shipping(
+    mut spec: StartSpec,
+    source: &str,
+    read_only: bool,
+    purpose: Purpose,
+    tree: Vec<TreeEntry>,
+) -> StartSpec {
     let Workload::Docker(container) = &mut spec.workload else { panic!("no container") };
     let host = MountSource::Host(HostPath { path: source.to_owned(), ..HostPath::default() });
     container.options = vec![
@@ -33,7 +38,7 @@ fn shipping(mut spec: StartSpec, source: &str, read_only: bool, purpose: Purpose
 }
 
 /// Runs a container to completion, and returns the last line of its output.
-async fn last_line(host: &mut Host, spec: StartSpec) -> String {
+pub(crate) async fn last_line(host: &mut Host, spec: StartSpec) -> String {
     let attempt = spec.attempt;
     host.run(spec).await;
     assert_eq!(host.exit(attempt).await, Exit::Code(0));
@@ -53,36 +58,6 @@ async fn read_only_folder_arrives_with_modes_and_links_and_leaves_the_host_alone
     let spec = shipping(host.spec(1, &image.name, "/it/run"), "/nonexistent/scripts", true, Purpose::Copy, tree);
     assert_eq!(last_line(&mut host, spec).await, "it runs");
     assert!(!fs::exists("/nonexistent").unwrap());
-}
-
-#[tokio::test]
-async fn writable_file_is_replaced_until_a_container_changes_it() {
-    let Some(image) = image("writable_file_is_replaced", &[]) else { return };
-    let mut host = Host::new().await;
-    let inquiry = Inquiry { occasion: Occasion::Deploy(StackName::new("t").unwrap()), names: [].into() };
-    let steps = [("one", "", "one"), ("two", "", "two"), ("two", "echo mine > /it;", "mine"), ("three", "", "mine")];
-    for (attempt, (content, script, expect)) in (1..).zip(steps) {
-        let spec = host.spec(attempt, &image.name, &format!("{script} echo $(cat /it)"));
-        let spec = shipping(spec, "/nonexistent/app.yml", false, Purpose::Copy, vec![file("", content)]);
-        assert_eq!(last_line(&mut host, spec).await, expect);
-        assert_eq!(host.drivers.report(&inquiry).await.changed.len(), usize::from(expect == "mine"));
-    }
-    host.forget();
-    host.no_containers().await;
-    let changed = host.drivers.report(&inquiry).await.changed;
-    assert_eq!(fs::read_to_string(&changed[0].path).unwrap(), "mine\n", "a changed copy outlives its service");
-}
-
-#[tokio::test]
-async fn unchanged_copy_goes_with_its_last_allocation() {
-    let Some(image) = image("unchanged_copy_goes", &[]) else { return };
-    let mut host = Host::new().await;
-    let spec = shipping(host.spec(1, &image.name, "cat /it"), "/p/key", false, Purpose::Copy, vec![file("", "a\n")]);
-    assert_eq!(last_line(&mut host, spec).await, "a");
-    let copies = host.dir.path().join("files/t/web");
-    assert!(copies.exists());
-    host.forget();
-    until_true("the copy to be gone", TIMEOUT, async || !copies.exists()).await;
 }
 
 #[tokio::test]
@@ -142,7 +117,7 @@ async fn replica_does_not_start_on_a_restore_that_is_under_way() {
     let script = "echo half > /data/rows; sleep 1000";
     docker(&["run", "-d", "--label", &label, "-v", &mount, &image.name, "/bin/sh", "-c", script]).unwrap();
     let names = [VolumeName(folder.clone())].into();
-    let inquiry = Inquiry { occasion: Occasion::NewHome { is_complete: false }, names };
+    let inquiry = Inquiry { occasion: Occasion::NewHome { is_complete: false }, names, images: [].into() };
     assert_eq!(host.drivers.report(&inquiry).await.containers.len(), 1);
     let start = |host: &Host, attempt| {
         let spec = shipping(host.spec(attempt, &image.name, "cat /it/rows"), &folder, false, Purpose::Seed, vec![]);

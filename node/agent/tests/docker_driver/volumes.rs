@@ -57,7 +57,7 @@ async fn volume_outlives_container_until_removed() {
     }
     let log = host.log(None).await;
     assert!(log.contains("kept\nof the host\n") && log.contains("refused\ndrwx------"), "{log}");
-    assert!(!log.contains("left"), "an anonymous volume is not reused: {log}");
+    assert!(log.contains("left"), "an unnamed volume is kept too: {log}");
     assert!(folder.path().join("new/made").exists() && !folder.path().join("x").exists());
 
     let refused = host.drivers.remove_volume(&gone.0).await.unwrap_err();

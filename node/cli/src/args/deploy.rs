@@ -30,6 +30,12 @@ pub(crate) struct StackSource {
     /// directory is replaced with only a warning.
     #[arg(long)]
     pub(crate) replace: bool,
+    /// Let services stop using the data in this volume, directory or file (repeatable)
+    ///
+    /// Without this option, a deploy never gives a service other data than it has now: it keeps the data, or is
+    /// rejected. Write the name that the message or `dunlin volume ls` shows. The old data stays on its node.
+    #[arg(long, value_name = "VOLUME")]
+    pub(crate) switch_data: Vec<String>,
 }
 
 /// When a deploy builds the images of services that have `build`. By default it builds those that are missing.

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Instant;
 
-use dunlin_agent::api::types::{DeployBody, WrittenBody, default_timeout_ms};
+use dunlin_agent::api::types::{DeployBody, UnnamedVolumesRow, WrittenBody, default_timeout_ms};
 use dunlin_compose::Project;
 use dunlin_core::contract::{Ack, DeployOptions};
 
 use super::wait::StackWait;
-use super::{CommandResult, build, image, local_paths, project, secret, write};
+use super::{CommandResult, build, image, local_paths, project, secret, volume, write};
 use crate::args::{Deploy, StackSource};
 use crate::client::Client;
 use crate::failure::Failure;
@@ -32,10 +32,24 @@ pub(super) fn run(client: &Client, args: &Deploy) -> CommandResult {
     let code = write::report(&written, &format!("stack {stack} accepted"), args.json)?;
     if let Some(stack_wait) = stack_wait {
         stack_wait.wait(client, &written, started, within)?;
+        print_late_notes(client, &stack, &written);
     } else if !args.json {
         eprintln!("watch it with: dunlin ps {stack}");
     }
     Ok(code)
+}
+
+/// Prints the notes on the `VOLUME` paths of images that the nodes did not have at the time of the deploy.
+fn print_late_notes(client: &Client, stack: &str, written: &WrittenBody) {
+    if written.unknown_images.is_empty() {
+        return;
+    }
+    // The deploy has succeeded, so a failure to get the notes is no error.
+    let rows: Vec<UnnamedVolumesRow> = client.get(&format!("unnamed-volumes?stack={stack}")).unwrap_or_default();
+    let notes = rows.iter().filter(|row| written.unknown_images.contains(&row.service)).flat_map(|row| &row.notes);
+    for note in notes.filter(|note| !written.notes.contains(note)) {
+        eprintln!("note: {note}");
+    }
 }
 
 /// Reads the Compose files of a deploy or a plan. Returns the stack's name and the project.
@@ -65,10 +79,11 @@ pub(super) fn build_body(
         // The agent records the folder as its own, where the same path may hold another project.
         folder = folder.map(|folder| format!("{}:{folder}", dunlin_agent::host::name()));
     }
+    let switch_data = source.switch_data.iter().map(|name| volume::parse_name(name)).collect();
     Ok(DeployBody {
         stack,
         paths: local_paths::read(&project, push_to)?,
-        options: DeployOptions { folder, replace: source.replace, keep_replicas: project.without_count },
+        options: DeployOptions { folder, replace: source.replace, keep_replicas: project.without_count, switch_data },
         services: project.services,
         waves: project.waves,
         policies: project.policies,

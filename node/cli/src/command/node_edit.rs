@@ -237,8 +237,7 @@ mod tests {
         let dir = std::env::temp_dir().join(format!("dunlin-empty-{}", std::process::id()));
         let mut seen = BTreeSet::new();
         let _requests = agent(&dir, move |request| (!seen.insert(request.to_owned())).then(|| "[]".to_owned()));
-        let written =
-            WrittenBody { hlc: 7, durable_on: Vec::new(), wanted: 0, warnings: Vec::new(), revisions: [].into() };
+        let written = WrittenBody { hlc: 7, ..WrittenBody::default() };
         let node = OrderedNode { id: "1".to_owned(), name: "oslo".to_owned(), written };
         let waited = wait_until_empty(&Client::new(&dir), &node, Instant::now(), Duration::from_secs(60));
         assert!(waited.is_ok(), "{waited:?}");

@@ -22,6 +22,7 @@ pub(super) fn plan(client: &Client, args: &Plan) -> CommandResult {
     let answer: Value = client.post(&with_at_least("plan", args.listing.at_least), &body, TIMEOUT)?;
     show(&answer, &args.listing, |planned: PlanResult| {
         planned.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
+        planned.notes.iter().for_each(|note| eprintln!("note: {note}"));
         print_changes(&planned.changes)?;
         render::print_line(&summarize(&planned))?;
         print_headroom(&planned.headroom)

@@ -43,16 +43,23 @@ pub(super) fn run(client: &Client, args: &Volume) -> CommandResult {
 }
 
 fn print_volumes(rows: Vec<VolumeRow>) -> Result<(), Failure> {
-    let mut table = Table::new(&["VOLUME", "NODE", "STATE", "AGE", "MOUNTED BY"]);
+    let has_implicit = rows.iter().any(|row| row.created_for.is_some());
+    let headers = ["VOLUME", "NODE", "STATE", "AGE", "MOUNTED BY", "CREATED FOR"];
+    let mut table = Table::new(if has_implicit { &headers } else { &headers[..5] });
     for row in &rows {
         let mounted_by = cell(&row.mounted_by.join(", "));
-        table.row(vec![cell(&row.volume), cell(&row.node), cell(&row.state), render::age(row.since_ms), mounted_by]);
+        let mut cells =
+            vec![cell(&row.volume), cell(&row.node), cell(&row.state), render::age(row.since_ms), mounted_by];
+        if has_implicit {
+            cells.push(cell(row.created_for.as_deref().unwrap_or_default()));
+        }
+        table.row(cells);
     }
     table.print("no volumes or folders have a home; a Compose file mounts them under 'volumes'")
 }
 
 /// Parses a volume name. A name that starts with `.` or `/` is a folder, relative to the current one.
-fn parse_name(word: &str) -> VolumeName {
+pub(super) fn parse_name(word: &str) -> VolumeName {
     if !word.starts_with(['.', '/']) {
         return VolumeName(word.to_owned());
     }

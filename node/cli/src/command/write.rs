@@ -44,6 +44,9 @@ pub(super) fn report(written: &WrittenBody, what: &str, json: bool) -> CommandRe
         for warning in &written.warnings {
             eprintln!("warning: {warning}");
         }
+        for note in &written.notes {
+            eprintln!("note: {note}");
+        }
         render::print_line(&format!("{what}; {}", describe_durability(written)))?;
     }
     Ok(code(written))

@@ -249,6 +249,7 @@ read::rows! {
         state: String,
         since_ms: u64,
         mounted_by: Vec<String>,
+        created_for: Option<String>,
     }
 
     /// A row of `GET /v1/registries`.
@@ -352,6 +353,7 @@ read::rows! {
         waiting: u64,
         headroom: Headroom,
         warnings: Vec<String>,
+        notes: Vec<String>,
     }
 
     /// The response to `POST /v1/whatif`.

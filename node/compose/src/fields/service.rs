@@ -56,6 +56,7 @@ pub(crate) fn service(member: &Member<'_>, file: FileContext<'_>, log: &mut Log<
     let dunlin_check = dunlin_fields.as_ref().and_then(|f| f.get("healthcheck"));
     let mut workload = workload::workload(member, &fields, has_refused_image(&member.value), log);
     let on_volume = volumes::volumes(&fields, declared, workload.as_mut(), log);
+    let caches = volumes::caches(dunlin_fields.as_ref(), workload.as_ref(), log);
     let is_on_host = workload.as_ref().is_some_and(Workload::is_on_host_network);
     let context = PortContext {
         is_exec: fields.get("image").is_none() && !has_refused_image(&member.value),
@@ -107,6 +108,7 @@ pub(crate) fn service(member: &Member<'_>, file: FileContext<'_>, log: &mut Log<
         naming: dunlin.naming,
         depends_on,
         networks: networks.of_service(member.name, &fields, deploy_fields.as_ref(), log),
+        caches,
         ..ServiceSpec::bare(workload?)
     };
     if !fits_in_record(&spec, member, log) {
@@ -294,5 +296,6 @@ fn size(spec: &ServiceSpec) -> usize {
     // Each dependency has a name, plus up to 14 bytes for its condition and revision.
     let awaited: usize = spec.depends_on.iter().map(|next| next.service.as_str().len() + 14).sum();
     let placement = constraints + affinities + devices + of_nodes;
-    workload + probe + environment + ports + placement + labels + awaited + codec::encode(&spec.networks).len()
+    let extensions = codec::encode(&spec.networks).len() + list(&spec.caches);
+    workload + probe + environment + ports + placement + labels + awaited + extensions
 }

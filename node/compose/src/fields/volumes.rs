@@ -8,6 +8,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use dunlin_core::storage::normalize;
 use dunlin_gossip::model::{Constraint, ContainerOption, HostPath, Mount, MountSource, Volume, Workload};
 
 use super::{amounts, labels};
@@ -22,6 +23,7 @@ use crate::value::{Member, Place, Value, quoted};
 
 const MOUNT: &str =
     "write SOURCE:/PATH[:ro], where SOURCE is a volume or a host path, or 'type', 'source' and 'target'";
+const CACHE: &str = "write true, or a list of absolute paths in the container";
 const NAME: &str = "use letters, digits, '_', '.' and '-', starting with a letter or digit";
 const DECLARE: &str = "declare it under 'volumes' at the top level, or start a host path with ./ or /";
 const PROPAGATION: &str = "write one of rprivate, private, rshared, shared, rslave, slave";
@@ -189,6 +191,35 @@ pub(super) fn volumes(
         image.options.extend((!subpaths.is_empty()).then_some(ContainerOption::Subpaths(subpaths)));
     }
     data.into_iter().map(|(name, place)| (Constraint::on_volume(&name), place)).collect()
+}
+
+/// Reads `x-dunlin.cache`: the paths in the container whose data may be lost. `true` stands for all paths.
+pub(super) fn caches(dunlin: Option<&Fields<'_>>, workload: Option<&Workload>, log: &mut Log<'_>) -> Vec<String> {
+    let Some(value) = dunlin.and_then(|fields| fields.get("cache")) else { return Vec::new() };
+    if let Some(Workload::Exec(_)) = workload {
+        value.error(log, "'cache' is only for containers, and this service is a host process", "remove it");
+    }
+    let items = match &value.node.kind {
+        Kind::List(items) => value.items(items),
+        _ if value.node.text().contains('/') => Vec::from([value.clone()]),
+        _ => return value.boolean(log).unwrap_or_default().then(|| "/".to_string()).into_iter().collect(),
+    };
+    let mut paths = BTreeSet::new();
+    for item in items {
+        let Some(path) = item.text(log, CACHE) else { continue };
+        let is_named = |mount: &Mount| {
+            matches!(mount.source, MountSource::Volume(Volume { name: Some(_), .. }))
+                && normalize(&mount.target) == normalize(path)
+        };
+        if !path.starts_with('/') {
+            item.error(log, format!("{} is not a path in the container", quoted(path)), CACHE);
+        } else if workload.is_some_and(|workload| workload.mounts().iter().any(is_named)) {
+            let what = format!("a named volume is mounted at {path}, and its data is always kept");
+            item.error(log, what, format!("mount it without a name: '- {path}'"));
+        }
+        paths.insert(normalize(path));
+    }
+    paths.into_iter().collect()
 }
 
 /// One item of a service's `volumes`.

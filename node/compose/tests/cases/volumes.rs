@@ -202,3 +202,24 @@ fn invalid_mount_or_volume_is_refused() {
         "services: {s: {image: i, deploy: {replicas: 2}, ports: ['80:80'], volumes: [data:/a]}}\nvolumes: {data: }";
     check_text(text, &["1:57: services.s.ports[0]: 2 replicas on one node that has its data, each with at most 1"]);
 }
+
+fn with_cache(cache: &str) -> String {
+    format!("services: {{s: {{image: i, volumes: ['data:/db'], x-dunlin: {{cache: {cache}}}}}}}\nvolumes: {{data: }}\n")
+}
+
+#[test]
+fn cache_takes_a_boolean_a_path_or_a_list_of_paths() {
+    let cases: [(&str, &[&str]); 4] =
+        [("True", &["/"]), ("false", &[]), ("/tmp/", &["/tmp"]), ("[/b, /a//x, /b/]", &["/a/x", "/b"])];
+    for (cache, expected) in cases {
+        assert_eq!(only(&with_cache(cache)).spec.caches, expected);
+    }
+}
+
+#[test]
+fn cache_is_refused_for_a_relative_path_a_named_volume_or_a_process() {
+    assert!(problems(&with_cache("[./tmp]")).contains("is not a path in the container"));
+    assert!(problems(&with_cache("[/db]")).contains("a named volume is mounted at /db"));
+    let process = "services: {s: {command: [a], x-dunlin: {cache: true}}}";
+    assert!(problems(process).contains("'cache' is only for containers"));
+}

@@ -23,7 +23,7 @@ use crate::contract::{
 };
 use crate::engine::Node;
 use crate::snapshot::snapshot;
-use crate::storage::homes;
+use crate::storage::{homes, implicit};
 use crate::view::{held, offered};
 
 /// An unanswered command is repeated after this time. For a stop, the grace period is added.
@@ -48,6 +48,7 @@ impl Node {
             DriverEvent::Exited { alloc, attempt, exit } => self.on_exited(alloc, attempt, exit, now, wall, out),
             DriverEvent::Probed { alloc, token, outcome } => self.on_probe_result(alloc, token, &outcome, now, wall),
             DriverEvent::Used { alloc, used } => self.on_used(alloc, used, now),
+            DriverEvent::Written(written) => self.on_written(&written, now, wall, out),
             DriverEvent::Adopted(found) => self.on_adopted(found, now, wall, out),
             DriverEvent::Drivers(drivers) => {
                 let header = NodeHeader { drivers, ..self.config.header.clone() };
@@ -321,6 +322,7 @@ impl Node {
             pids_limit: spec.pids_limit,
             devices: device_numbers(&own.record, &self.config.header),
             data: homes::data_here(self.snapshot(), &own.record.replica, spec),
+            implicit: implicit::mounts_for_start(self.snapshot(), &own.record.replica, &service),
             peers: own.joined.iter().map(|(service, run)| (service.clone(), run.alloc)).collect(),
             stop: spec.stop.clone(),
             may_be_done: service.mode.job().is_some() || spec.restart.condition != RestartCondition::Any,

@@ -21,7 +21,7 @@ use crate::placement::{self, Candidate, Misfit, PlanInput, PlanLedger, Room, Wai
 use crate::poison;
 use crate::snapshot::Snapshot;
 use crate::text::node_name;
-use crate::view::{InForce, is_lone};
+use crate::view::InForce;
 
 /// The reason for stopping an allocation whose node cannot claim the next revision.
 pub(crate) const CANNOT_REPLACE: &str = "the new revision cannot start here";
@@ -282,7 +282,7 @@ fn successor_may_be_pulling(cluster: Snapshot<'_>, replica: &ReplicaKey, force: 
         alloc.revision == force.revision && alloc.phase.is_live() && cluster.view.counts(*node, replica, force)
     });
     // If the replica must never run twice, its successor is waiting for this allocation to end.
-    !is_lone(&replica.service.stack, &force.service.spec)
+    !cluster.view.is_lone(&replica.service, &force.service.spec)
         && successors
             .all(|(node, _, alloc)| node != cluster.me && matches!(alloc.phase, Phase::Pending | Phase::Starting))
 }

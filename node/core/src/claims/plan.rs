@@ -48,6 +48,9 @@ pub(super) fn plan(
 
 /// A cheap plan, if this node is certainly not near the top of any ladder.
 fn plan_as_bystander(view: &View, waiting: &[WaitingReplica<'_>], wall: Wall) -> Option<Plan> {
+    if waiting.iter().any(|waiting| !view.owners_of(waiting.replica, waiting.spec).is_empty()) {
+        return None;
+    }
     let is_free = |candidate: &Candidate<'_>| !holddown::is_held(candidate.header, wall);
     let me = view.own_candidate().filter(is_free)?;
     placement::bystander_plan(&me, view.each_candidate().filter(is_free), waiting, &view.anti_affinities())

@@ -19,7 +19,7 @@ use super::scheduler::Scheduler;
 use crate::placement::{self, Candidate, PlanInput, PlanLedger, WaitingReplica};
 use crate::rollout::wave;
 use crate::snapshot::Snapshot;
-use crate::view::{ActiveRefusals, InForce, Ownership, is_lone};
+use crate::view::{ActiveRefusals, InForce, Ownership};
 
 /// The most pairs of replica and node that one plan evaluates. That many take tens of milliseconds.
 const PLAN_PAIRS: usize = 4_000_000;
@@ -272,7 +272,7 @@ fn is_stuck_elsewhere(cluster: Snapshot<'_>, replica: &ReplicaKey, force: &InFor
             && matches!(refusal.reason, RefusalReason::StartFailed(_))
             && cluster.view.of_replica(replica).any(|(on, _, alloc)| on == node && alloc.phase.is_live())
     });
-    is_stuck && matches!(replica.slot, Slot::Number(_)) && !is_lone(&replica.service.stack, &force.service.spec)
+    is_stuck && matches!(replica.slot, Slot::Number(_)) && !cluster.view.is_lone(&replica.service, &force.service.spec)
 }
 
 /// True for a scheduled run while this node has live peers and has not compared its clock with theirs.

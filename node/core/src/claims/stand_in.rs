@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 use dunlin_gossip::model::{Allocation, Mode, Phase, ReplicaKey, ServiceSpec, Slot};
 
 use crate::snapshot::Snapshot;
-use crate::view::{View, is_lone};
+use crate::view::View;
 
 /// The own replicas that stand in for others.
 #[derive(Clone, Debug, Default)]
@@ -65,7 +65,7 @@ pub(super) fn must_stand_in(
     let Some(force) = cluster.view.services().get(&record.replica.service) else { return false };
     record.ready
         && record.revision == force.revision
-        && !is_lone(&record.replica.service.stack, &force.service.spec)
+        && !cluster.view.is_lone(&record.replica.service, &force.service.spec)
         && !cluster.view.is_drained(cluster.me)
         && is_needed(cluster.view, record, force.service.mode)
         && may_stay(&force.service.spec)

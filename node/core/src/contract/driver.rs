@@ -11,8 +11,8 @@ use core::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    AllocId, DriverKind, HostAddresses, HostIps, PortHolder, Probe, PublishedPort, ReplicaKey, Resources, ServiceName,
-    StopPolicy, VolumeName, Workload,
+    AllocId, DataOwner, DriverKind, HostAddresses, HostIps, PortHolder, Probe, PublishedPort, ReplicaKey, Resources,
+    ServiceKey, ServiceName, StopPolicy, VolumeName, Workload,
 };
 use dunlin_gossip::time::{Duration, Instant};
 
@@ -80,6 +80,12 @@ pub enum DriverCommand {
         /// The allocation.
         alloc: AllocId,
     },
+    /// Confirms that a volume or file that was reported as `Written` has a home on disk. From now on, the driver mounts
+    /// it only if a start names it.
+    Recorded(VolumeName),
+    /// Lists all volumes that `docker volume prune` must not delete on this node. It is sent after `Adopted`, and at
+    /// each change.
+    Protect(BTreeSet<VolumeName>),
 }
 
 /// A health check or port check of an allocation.
@@ -132,6 +138,8 @@ pub struct StartSpec {
     pub devices: Vec<(String, u32)>,
     /// Volumes that were already used on this node. The start must fail if one of them would be created empty.
     pub data: BTreeSet<VolumeName>,
+    /// How to provide its unnamed volumes and its shipped files.
+    pub implicit: ImplicitMounts,
     /// The allocations on this node whose namespaces or volumes it uses, by their service.
     pub peers: BTreeMap<ServiceName, AllocId>,
     /// How the keeper stops it, if the keeper has to.
@@ -141,6 +149,41 @@ pub struct StartSpec {
     pub may_be_done: bool,
     /// When the keeper kills it unless the lease is extended, on the host's clock. None if it needs no lease.
     pub lease: Option<Instant>,
+}
+
+/// The facts that a driver needs for the mounts that become data when a container writes to them.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct ImplicitMounts {
+    /// The data that the replica already has on this node.
+    pub recorded: BTreeMap<DataOwner, VolumeName>,
+    /// The sources of the shipped files that some service of the stack may write to. The stack's containers on this
+    /// node mount one copy of each.
+    pub written_files: BTreeSet<String>,
+    /// The service's [`caches`](dunlin_gossip::model::ServiceSpec::caches).
+    pub caches: Vec<String>,
+    /// True for a job. Its unnamed volumes end with its allocation.
+    pub is_job: bool,
+}
+
+/// An unnamed volume or a copy of a shipped file that a container has written to.
+#[derive(Clone, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]
+pub struct WrittenData {
+    /// The volume's name, or the copy's path.
+    pub volume: VolumeName,
+    /// The mount that it was created for.
+    pub origin: DataOrigin,
+    /// The allocation that mounted it last, if known.
+    pub alloc: Option<AllocId>,
+}
+
+/// The mount for which a driver created a volume or a copy.
+#[derive(Clone, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]
+pub enum DataOrigin {
+    /// This mount.
+    Owner(DataOwner),
+    /// Version 0.2.0 made the copy for a mount of this service. The path ends in that mount's
+    /// [`copy_name`](crate::storage::copy_name).
+    EarlierCopy(ServiceKey),
 }
 
 /// How a run ended.
@@ -274,6 +317,9 @@ pub enum DriverEvent {
         /// The usage.
         used: Resources,
     },
+    /// A container has written to an unnamed volume or a shipped file. The driver sends this before the container's
+    /// `Exited`, and repeats it until it gets `Recorded`.
+    Written(Box<WrittenData>),
     /// Sent once at boot: all workloads that earlier agents of this node left behind. The core starts nothing before
     /// this. It then stops workloads without a claim and restarts claims without a workload.
     Adopted(Vec<Adopted>),

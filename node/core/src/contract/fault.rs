@@ -43,6 +43,8 @@ coded_enum! {
         "crashed" => Crashed,
         /// An operator has paused an unfinished rollout.
         "rollout-paused" => RolloutPaused,
+        /// A container has written data that its service no longer uses, because it continued with other data.
+        "data-set-aside" => DataSetAside,
         /// Concurrent writes differ, and one of them is not in force.
         "conflict" => Conflict,
     }

@@ -13,8 +13,8 @@ mod request;
 mod wait;
 
 pub use driver::{
-    AddressReport, Adopted, DriverCommand, DriverEvent, EXEC_START_PATIENCE, Exit, FETCH_PATIENCE, FetchOutcome,
-    ProbeOutcome, ProbeRequest, StartFailure, StartSpec,
+    AddressReport, Adopted, DataOrigin, DriverCommand, DriverEvent, EXEC_START_PATIENCE, Exit, FETCH_PATIENCE,
+    FetchOutcome, ImplicitMounts, ProbeOutcome, ProbeRequest, StartFailure, StartSpec, WrittenData,
 };
 pub(crate) use event::outcome_text;
 pub use event::{

@@ -67,6 +67,9 @@ pub struct DeployOptions {
     /// The replicated services whose file states no number of replicas. Each keeps the number that it has.
     #[schemars(with = "BTreeSet<String>")]
     pub keep_replicas: BTreeSet<ServiceName>,
+    /// Volumes, folders and files whose services may get other data instead, by their names in `GET /v1/volumes`.
+    #[schemars(with = "BTreeSet<String>")]
+    pub switch_data: BTreeSet<VolumeName>,
 }
 
 impl DeployOptions {
@@ -234,6 +237,11 @@ pub enum Request {
         ack: Ack,
         /// How long to wait for them before replying with the copies so far.
         timeout: Duration,
+    },
+    /// Detaches a changed file from the services that mount it. It keeps its home and its content.
+    DetachFile {
+        /// The path of the file on its node.
+        volume: VolumeName,
     },
     /// Moves the service network to another range. Containers and services get new addresses.
     SetNetworkPool {

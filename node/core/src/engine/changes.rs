@@ -78,6 +78,7 @@ impl Node {
     pub(crate) fn on_service(&mut self, change: &ServiceChange, now: Instant) {
         let ServiceChange { service, before } = change;
         self.journal.touch_service(service);
+        self.homes.mark_changed();
         let after = self.view.services().get(service).cloned();
         let count = |force: Option<&crate::view::InForce>| force.and_then(|f| f.service.mode.count()).unwrap_or(0);
         self.scheduler.mark_slots(snapshot!(self), service, count(before.as_ref()).max(count(after.as_ref())));

@@ -38,7 +38,7 @@ impl Node {
                 self.resume_unknown(id, now);
                 let leaving = self.leaving.as_ref().map(Leaving::reason);
                 match self.scheduler.judge(snapshot!(self), id, leaving, now) {
-                    Judgement::Keep => {}
+                    Judgement::Keep => self.take_over_volumes(id, now, wall),
                     Judgement::FetchImage(force) => self.fetch_image(id, &force, now, out),
                     Judgement::Stop(why) => self.stop(id, &why, now, out),
                     Judgement::Yield(winner) => self.yield_claim(id, winner, now, out),

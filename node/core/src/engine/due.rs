@@ -62,6 +62,7 @@ impl Node {
         self.leave_when_empty(now, wall, out);
         self.flush_staged(now, wall);
         self.process_gossip(now, wall, out);
+        self.protect_volumes(out);
     }
 
     /// Emits the replies, name changes and events of this call, and computes the next deadlines.

@@ -3,13 +3,15 @@
 use alloc::collections::BTreeSet;
 
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{ServiceKey, VolumeName};
+use dunlin_gossip::model::{AllocId, ServiceKey, VolumeName};
 use dunlin_gossip::time::{Instant, Wall};
 
 use super::Node;
-use crate::contract::{DesiredEvent, Problem};
+use crate::contract::{DesiredEvent, DriverCommand, Output, Outputs, Problem, WrittenData};
 use crate::requests::volumes;
+use crate::snapshot::snapshot;
 use crate::storage::homes::{self, HomeUpdate, VolumeHomes};
+use crate::storage::implicit;
 
 impl Node {
     /// The node that has the data of a volume that no service mounts.
@@ -33,6 +35,43 @@ impl Node {
         }
     }
 
+    /// Tells the driver which volumes to protect from `docker volume prune`, if they have changed.
+    pub(super) fn protect_volumes(&mut self, out: &mut Outputs) {
+        if self.startup.is_adopted()
+            && let Some(volumes) = self.homes.update_protection(snapshot!(self))
+        {
+            out.push(Output::Driver(DriverCommand::Protect(volumes)));
+        }
+    }
+
+    /// Gives a home to an unnamed volume or a shipped file that a container has written to.
+    pub(crate) fn on_written(&mut self, written: &WrittenData, now: Instant, wall: Wall, out: &mut Outputs) {
+        if implicit::is_recorded(self.snapshot(), &written.volume) {
+            out.push(Output::Driver(DriverCommand::Recorded(written.volume.clone())));
+        } else if let Some(update) = implicit::plan_first_write(self.snapshot(), written, wall) {
+            self.write_implicit_homes(update, now, wall);
+        }
+    }
+
+    /// Supersedes the unnamed volumes that an allocation's replica has left on other nodes.
+    pub(super) fn take_over_volumes(&mut self, id: AllocId, now: Instant, wall: Wall) {
+        if let Some(update) = implicit::plan_takeover(self.snapshot(), id) {
+            self.write_implicit_homes(update, now, wall);
+        }
+    }
+
+    fn write_implicit_homes(&mut self, update: HomeUpdate, now: Instant, wall: Wall) {
+        if !self.failed && self.write_homes(update, now, wall) {
+            self.follow_homes(now);
+        }
+    }
+
+    /// Has the scheduler check whether a changed home moves own allocations, or lets waiting replicas start.
+    fn follow_homes(&mut self, now: Instant) {
+        self.scheduler.mark_all_own(&self.owned);
+        self.scheduler.sweep_after_claims(now);
+    }
+
     /// Writes an update and applies it to the view. False if this node may not write now.
     pub(super) fn write_homes(&mut self, update: HomeUpdate, now: Instant, wall: Wall) -> bool {
         if !update.homes.is_empty()
@@ -44,6 +83,7 @@ impl Node {
             if self.view.set_home(volume, home.clone()) {
                 self.log_home(volume);
             }
+            self.touch_owners(volume);
         }
         self.homes.commit(update);
         true
@@ -55,17 +95,25 @@ impl Node {
         if self.view.volumes().get(volume).is_some_and(|home| homes::may_have_orphaned(&self.view, home.node)) {
             self.schedule_order_cleanup(now);
         }
-        let users: BTreeSet<ServiceKey> = self.view.services_mounting(volume).cloned().collect();
-        let peers: BTreeSet<ServiceKey> = users.iter().flat_map(|user| self.view.single_peers(user)).collect();
-        self.scheduler
-            .mark_own(&self.owned, |replica| users.contains(&replica.service) || peers.contains(&replica.service));
+        self.touch_owners(volume);
         if had_data {
-            // Replicas that failed to start without that data may start now.
-            self.lift_failed_starts(now, |replica, _| users.contains(&replica.service));
+            // Replicas that failed to start without that data may start now. Removed implicit data has no known users.
+            let users: BTreeSet<ServiceKey> = self.view.services_mounting(volume).cloned().collect();
+            self.lift_failed_starts(now, |replica, _| users.is_empty() || users.contains(&replica.service));
         }
-        self.scheduler.sweep_after_claims(now);
+        self.follow_homes(now);
         if let Some(update) = VolumeHomes::plan_reclaim(self.snapshot(), volume, wall) {
             self.write_homes(update, now, wall);
+        }
+    }
+
+    /// Marks the rows and the protection that depend on a volume's home as stale.
+    fn touch_owners(&mut self, volume: &VolumeName) {
+        self.homes.mark_changed();
+        if let Some(implicit) = self.view.volumes().get(volume).and_then(|home| home.implicit.as_ref()) {
+            for service in self.view.services_owning(&implicit.owner) {
+                self.journal.touch_service(service);
+            }
         }
     }
 

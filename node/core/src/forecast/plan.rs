@@ -27,7 +27,7 @@ use crate::placement::preempt::Preemption;
 use crate::requests::validate;
 use crate::rollout::pause_warning;
 use crate::text::{node_name, replica_text};
-use crate::view::{InForce, View, is_lone};
+use crate::view::{InForce, View};
 
 /// The predicted effect of a deploy.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
@@ -42,6 +42,8 @@ pub struct Planned {
     pub headroom: Headroom,
     /// The warnings that `dunlin deploy` would print.
     pub warnings: Vec<String>,
+    /// The notes about data that `dunlin deploy` would print.
+    pub notes: Vec<String>,
 }
 
 /// Predicts the effect of a deploy.
@@ -112,7 +114,7 @@ pub fn plan(
     warnings.extend(ports::closed_warning(view, stack, services, &changes));
     let keys = services.keys().map(|name| ServiceKey { stack: stack.clone(), service: name.clone() });
     warnings.extend(keys.filter_map(|key| pause_warning(view, &key)));
-    Ok(Planned { keep, waiting, headroom: headroom(&candidates, &ledger), changes, warnings })
+    Ok(Planned { keep, waiting, headroom: headroom(&candidates, &ledger), changes, warnings, notes: Vec::new() })
 }
 
 /// Checks a stack to which the service `key` was added, and returns only the warnings about that service.
@@ -168,11 +170,12 @@ fn classify_claims<'a>(
         // A replica on a drained node stays until its successor is ready, whatever its revision.
         let leaves = |node, service: &Service| view.is_drained(node) && service.mode.job().is_none();
         let UpdatePolicy { order, parallelism, .. } = update(key);
+        let is_lone = after.services().get(key).is_some_and(|force| after.is_lone(key, &force.service.spec));
         let starts_first = |node, slot: Slot, service: &Service| {
             // A replica of a global service cannot move, so it is updated in place if its node accepts no new replicas.
             let is_bound =
                 matches!(slot, Slot::Node(_)) && orders_misfit(&service.spec, view.orders_of(node)).is_some();
-            let may = !is_bound && !is_lone(&key.stack, &service.spec) && service.mode.job().is_none();
+            let may = !is_bound && !is_lone && service.mode.job().is_none();
             order == UpdateOrder::StartFirst && may
         };
         // Replicas of a global service do not wait for each other.

@@ -18,14 +18,14 @@ pub fn required_volumes<'a>(replica: &'a ReplicaKey, spec: &'a ServiceSpec) -> i
     spec.data(&replica.service.stack).filter(move |_| !has_own)
 }
 
-/// The misfit if a volume of a replica has its home on another node.
+/// The misfit if one of a replica's volumes has its home on another node.
 pub(crate) fn elsewhere(
-    (replica, spec): (&ReplicaKey, &ServiceSpec),
+    mut volumes: impl Iterator<Item = VolumeName>,
     node: NodeId,
     home: impl Fn(&VolumeName) -> Option<NodeId>,
 ) -> Option<Misfit> {
     let other = |volume| home(&volume).filter(|home| *home != node).map(|home| Misfit::DataElsewhere(volume, home));
-    required_volumes(replica, spec).find_map(other)
+    volumes.find_map(other)
 }
 
 /// Why a peer cannot run on a node. Only the first of these volumes that has a home counts.
@@ -46,10 +46,20 @@ pub struct Homes {
     tied: Vec<Vec<VolumeName>>,
     /// For each peer (a service whose namespaces or volumes others use) without data, the volumes of its users.
     of_users: BTreeMap<ServiceKey, Vec<VolumeName>>,
+    /// For each service, the unnamed volumes and changed files that tie it to a node.
+    implicit: BTreeMap<ServiceKey, Vec<VolumeName>>,
+    /// The node that has the unnamed volumes of a replica that may also run without them.
+    preferred: BTreeMap<ReplicaKey, NodeId>,
 }
 
 impl Homes {
-    pub(super) const NONE: Self = Self { at: BTreeMap::new(), tied: Vec::new(), of_users: BTreeMap::new() };
+    pub(super) const NONE: Self = Self {
+        at: BTreeMap::new(),
+        tied: Vec::new(),
+        of_users: BTreeMap::new(),
+        implicit: BTreeMap::new(),
+        preferred: BTreeMap::new(),
+    };
 
     pub(crate) fn new(at: BTreeMap<VolumeName, NodeId>, tied: Vec<Vec<VolumeName>>) -> Self {
         let mut homes = Self { at, tied, ..Self::NONE };
@@ -62,15 +72,31 @@ impl Homes {
         Self { of_users, ..self }
     }
 
-    /// True for a peer that has to be where the data of its users is.
-    pub(super) fn follows_users(&self, peer: &ServiceKey) -> bool {
-        self.of_users.contains_key(peer)
+    /// Adds the data that no specification names: that which ties services, and that which replicas only prefer.
+    pub(crate) fn with_implicit_data(
+        self,
+        implicit: BTreeMap<ServiceKey, Vec<VolumeName>>,
+        preferred: BTreeMap<ReplicaKey, NodeId>,
+    ) -> Self {
+        Self { implicit, preferred, ..self }
+    }
+
+    /// True for a service that is tied to data which its specification does not name: its own, or that of its users.
+    pub(super) fn has_unnamed_ties(&self, service: &ServiceKey) -> bool {
+        self.of_users.contains_key(service) || self.implicit.contains_key(service)
+    }
+
+    /// The node that takes a replica if it can.
+    pub(super) fn preferred_node(&self, replica: &ReplicaKey) -> Option<NodeId> {
+        self.preferred.get(replica).copied()
     }
 
     /// Why a replica cannot be on a node, if its data is on another.
-    pub(crate) fn elsewhere(&self, of: (&ReplicaKey, &ServiceSpec), node: NodeId) -> Option<Misfit> {
+    pub(crate) fn elsewhere(&self, (replica, spec): (&ReplicaKey, &ServiceSpec), node: NodeId) -> Option<Misfit> {
         let home = |volume: &VolumeName| self.at.get(volume).copied();
-        elsewhere(of, node, home).or_else(|| first_home_elsewhere(self.of_users.get(&of.0.service)?, node, home))
+        let implicit = self.implicit.get(&replica.service).into_iter().flatten().cloned();
+        elsewhere(required_volumes(replica, spec).chain(implicit), node, home)
+            .or_else(|| first_home_elsewhere(self.of_users.get(&replica.service)?, node, home))
     }
 
     /// Assigns a replica to a node, which becomes the home of its volumes that have none.

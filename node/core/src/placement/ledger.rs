@@ -98,6 +98,8 @@ pub struct PreparedReplica<'a> {
     service: usize,
     /// For a slot of a global service: the index of its node.
     only: Option<usize>,
+    /// The index of the node that has the replica's unnamed volumes.
+    preferred: Option<usize>,
     /// True if an eligible candidate with room may still be unable to take the replica.
     is_special: bool,
 }
@@ -290,7 +292,7 @@ impl<'a> PlanLedger<'a> {
         let has_ranges = !spec.port_ranges.is_empty();
         let has_ports = has_ranges || spec.ports.iter().any(|p| p.published.is_some());
         let has_data =
-            spec.constraints.iter().any(|constraint| constraint.data().is_some()) || self.homes.follows_users(key);
+            spec.constraints.iter().any(|constraint| constraint.data().is_some()) || self.homes.has_unnamed_ties(key);
         self.specs.push(SpecInfo { eligible, demand, service: (key, service), rules, has_ports, has_data });
         self.by_address.insert(address, at);
         at
@@ -333,7 +335,8 @@ impl<'a> PlanLedger<'a> {
                 || !waiting.refused_by.is_empty()
                 || matches!(waiting.replica.slot, Slot::Node(_));
         let only = if let Slot::Node(node) = waiting.replica.slot { self.index_of(node) } else { None };
-        PreparedReplica { waiting: *waiting, hash, spec_id, service, only, is_special }
+        let preferred = self.homes.preferred_node(waiting.replica).and_then(|node| self.index_of(node));
+        PreparedReplica { waiting: *waiting, hash, spec_id, service, only, preferred, is_special }
     }
 
     fn index_of(&mut self, node: NodeId) -> Option<usize> {
@@ -382,8 +385,8 @@ impl<'a> PlanLedger<'a> {
 
     /// Up to `most` nodes on which a replica fits, by preference and rank, and whether most top nodes were rejected.
     fn top_nodes(&self, prepared: &PreparedReplica<'_>, most: usize) -> (Vec<(Rank, usize)>, bool) {
-        if matches!(prepared.waiting.replica.slot, Slot::Node(_)) {
-            let only = prepared.only.filter(|index| self.admits(prepared, *index));
+        let only = prepared.only.or(prepared.preferred).filter(|index| self.admits(prepared, *index));
+        if only.is_some() || matches!(prepared.waiting.replica.slot, Slot::Node(_)) {
             return (only.and_then(|index| Some((self.rank(prepared, index)?, index))).into_iter().collect(), false);
         }
         let Some(rows) = self.rows(prepared) else { return (Vec::new(), false) };

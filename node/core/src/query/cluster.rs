@@ -136,6 +136,9 @@ fn of_service(node: &Node, key: &ServiceKey) -> Option<ExportedService> {
             *constraint = Constraint::on_volume(&volume.0);
         }
     }
+    // The export has no mounts, so implicit data is exported as if the service named it.
+    let implicit = view.implicit_ties(key, &service.spec);
+    service.spec.constraints.extend(implicit.iter().map(|volume| Constraint::on_volume(&volume.0)));
     if let Workload::Docker(_) = service.spec.workload {
         // The target port is inside the container, which the export omits.
         service.spec.ports.iter_mut().for_each(|port| port.target = None);

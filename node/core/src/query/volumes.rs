@@ -1,16 +1,18 @@
 //! The rows of named volumes: the home of each, and the services that mount it.
 
 use alloc::collections::BTreeMap;
+use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_gossip::contract::MemberState;
-use dunlin_gossip::model::{Home, ServiceKey, VolumeName};
+use dunlin_gossip::model::{DataOwner, Home, ServiceKey, VolumeName};
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::engine::Node;
 use crate::forecast::misses::home_name;
+use crate::text::replica_text;
 
 /// A volume that has a home.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
@@ -30,6 +32,9 @@ pub struct VolumeRow {
     pub since_ms: u64,
     /// The services that mount it.
     pub mounted_by: Vec<String>,
+    /// For an unnamed volume: its replica and its path there, as `shop/db.1:/data`. For a shipped file that a container
+    /// has changed: the path from which it was shipped.
+    pub created_for: Option<String>,
 }
 
 /// All volumes that have a home, in the order of their names.
@@ -47,7 +52,13 @@ pub fn volumes(node: &Node) -> Vec<VolumeRow> {
         node_id: home.node.to_string(),
         state: view.nodes().get(&home.node).and_then(|known| known.state),
         since_ms: home.since.wall().0,
-        mounted_by: users.get(volume).into_iter().flatten().map(ToString::to_string).collect(),
+        mounted_by: (users.get(volume).into_iter().flatten().copied().chain(view.implicit_users(volume)))
+            .map(ToString::to_string)
+            .collect(),
+        created_for: home.implicit.as_ref().map(|implicit| match &implicit.owner {
+            DataOwner::Volume { replica, target } => format!("{}:{target}", replica_text(view, replica)),
+            DataOwner::File { source, .. } => source.clone(),
+        }),
     };
     view.volumes().iter().map(row).collect()
 }

@@ -139,6 +139,9 @@ impl Node {
                 let batch = volumes::set_home(self.snapshot(), &volume, node, stack, wall)?;
                 self.write(quiet, batch, policy(ack, timeout), now, wall)
             }
+            Request::DetachFile { volume } => {
+                self.write(quiet, volumes::detach(&self.view, &volume)?, DEFAULT_ACK, now, wall)
+            }
             Request::SetNetworkPool { range } => {
                 self.write(quiet, self.pool_change(range, wall)?, DEFAULT_ACK, now, wall)
             }

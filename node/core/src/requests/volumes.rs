@@ -5,21 +5,55 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{Home, ServiceKey, StackName, VolumeName};
+use dunlin_gossip::model::{DataOwner, Home, ImplicitData, ReplicaKey, ServiceKey, StackName, VolumeName};
 use dunlin_gossip::time::Wall;
-use dunlin_gossip::wire::{RecordId, codec};
+use dunlin_gossip::wire::RecordId;
 
 use crate::contract::{Problem, Reply, VolumeProblem};
 use crate::snapshot::{Batch, Snapshot};
-use crate::storage::homes::home_stamp;
+use crate::storage::homes::{batch_of, home_stamp};
+use crate::storage::implicit::set_superseded;
 use crate::text::listed;
 use crate::view::View;
+use crate::view::implicit::is_superseded;
 
 /// The node that has the data of a volume that no service mounts.
 pub(crate) fn home_of_unused(view: &View, volume: &VolumeName) -> Result<NodeId, Problem> {
-    match view.services_mounting(volume).next() {
-        Some(service) => Err(VolumeProblem::RemovesUsed { volume: volume.clone(), service: service.clone() }.into()),
-        None => home_of(view, volume).map(|home| home.node),
+    if let Some((service, ..)) = view.mounts().find(|(.., volumes)| volumes.contains(volume)) {
+        return Err(VolumeProblem::RemovesUsed { volume: volume.clone(), service: service.clone() }.into());
+    }
+    // Implicit data cannot be taken out of a Compose file, so it can be removed while its replicas are not wanted.
+    let home = home_of(view, volume)?;
+    let is_wanted = |service: &&ServiceKey| match slot_owning(home) {
+        Some(replica) => view.wanted(replica).is_some(),
+        None => view.services().get(*service).is_some_and(|force| force.service.mode.count() != Some(0)),
+    };
+    match view.implicit_users(volume).find(is_wanted) {
+        Some(service) => Err(VolumeProblem::MovesUsed { volume: volume.clone(), service: service.clone() }.into()),
+        None => Ok(home.node),
+    }
+}
+
+/// The replica that an unnamed volume belongs to.
+fn slot_owning(home: &Home) -> Option<&ReplicaKey> {
+    match &home.implicit.as_ref()?.owner {
+        DataOwner::Volume { replica, .. } => Some(replica),
+        DataOwner::File { .. } => None,
+    }
+}
+
+/// Refuses while a replica runs with a volume. Waiting replicas do not count.
+fn check_idle(view: &View, volume: &VolumeName, home: &Home) -> Result<(), Problem> {
+    let runs = |service: &&ServiceKey| {
+        view.of_service(service).any(|(node, _, alloc)| {
+            let has_started = node == home.node && alloc.holds_resources() && alloc.endpoint.is_some();
+            has_started
+                && slot_owning(home).is_none_or(|replica| replica.service != **service || *replica == alloc.replica)
+        })
+    };
+    match view.services_mounting(volume).find(runs).filter(|_| view.is_up(home.node)) {
+        Some(service) => Err(VolumeProblem::MovesUsed { volume: volume.clone(), service: service.clone() }.into()),
+        None => Ok(()),
     }
 }
 
@@ -28,7 +62,8 @@ fn home_of<'a>(view: &'a View, volume: &VolumeName) -> Result<&'a Home, Problem>
 }
 
 /// The batch that moves a volume's home to a node, or deletes the home. Refused while a replica runs with the volume;
-/// waiting replicas do not count. A volume without a home gets one, and then belongs to `stack`.
+/// waiting replicas do not count. A volume without a home gets one, and then belongs to `stack`. Implicit data becomes
+/// the data that its owner uses.
 pub(crate) fn set_home(
     cluster: Snapshot<'_>,
     volume: &VolumeName,
@@ -44,29 +79,36 @@ pub(crate) fn set_home(
     if !volume.is_valid() {
         return Err(VolumeProblem::InvalidName { volume: volume.clone() }.into());
     }
-    if let Some(before) = before.filter(|before| view.is_up(before.node)) {
-        let has_it = |service: &&ServiceKey| {
-            let mut there = view.of_service(service).filter(|(node, ..)| *node == before.node);
-            there.any(|(_, _, alloc)| alloc.holds_resources() && alloc.endpoint.is_some())
-        };
-        if let Some(service) = view.services_mounting(volume).find(has_it) {
-            return Err(VolumeProblem::MovesUsed { volume: volume.clone(), service: service.clone() }.into());
-        }
+    if let Some(before) = before {
+        check_idle(view, volume, before)?;
     }
-    let stack = before.map_or(stack, |before| before.stack.clone());
-    let home = |node: NodeId| -> Result<Vec<u8>, Reply> {
-        let admitted = cluster.require_member(node)?;
-        let header = view.nodes().get(&node).and_then(|known| known.header.as_ref());
-        let name = Some(header.map_or(admitted.name, |header| header.name.clone()));
-        let (since, stack) = (home_stamp(cluster, wall), stack.clone());
-        Ok(codec::encode(&Home { since, node, stack, vacant: false, name }))
+    let Some(node) = to else { return Ok(Vec::from([(RecordId::volume(volume), None)])) };
+    let admitted = cluster.require_member(node)?;
+    let header = view.nodes().get(&node).and_then(|known| known.header.as_ref());
+    let owner = before.and_then(|before| before.implicit.as_ref()).map(|implicit| &implicit.owner);
+    let home = Home {
+        name: Some(header.map_or(admitted.name, |header| header.name.clone())),
+        seed: before.and_then(|before| before.seed),
+        implicit: owner.map(|owner| ImplicitData { owner: owner.clone(), is_superseded: false }),
+        ..Home::new(home_stamp(cluster, wall), node, before.map_or(stack, |before| before.stack.clone()))
     };
-    Ok(Vec::from([(RecordId::volume(volume), to.map(home).transpose()?)]))
+    let mut homes = Vec::from([(volume.clone(), Some(home))]);
+    for (other, home) in owner.into_iter().flat_map(|owner| view.data_of(owner)).filter(|(other, _)| *other != volume) {
+        check_idle(view, other, home)?;
+        homes.extend(set_superseded(other, home, true));
+    }
+    Ok(batch_of(&homes))
+}
+
+/// The batch that detaches a changed file from its owner, so that the next start gets the shipped content.
+pub(crate) fn detach(view: &View, volume: &VolumeName) -> Result<Batch, Problem> {
+    let home = Home { implicit: None, ..home_of(view, volume)?.clone() };
+    Ok(batch_of(&[(volume.clone(), Some(home))]))
 }
 
 /// The warning about the volumes whose data is on a node that is being removed.
 pub(crate) fn warn_of_loss(view: &View, node: NodeId) -> Option<String> {
-    let there = view.volumes().iter().filter(|(_, home)| home.node == node && !home.vacant);
+    let there = view.volumes().iter().filter(|(_, home)| home.node == node && !home.vacant && !is_superseded(home));
     let names: Vec<String> = there.map(|(volume, _)| volume.to_string()).collect();
     (!names.is_empty()).then(|| {
         format!(

@@ -9,9 +9,7 @@ use alloc::vec::Vec;
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::hash::hash64;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{
-    DriverKind, FileTree, HostPath, Mount, MountSource, Service, ServiceName, StackName, VolumeName,
-};
+use dunlin_gossip::model::{DataOwner, DriverKind, FileTree, Home, Service, ServiceName, StackName, VolumeName};
 use serde::{Deserialize, Serialize};
 
 use crate::view::View;
@@ -29,19 +27,28 @@ pub struct Cluster {
     /// The members of `nodes` that are down. They are not queried.
     pub down: BTreeSet<NodeId>,
     /// The recorded homes of all stacks.
-    pub homes: BTreeMap<VolumeName, NodeId>,
+    pub homes: BTreeMap<VolumeName, Home>,
+    /// The stack's unnamed volumes and changed files that are in use, or were when their services were removed.
+    pub implicit: BTreeMap<DataOwner, VolumeName>,
     /// The stack's services before this deploy.
     pub in_force: BTreeMap<ServiceName, Arc<Service>>,
-    /// The services of `in_force` that have a started replica.
-    pub started: BTreeSet<ServiceName>,
+    /// For each service of `in_force`, the node of one started replica at the revision in force.
+    pub runs_on: BTreeMap<ServiceName, NodeId>,
 }
 
 impl Cluster {
     /// A cluster without nodes and records.
     #[must_use]
     pub fn empty() -> Self {
-        let (nodes, down, homes, in_force, started) = Default::default();
-        Self { me: NodeId([0; 16]), nodes, down, homes, in_force, started }
+        Self {
+            me: NodeId([0; 16]),
+            nodes: BTreeMap::new(),
+            down: BTreeSet::new(),
+            homes: BTreeMap::new(),
+            implicit: BTreeMap::new(),
+            in_force: BTreeMap::new(),
+            runs_on: BTreeMap::new(),
+        }
     }
 
     /// Reads the cluster's state from a node's view.
@@ -58,16 +65,31 @@ impl Cluster {
                 down.insert(*node);
             }
         }
-        let (mut in_force, mut started) = (BTreeMap::new(), BTreeSet::new());
+        let mut in_force = BTreeMap::new();
+        let mut runs_on = BTreeMap::new();
         for (key, force) in stack.into_iter().flat_map(|stack| view.services_of(stack)) {
             in_force.insert(key.service.clone(), Arc::clone(&force.service));
             let mut current = view.of_service(key).filter(|(.., alloc)| alloc.revision == force.revision);
-            if current.any(|(.., alloc)| alloc.ready_once || alloc.endpoint.is_some()) {
-                started.insert(key.service.clone());
+            if let Some((node, ..)) = current.find(|(.., alloc)| alloc.ready_once || alloc.endpoint.is_some()) {
+                runs_on.insert(key.service.clone(), node);
             }
         }
-        let homes = view.volumes().iter().map(|(volume, home)| (volume.clone(), home.node)).collect();
-        Self { me: view.me(), nodes, down, homes, in_force, started }
+        let owners = view.volumes().values().filter_map(|home| Some(&home.implicit.as_ref()?.owner));
+        let implicit = owners
+            .filter(|owner| Some(owner.stack()) == stack)
+            .filter_map(|owner| Some((owner.clone(), view.current_data(owner)?.0.clone())))
+            .collect();
+        Self { me: view.me(), nodes, down, homes: view.volumes().clone(), implicit, in_force, runs_on }
+    }
+
+    /// A node's name, or its id if it has no engine.
+    pub(super) fn name(&self, node: NodeId) -> String {
+        self.nodes.get(&node).cloned().unwrap_or_else(|| node.to_string())
+    }
+
+    /// The home of a volume, or that of the outermost folder which holds a path.
+    pub(super) fn home_of(&self, name: &str) -> Option<&Home> {
+        lineage(name).find_map(|name| self.homes.get(&VolumeName(name.to_string())))
     }
 }
 
@@ -106,6 +128,18 @@ pub struct Finding {
     pub is_changing: bool,
 }
 
+impl Finding {
+    /// True for a file or folder that holds something.
+    pub(super) const fn has_content(&self) -> bool {
+        matches!(self.kind, Kind::File | Kind::Folder)
+    }
+
+    /// True for a folder or volume, with or without content.
+    pub(super) const fn is_folder(&self) -> bool {
+        matches!(self.kind, Kind::Folder | Kind::EmptyFolder)
+    }
+}
+
 /// The type of a [`Finding`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -127,14 +161,16 @@ pub struct Inquiry {
     pub occasion: Occasion,
     /// Paths and named volumes to look for.
     pub names: BTreeSet<VolumeName>,
+    /// Images whose `VOLUME` paths to look up.
+    #[serde(default)]
+    pub images: BTreeSet<String>,
 }
 
 /// The reason for an [`Inquiry`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Occasion {
-    /// This stack is being deployed. The report includes the stack's Docker Compose containers and its changed copies
-    /// of shipped files.
+    /// This stack is being deployed. The report includes the stack's Docker Compose containers.
     Deploy(StackName),
     /// The queried node becomes the home of the paths and volumes.
     NewHome {
@@ -152,8 +188,12 @@ pub struct Report {
     /// The running containers that dunlin did not start, if they belong to the stack's Compose project or write to a
     /// queried path or volume.
     pub containers: Vec<Container>,
-    /// Copies of shipped files that a container has changed.
-    pub changed: Vec<ChangedCopy>,
+    /// The `VOLUME` paths of each queried image that the node has.
+    #[serde(default)]
+    pub image_volumes: BTreeMap<String, BTreeSet<String>>,
+    /// Version 0.2.0 rejects a report without this field. Its own lists of changed files are ignored.
+    #[serde(skip_deserializing)]
+    pub changed: [(); 0],
 }
 
 /// The reports of the nodes that answered.
@@ -170,16 +210,7 @@ pub struct Container {
     pub writes: BTreeSet<VolumeName>,
 }
 
-/// A node's copy of a shipped file that a container has changed.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct ChangedCopy {
-    /// The service that mounts it.
-    pub service: ServiceName,
-    /// The copy's path on the node. The path ends in the [`copy_name`].
-    pub path: String,
-}
-
-/// The name of a node's writable copy of the file that a service mounts at `target`.
+/// Builds a file name for a copy of a shipped file, from a hash of `target` and its last component.
 #[must_use]
 pub fn copy_name(target: &str) -> String {
     let stem = target.rsplit('/').next().unwrap_or_default().chars();
@@ -210,14 +241,6 @@ pub fn is_within(path: &str, folder: &str) -> bool {
 /// A path and the folders above it, outermost first, without the root.
 pub(super) fn lineage(path: &str) -> impl Iterator<Item = &str> {
     path.match_indices('/').skip(1).filter_map(|(end, _)| path.get(..end)).chain([path])
-}
-
-/// Returns a service's bind mounts, each with its [`normalize`]d host path.
-pub(super) fn binds(service: &Service) -> impl Iterator<Item = (String, &HostPath, &Mount)> {
-    service.spec.workload.mounts().iter().filter_map(|mount| match &mount.source {
-        MountSource::Host(host) => Some((normalize(&host.path), host, mount)),
-        MountSource::Volume(_) | MountSource::Memory { .. } => None,
-    })
 }
 
 /// A volume or folder that already exists on a node, which becomes its home.

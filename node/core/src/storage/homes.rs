@@ -26,13 +26,17 @@ use crate::placement;
 use crate::snapshot::{Batch, Snapshot};
 use crate::view::View;
 
-/// Tracks the vacant homes on this node.
+/// Tracks the vacant homes on this node, and the volumes that its driver protects.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct VolumeHomes {
     /// The volumes whose home is this node, and which no replica has used yet.
     vacant: BTreeSet<VolumeName>,
     /// The volumes that a replica has used, but whose home record is still marked vacant.
     occupied: BTreeSet<VolumeName>,
+    /// The volumes that the driver was last told to protect.
+    protected: Option<BTreeSet<VolumeName>>,
+    /// True if a home or a service has changed since `protected` was computed.
+    is_protection_stale: bool,
 }
 
 /// A set of home records to write. If the write is accepted, the caller passes the update to [`VolumeHomes::commit`].
@@ -46,12 +50,22 @@ enum Purpose {
     Claim { vacant: BTreeSet<VolumeName> },
     FirstUse,
     Release(BTreeSet<VolumeName>),
+    ImplicitData,
 }
 
 impl HomeUpdate {
-    pub(crate) fn batch(&self) -> Batch {
-        self.homes.iter().map(|(volume, home)| (RecordId::volume(volume), home.as_ref().map(codec::encode))).collect()
+    pub(super) const fn of_implicit_data(homes: Vec<(VolumeName, Option<Home>)>) -> Self {
+        Self { homes, purpose: Purpose::ImplicitData }
     }
+
+    pub(crate) fn batch(&self) -> Batch {
+        batch_of(&self.homes)
+    }
+}
+
+/// The batch that writes these homes. `None` deletes a home.
+pub(crate) fn batch_of(homes: &[(VolumeName, Option<Home>)]) -> Batch {
+    homes.iter().map(|(volume, home)| (RecordId::volume(volume), home.as_ref().map(codec::encode))).collect()
 }
 
 impl VolumeHomes {
@@ -75,12 +89,27 @@ impl VolumeHomes {
         };
         let homes = cluster.view.volumes().keys().filter(|volume| vacant_home(cluster, volume).is_some());
         let (occupied, vacant) = homes.cloned().partition(is_occupied);
-        Self { vacant, occupied }
+        Self { vacant, occupied, protected: None, is_protection_stale: true }
     }
 
-    /// True if this node has no vacant home, so no home record can need a write.
+    /// True if no home record can need a write, and the driver knows which volumes to protect.
     pub(crate) fn is_settled(&self) -> bool {
-        self.vacant.is_empty() && self.occupied.is_empty()
+        self.vacant.is_empty() && self.occupied.is_empty() && !self.is_protection_stale
+    }
+
+    /// Records that a home or a service has changed.
+    pub(crate) const fn mark_changed(&mut self) {
+        self.is_protection_stale = true;
+    }
+
+    /// Returns the volumes to protect from `docker volume prune`, if the driver does not know them yet.
+    pub(crate) fn update_protection(&mut self, cluster: Snapshot<'_>) -> Option<BTreeSet<VolumeName>> {
+        if !core::mem::take(&mut self.is_protection_stale) {
+            return None;
+        }
+        let volumes = volumes_to_protect(cluster);
+        let before = self.protected.replace(volumes.clone());
+        (before.as_ref() != Some(&volumes)).then_some(volumes)
     }
 
     /// Records that an allocation on this node has started, which means that its volumes have data.
@@ -180,15 +209,43 @@ impl VolumeHomes {
             Purpose::Claim { vacant } => self.vacant.extend(vacant),
             Purpose::FirstUse => self.occupied.clear(),
             Purpose::Release(released) => self.vacant.retain(|volume| !released.contains(volume)),
+            Purpose::ImplicitData => {}
         }
     }
+}
+
+/// The volumes on this node that belong to a deployed service. Removing the service ends the protection, as
+/// `docker compose down` does.
+fn volumes_to_protect(cluster: Snapshot<'_>) -> BTreeSet<VolumeName> {
+    let Snapshot { me, view, .. } = cluster;
+    // The losing side of a conflict has data too.
+    let has_data_here = |volume: &VolumeName| {
+        let is_here = |home: &Home| home.node == me && !home.vacant;
+        let has_conflict = cluster.gossip.state().siblings(&RecordId::volume(volume)).len() > 1;
+        view.volumes().get(volume).is_some_and(is_here)
+            || (has_conflict && all_homes(cluster, volume).iter().any(is_here))
+    };
+    let mut protected = BTreeSet::new();
+    for (_, force, volumes) in view.mounts() {
+        protected.extend(volumes.into_iter().filter(|volume| force.service.mode.is_global() || has_data_here(volume)));
+    }
+    for (volume, home) in view.volumes().iter().filter(|(_, home)| home.node == me) {
+        if let Some(implicit) = &home.implicit
+            && view.services_owning(&implicit.owner).next().is_some()
+        {
+            protected.insert(volume.clone());
+        }
+    }
+    protected.retain(|volume| !volume.is_folder());
+    protected
 }
 
 /// The volumes of a replica that have been used here. The driver must find their data when it starts the replica.
 pub(crate) fn data_here(cluster: Snapshot<'_>, replica: &ReplicaKey, spec: &ServiceSpec) -> BTreeSet<VolumeName> {
     let homes = cluster.view.volumes();
     let is_here = |volume: &VolumeName| homes.get(volume).is_some_and(|home| home.node == cluster.me && !home.vacant);
-    placement::required_volumes(replica, spec).filter(is_here).collect()
+    let implicit = cluster.view.implicit_ties(&replica.service, spec);
+    placement::required_volumes(replica, spec).chain(implicit).filter(is_here).collect()
 }
 
 /// True if `node` is down and some vacant home is on a down node. Homes on other down nodes count too, because `node`

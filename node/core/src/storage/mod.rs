@@ -6,19 +6,25 @@
 //!
 //! A folder with a home is a volume whose name is its path, so [`crate::placement`] treats both alike.
 //!
-//! Reading order: `facts` (the input), `last_deploy` (the previous decisions), `paths` (the rule for one path),
-//! `holders` (which node has the data), `apply` (the changed specifications), `notes` (the messages). `homes` maintains
-//! the homes once replicas are claimed.
+//! Reading order: `facts` and `mounts` (the input), `last_deploy` (the previous decisions), `continuity` (services keep
+//! their data), `paths` (the rule for one path), `holders` (which node has the data), `apply` (the changed
+//! specifications), `notes`, `unnamed` and `obstacles` (the messages). `homes` and `implicit` maintain the homes once
+//! replicas run.
 
 pub(crate) mod apply;
+mod continuity;
 mod facts;
 mod holders;
 pub(crate) mod homes;
+pub(crate) mod implicit;
 mod last_deploy;
+pub(crate) mod mounts;
 mod notes;
+mod obstacles;
 mod paths;
 #[cfg(test)]
 mod tests;
+mod unnamed;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
@@ -29,23 +35,31 @@ use dunlin_gossip::limits::MAX_SPEC;
 use dunlin_gossip::model::{Service, ServiceName, StackName, VolumeName, Workload};
 use dunlin_gossip::wire::codec;
 
+use continuity::{Continuity, Verdict};
 pub use facts::{
-    ChangedCopy, Cluster, Container, Finding, FoundHome, Inquiry, Kind, LocalPath, Occasion, PathUse, Report, Survey,
-    copy_name, is_within, normalize,
+    Cluster, Container, Finding, FoundHome, Inquiry, Kind, LocalPath, Occasion, PathUse, Report, Survey, copy_name,
+    is_within, normalize,
 };
-pub use notes::{Note, Obstacle, check_home};
+pub use mounts::{is_cache, is_provided, unnamed_targets};
+pub use notes::{Note, check_home};
+pub use obstacles::Obstacle;
 use paths::{Rules, Treatment};
+pub use unnamed::{UnnamedVolumes, describe_unnamed};
 
-/// A deploy as the command line sends it.
+/// A deploy whose storage is not decided yet.
 #[derive(Clone, Debug)]
 pub struct Deploy {
     /// The stack's name.
-    pub stack: StackName,
+    stack: StackName,
     /// Its services, as the Compose file has them.
-    pub services: BTreeMap<ServiceName, Service>,
+    services: BTreeMap<ServiceName, Service>,
     /// The deploying host's content at each mounted path, by [`normalize`]d path. A path that is not listed is mounted
     /// unchanged, unless it has a home.
-    pub paths: BTreeMap<String, LocalPath>,
+    paths: BTreeMap<String, LocalPath>,
+    /// The volumes and paths whose services may get other data.
+    switch_data: BTreeSet<VolumeName>,
+    /// Notes on the paths that were redirected to existing data.
+    notes: Vec<Note>,
 }
 
 /// A deploy that is ready to be written.
@@ -55,20 +69,54 @@ pub struct Decided {
     pub services: BTreeMap<ServiceName, Service>,
     /// The homes of data that already exists. They must be recorded before the services.
     pub homes: Vec<FoundHome>,
+    /// The changed files that the services stop using. They must be detached before the services are written.
+    pub detached: Vec<VolumeName>,
     /// Notes for the user who deploys.
     pub notes: Vec<Note>,
 }
 
+impl Decided {
+    /// The texts of the notes on which the user may have to act.
+    pub fn warnings(&self) -> impl Iterator<Item = String> {
+        self.notes.iter().filter(|note| note.is_warning()).map(ToString::to_string)
+    }
+
+    /// The texts of the notes that only report what dunlin does.
+    pub fn remarks(&self) -> impl Iterator<Item = String> {
+        self.notes.iter().filter(|note| !note.is_warning()).map(ToString::to_string)
+    }
+}
+
 impl Deploy {
+    /// Takes a deploy as the command line sends it, and redirects the paths of another checkout to the existing data.
+    #[must_use]
+    pub fn new(
+        stack: StackName,
+        services: BTreeMap<ServiceName, Service>,
+        paths: BTreeMap<String, LocalPath>,
+        switch_data: BTreeSet<VolumeName>,
+        cluster: &Cluster,
+    ) -> Self {
+        let mut deploy = Self { stack, services, paths, switch_data, notes: Vec::new() };
+        deploy.keep_paths(cluster);
+        deploy
+    }
+
     /// The query to send to the nodes before [`Self::decide`]. None if the records are enough, as for most updates.
     #[must_use]
     pub fn inquiry(&self, cluster: &Cluster) -> Option<Inquiry> {
         let survey = Survey::new();
         let paths = Rules::new(self, cluster, &survey).open_paths().into_iter().map(VolumeName);
-        let names: BTreeSet<VolumeName> = paths.chain(self.homeless_volumes(cluster)).collect();
+        let continuity = Continuity { deploy: self, cluster, survey: &survey };
+        let names: BTreeSet<VolumeName> =
+            paths.chain(continuity.open_paths()).chain(self.homeless_volumes(cluster)).collect();
         let has_containers = self.services.values().any(|service| matches!(service.spec.workload, Workload::Docker(_)));
         let is_new = cluster.in_force.is_empty() && has_containers;
-        (is_new || !names.is_empty()).then(|| Inquiry { occasion: Occasion::Deploy(self.stack.clone()), names })
+        (is_new || !names.is_empty()).then(|| Inquiry {
+            occasion: Occasion::Deploy(self.stack.clone()),
+            names,
+            images: BTreeSet::new(),
+        })
     }
 
     /// Decides how to treat each mounted path and named volume.
@@ -76,9 +124,10 @@ impl Deploy {
     /// # Errors
     /// All obstacles that the user has to resolve first.
     pub fn decide(mut self, cluster: &Cluster, survey: &Survey) -> Result<Decided, Vec<Obstacle>> {
-        let mut notes = last_deploy::keep_folders(&mut self, cluster, survey);
         let (treatments, services) = self.treat_paths(cluster, survey)?;
-        let mut obstacles = Vec::new();
+        let Verdict { mut notes, mut obstacles, detached } =
+            Continuity { deploy: &self, cluster, survey }.check(&services);
+        notes.append(&mut self.notes);
         let mut found: BTreeMap<VolumeName, Option<NodeId>> = BTreeMap::new();
         for (path, treatment) in &treatments {
             if let Treatment::NewData { home, .. } = treatment {
@@ -93,12 +142,11 @@ impl Deploy {
         }
         notes.extend(notes::about_paths(&Rules::new(&self, cluster, survey), &treatments, &services));
         notes.extend(notes::about_found(&found, cluster, survey));
-        notes.extend(notes::about_copies(&self.stack, &services, cluster, survey));
         let homes = self.found_homes(&services, found);
         let (running, in_the_way) = notes::about_compose(&self.stack, &homes, cluster, survey);
         notes.extend(running);
         obstacles.extend(in_the_way);
-        if obstacles.is_empty() { Ok(Decided { services, homes, notes }) } else { Err(obstacles) }
+        if obstacles.is_empty() { Ok(Decided { services, homes, detached, notes }) } else { Err(obstacles) }
     }
 
     /// Applies the path rules. While a specification is too large for a record, marks its largest shipment as too large
@@ -117,7 +165,7 @@ impl Deploy {
             }
             for path in largest {
                 if self.paths.get_mut(path).and_then(|local| local.tree.take()).is_none() {
-                    return Err(Vec::from([notes::cannot_ship(path, false, cluster, survey)]));
+                    return Err(Vec::from([Obstacle::cannot_ship(path, false, cluster, survey)]));
                 }
             }
         }
@@ -147,10 +195,3 @@ impl Deploy {
 
 /// The treatment of each path, and the services with those treatments applied.
 type Treated = (BTreeMap<String, Treatment>, BTreeMap<ServiceName, Service>);
-
-impl Cluster {
-    /// A node's name, or its id if it has no engine.
-    fn name(&self, node: NodeId) -> String {
-        self.nodes.get(&node).cloned().unwrap_or_else(|| node.to_string())
-    }
-}

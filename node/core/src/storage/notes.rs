@@ -1,4 +1,4 @@
-//! The notes that a deploy shows about its data and files, and the reasons for refusing a deploy.
+//! The notes that a deploy shows about its data and files.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -7,14 +7,13 @@ use alloc::vec::Vec;
 use core::fmt;
 
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::limits::{MAX_FOLDER, MAX_SPEC};
 use dunlin_gossip::model::{ConstraintOp, FileTree, Service, ServiceKey, ServiceName, StackName, VolumeName};
 
-use super::FoundHome;
-use super::facts::{Cluster, Kind, LocalPath, Report, Survey, binds, copy_name};
+use super::facts::{Cluster, Kind, LocalPath, Report, Survey};
+use super::mounts::{binds, is_cache, mount_at, shipped_files};
 use super::paths::{Rules, Treatment, kind};
-use crate::contract::{Message, Problem, VolumeProblem};
-use crate::images::stored::MAX_STORED_FILES;
+use super::{FoundHome, Obstacle};
+use crate::contract::Message;
 use crate::text::listed;
 
 /// File extensions that make a missing path look like a file.
@@ -44,31 +43,31 @@ pub enum Note {
     EachNodesOwn { service: ServiceKey, path: String },
     /// A relative path is missing on the deploying host, so the content from the last deploy is kept.
     CopyKept { path: String },
-    /// A container has changed its copy of a file, which the deploy does not replace.
-    CopyChanged { service: ServiceKey, path: String, node: String, copy: String },
+    /// A service may write to shipped files, which then become data.
+    MayChange { service: ServiceKey, targets: Vec<String> },
+    /// A relative file or read-only folder is not shipped, because containers have changed the data at `kept`.
+    ChangesKept { path: String, kept: VolumeName, node: Option<String> },
+    /// `x-dunlin.cache` names a folder of the host, whose data is kept anyway.
+    NoCache { service: ServiceKey, target: String },
     /// The local content of a relative path is not shipped, because the folder already holds data on another host.
     NotCopied { path: String, node: Option<String> },
+    /// The local content of a relative path is not shipped, because the path lies in a folder that holds data.
+    InsideData { path: String, node: Option<String> },
+    /// The user switches from a changed file to the content that was shipped before, so nothing restarts by itself.
+    SwitchesAtRestart { path: String, stack: StackName },
     /// The Compose file is deployed from another folder, and its services keep their existing data.
-    FolderKept { written: String, kept: String, node: String },
-    /// A service mounts another path in place of the one that holds its data.
-    FolderLeft { written: String, left: String, node: String },
+    FolderKept { written: String, kept: String, node: Option<String> },
+    /// No service uses this data after the deploy.
+    DataUnused { volume: VolumeName, node: Option<String> },
     /// Docker Compose still runs containers of a project with the stack's name.
     ComposeRuns(ComposeProject),
 }
 
-/// Why a deploy is refused.
-#[derive(Clone, PartialEq, Eq, Debug)]
-#[expect(missing_docs, reason = "the line of each variant explains its fields")]
-pub enum Obstacle {
-    /// Several nodes have different data of this name.
-    SeveralHolders { volume: VolumeName, nodes: Vec<String> },
-    /// A path is too large to ship, or unreadable. The message suggests copying it to the node `target`, or making the
-    /// node `here` its home.
-    CannotTravel { path: String, target: String, here: Option<String> },
-    /// A folder's path is too long for the key of its record.
-    PathTooLong { path: String },
-    /// Containers of Docker Compose still write to data that the deploy would mount.
-    ComposeWrites { volume: VolumeName, project: ComposeProject },
+impl Note {
+    /// False if the note only reports what dunlin does, and the user need not act.
+    pub(super) const fn is_warning(&self) -> bool {
+        !matches!(self, Self::Found { .. } | Self::MayChange { .. } | Self::DataUnused { .. })
+    }
 }
 
 /// The containers that Docker Compose runs for a stack on one node.
@@ -94,9 +93,34 @@ pub(super) fn about_paths(
             let folders = rules.holders(path).into_iter().filter(|(_, found)| found.kind != Kind::Special);
             treatments.get(path) == Some(&Treatment::Own) && folders.count() > 1
         };
-        let written = binds(service).filter(|(.., mount)| !mount.read_only).map(|(path, ..)| path);
+        let written = binds(&service.spec).filter(|(.., mount)| !mount.read_only).map(|(path, ..)| path);
         let service = ServiceKey { stack: rules.deploy.stack.clone(), service: name.clone() };
         notes.extend(written.filter(is_own_folder).map(|path| Note::EachNodesOwn { service: service.clone(), path }));
+    }
+    for (name, service) in services {
+        notes.extend(about_writes(rules, name, service));
+    }
+    notes
+}
+
+/// Notes on the files that a service may change for the first time, and on caches that are none.
+fn about_writes(rules: &Rules<'_>, name: &ServiceName, service: &Service) -> Vec<Note> {
+    let key = ServiceKey { stack: rules.deploy.stack.clone(), service: name.clone() };
+    let spec = &service.spec;
+    let running = rules.cluster.in_force.get(name);
+    let is_new = |target: &str| running.is_none_or(|running| mount_at(&running.spec, target).is_none());
+    let writable = shipped_files(spec).filter(|(path, mount)| !mount.read_only && rules.changed_file(path).is_none());
+    let targets: Vec<String> =
+        writable.map(|(_, mount)| mount.target.clone()).filter(|target| is_new(target)).collect();
+    let mut notes = Vec::new();
+    if !targets.is_empty() && may_move(service) {
+        notes.push(Note::MayChange { service: key.clone(), targets });
+    }
+    for (path, _, mount) in binds(spec).filter(|(.., mount)| !mount.read_only) {
+        let is_listed = spec.caches.iter().any(|cache| is_cache(core::slice::from_ref(&mount.target), cache));
+        if is_listed && spec.data(&key.stack).any(|volume| volume.0 == path) {
+            notes.push(Note::NoCache { service: key.clone(), target: mount.target.clone() });
+        }
     }
     notes
 }
@@ -109,22 +133,46 @@ fn about_path(rules: &Rules<'_>, path: String, treatment: &Treatment, local: &Lo
     let is_filled = matches!(kind(local), Some(Kind::File | Kind::Folder));
     let home = match treatment {
         Treatment::Own => return is_nowhere.then_some(Note::Missing { path }),
-        Treatment::Copied(_) => return local.found.is_none().then_some(Note::CopyKept { path }),
+        Treatment::Copied(_) if local.found.is_none() => return Some(Note::CopyKept { path }),
+        Treatment::Copied(shipped) => return about_copy(rules, path, shipped, local),
         Treatment::Created { .. } | Treatment::NewData { .. } if is_nowhere => {
             return looks_like_file.then_some(Note::FolderForFile { path });
         }
-        Treatment::Created { seed: None } | Treatment::NewData { home: None, .. } => return None,
-        Treatment::Created { seed: Some(_) } => None,
+        Treatment::NewData { home: None, .. } => return None,
+        Treatment::Created { .. } if !rules.before.created.contains(&path) => return None,
+        Treatment::Created { .. } => None,
         Treatment::NewData { home, .. } => *home,
         Treatment::Data { folders, .. } => {
-            folders.iter().find_map(|folder| rules.cluster.homes.get(&VolumeName(folder.clone())).copied())
+            folders.iter().find_map(|folder| rules.cluster.homes.get(&VolumeName(folder.clone()))).map(|home| home.node)
         }
     };
-    let is_used = match rules.before.seeds.get(path.as_str()) {
-        Some(seed) => local.tree.as_ref().map(FileTree::digest) == Some(seed.digest()),
+    let is_used = match rules.seed_of(&path) {
+        Some(seed) => local.tree.as_ref().map(FileTree::digest) == Some(seed),
         None => home.is_none_or(|home| home == rules.cluster.me),
     };
-    (is_filled && !is_used).then(|| Note::NotCopied { path, node: home.map(|home| rules.cluster.name(home)) })
+    if !is_filled || is_used {
+        return None;
+    }
+    let node = home.map(|home| rules.cluster.name(home));
+    if rules.is_content(&path, rules.usage_of(&path), local) && rules.can_become_content(&path) {
+        Some(Note::ChangesKept { path, kept: name, node })
+    } else if rules.can_become_content(&path) {
+        Some(Note::NotCopied { path, node })
+    } else {
+        Some(Note::InsideData { path, node })
+    }
+}
+
+/// The note on a shipped file whose local content does not reach the services, because they have changed their copy.
+fn about_copy(rules: &Rules<'_>, path: String, shipped: &FileTree, local: &LocalPath) -> Option<Note> {
+    let copy = rules.changed_file(&path)?;
+    let was_shipped = rules.before.copies.get(path.as_str()).map(|tree| tree.digest()) == Some(shipped.digest());
+    let is_unedited = was_shipped && local.tree.as_ref().map(FileTree::digest) == Some(shipped.digest());
+    if rules.deploy.is_switched(&copy.0) {
+        return is_unedited.then_some(Note::SwitchesAtRestart { path, stack: rules.deploy.stack.clone() });
+    }
+    let node = rules.cluster.home_of(&copy.0).map(|home| rules.cluster.name(home.node));
+    (!is_unedited).then(|| Note::ChangesKept { path, kept: copy.clone(), node })
 }
 
 /// True if a service's replicas are not tied to a node, so they can move.
@@ -168,24 +216,6 @@ fn writers(report: &Report, volume: &VolumeName, of_project: bool) -> Vec<String
     writing.filter(|container| container.is_of_project == of_project).map(|container| container.name.clone()).collect()
 }
 
-/// Notes on copies that containers have changed and that the services still mount.
-pub(super) fn about_copies(
-    stack: &StackName,
-    services: &BTreeMap<ServiceName, Service>,
-    cluster: &Cluster,
-    survey: &Survey,
-) -> Vec<Note> {
-    let mut notes = Vec::new();
-    for (node, copy) in survey.iter().flat_map(|(node, report)| report.changed.iter().map(move |copy| (node, copy))) {
-        let mut mounts = services.get(&copy.service).into_iter().flat_map(binds);
-        let mount = mounts.find(|(.., mount)| !mount.read_only && copy.path.ends_with(&copy_name(&mount.target)));
-        let Some((path, ..)) = mount else { continue };
-        let service = ServiceKey { stack: stack.clone(), service: copy.service.clone() };
-        notes.push(Note::CopyChanged { service, path, node: cluster.name(*node), copy: copy.path.clone() });
-    }
-    notes
-}
-
 /// Reports the containers that Docker Compose still runs. A container that writes to the deploy's data is an obstacle,
 /// because two databases would corrupt the shared files.
 pub(super) fn about_compose(
@@ -207,7 +237,8 @@ pub(super) fn about_compose(
         }
         let project =
             ComposeProject { stack: stack.clone(), node: cluster.name(*node), containers: containers.clone() };
-        let homes = found.iter().map(|home| (&home.volume, &home.node)).chain(&cluster.homes);
+        let recorded = cluster.homes.iter().map(|(volume, home)| (volume, &home.node));
+        let homes = found.iter().map(|home| (&home.volume, &home.node)).chain(recorded);
         let mut here = homes.filter(|(_, home)| *home == node).map(|(volume, _)| volume);
         match here.find(|volume| !writers(report, volume, true).is_empty()) {
             Some(volume) => obstacles.push(Obstacle::ComposeWrites { volume: volume.clone(), project }),
@@ -217,13 +248,6 @@ pub(super) fn about_compose(
         reported.push(containers);
     }
     (notes, obstacles)
-}
-
-/// The obstacle for a path that cannot be shipped. `is_here` is true if the deploying node has it.
-pub(super) fn cannot_ship(path: &str, is_here: bool, cluster: &Cluster, survey: &Survey) -> Obstacle {
-    let target = survey.keys().find(|node| !is_here || **node != cluster.me);
-    let target = target.map_or_else(|| "NODE".to_string(), |node| cluster.name(*node));
-    Obstacle::CannotTravel { path: path.to_string(), target, here: is_here.then(|| cluster.name(cluster.me)) }
 }
 
 /// Checks a node's report when an operator declares it the home of a volume or folder. Returns a warning, if any.
@@ -238,14 +262,19 @@ pub fn check_home(volume: &VolumeName, node: String, report: Option<&Report>) ->
     (found.is_changing || !containers.is_empty()).then_some(Note::BeingWritten { volume, node, containers })
 }
 
+/// Names the node that has some data, or says that each node has its own.
+pub(super) fn place(node: &Option<String>) -> &str {
+    node.as_deref().unwrap_or("the nodes")
+}
+
 /// Quotes a word for a shell, if necessary.
-fn quoted(word: &str) -> String {
+pub(super) fn quoted(word: &str) -> String {
     let is_plain = word.bytes().all(|b| b.is_ascii_alphanumeric() || b"/._-".contains(&b));
     if is_plain { word.to_string() } else { format!("'{}'", word.replace('\'', r"'\''")) }
 }
 
 impl ComposeProject {
-    fn message(&self) -> Message {
+    pub(super) fn message(&self) -> Message {
         let Self { stack, node, containers } = self;
         Message {
             error: format!("Docker Compose still runs {} on {node}", listed(containers.clone())),
@@ -294,75 +323,46 @@ impl fmt::Display for Note {
             }
             Self::EachNodesOwn { service, path } => write!(
                 f,
-                "{service} writes to {path}, which is separate on each node; to keep it on one: `dunlin volume home {} NODE`",
+                "{service} writes to {path}, which is separate on each node; to keep it on one, run \
+                 `dunlin volume home {} NODE` and deploy again",
                 quoted(path)
             ),
             Self::CopyKept { path } => write!(f, "{path} does not exist here, so the content of the last deploy stays"),
-            Self::CopyChanged { service, path, node, copy } => write!(
+            Self::MayChange { service, targets } => write!(
                 f,
-                "{service} has changed {path} on {node}, and that version is kept; to take yours, remove {} there and \
-                 run `dunlin restart {service}`",
-                quoted(copy)
+                "if {service} changes {}, it keeps the change and then runs only on that host; `:ro` prevents that",
+                listed(targets.clone())
             ),
-            Self::NotCopied { path, node } => {
-                let node = node.as_deref().unwrap_or("the nodes");
-                write!(
-                    f,
-                    "{path} is data on {node} and is not copied from here; mount it :ro to have deploys replace it"
-                )
+            Self::ChangesKept { path, kept, node } => write!(
+                f,
+                "{path} has other content on {}, which is kept; to use yours: `--switch-data {}`",
+                place(node),
+                quoted(&kept.0)
+            ),
+            Self::NoCache { service, target } => {
+                write!(f, "{service} keeps its data in {target} although it is a cache; mount it as '- {target}'")
+            }
+            Self::NotCopied { path, node } => write!(
+                f,
+                "{path} is data on {} and is not copied from here; mount it :ro to have deploys replace it",
+                place(node)
+            ),
+            Self::InsideData { path, node } => {
+                write!(f, "{path} lies in a folder with data on {}, and is not copied from here", place(node))
+            }
+            Self::SwitchesAtRestart { path, stack } => {
+                write!(f, "running containers keep the changed {path} until `dunlin restart {stack}`")
             }
             Self::FolderKept { written, kept, node } => write!(
                 f,
-                "the stack keeps its data in {kept} on {node}, not in {written}; to change that: `dunlin volume home {} NODE`",
-                quoted(written)
+                "the stack keeps its data in {kept} on {}, not in {written}; to change that: `--switch-data {}`",
+                place(node),
+                quoted(kept)
             ),
-            Self::FolderLeft { written, left, node } => {
-                write!(f, "{written} replaces {left}, whose data stays on {node}")
+            Self::DataUnused { volume, node } => {
+                write!(f, "{} is no longer used, and stays on {}", volume.describe(), place(node))
             }
             Self::ComposeRuns(project) => project.fmt(f),
         }
-    }
-}
-
-impl Obstacle {
-    fn message(&self) -> Message {
-        let (error, remedy) = match self {
-            Self::SeveralHolders { volume, nodes } => (
-                format!("{} has different data on {}", volume.describe(), listed(nodes.clone())),
-                format!("choose one with `dunlin volume home {} NODE` and deploy again", quoted(&volume.0)),
-            ),
-            Self::CannotTravel { path, target, here } => {
-                let (most, stored, word) = (MAX_SPEC / 1_024, MAX_STORED_FILES >> 20, quoted(path));
-                let stay = here.as_ref().map(|here| format!(", or stay here with `dunlin volume home {word} {here}`"));
-                let copy = format!("copy it with `rsync -aR {word} {target}:/` to each node that may run it");
-                (
-                    format!(
-                        "{path} is too large to ship ({most} KiB per service, {stored} MiB if read-only) or cannot be read"
-                    ),
-                    copy + stay.as_deref().unwrap_or_default(),
-                )
-            }
-            Self::PathTooLong { path } => (
-                format!("{path} is too long for a folder with a home"),
-                format!("use a path of at most {MAX_FOLDER} bytes"),
-            ),
-            Self::ComposeWrites { volume, project } => {
-                let Message { error, remedy } = project.message();
-                (format!("{} is in use: {error}", volume.describe()), remedy)
-            }
-        };
-        Message { error, remedy }
-    }
-}
-
-impl fmt::Display for Obstacle {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.message().fmt(f)
-    }
-}
-
-impl From<&Obstacle> for Problem {
-    fn from(obstacle: &Obstacle) -> Self {
-        VolumeProblem::Obstacle { message: obstacle.message() }.into()
     }
 }

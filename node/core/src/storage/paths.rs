@@ -7,12 +7,13 @@ use core::ops::Bound;
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::limits::MAX_FOLDER;
-use dunlin_gossip::model::{FileTree, VolumeName};
+use dunlin_gossip::model::{DataOwner, FileTree, VolumeName};
 
-use super::facts::{Cluster, Finding, Kind, LocalPath, Survey, binds, is_within, lineage};
+use super::facts::{Cluster, Finding, Kind, LocalPath, Survey, is_within, lineage};
 use super::holders::{holders, is_missing_somewhere, is_same, sole_holder};
 use super::last_deploy::LastDeploy;
-use super::{Deploy, Obstacle, notes};
+use super::mounts::binds;
+use super::{Deploy, Obstacle};
 
 /// The first bytes of an SQLite database.
 const SQLITE: &[u8] = b"SQLite format 3\0";
@@ -55,16 +56,18 @@ pub(super) struct Rules<'a> {
     pub(super) cluster: &'a Cluster,
     pub(super) survey: &'a Survey,
     pub(super) before: LastDeploy<'a>,
-    pub(super) usage: BTreeMap<String, Usage>,
+    usage: BTreeMap<String, Usage>,
     /// Folders that have a home, or get one.
     folders: BTreeSet<String>,
+    /// The initial content of the folders that get a home in this deploy.
+    new_seeds: BTreeMap<String, FileTree>,
 }
 
 impl<'a> Rules<'a> {
     pub(super) fn new(deploy: &'a Deploy, cluster: &'a Cluster, survey: &'a Survey) -> Self {
         let mut usage: BTreeMap<String, Usage> = BTreeMap::new();
         for service in deploy.services.values() {
-            for (path, _, mount) in binds(service) {
+            for (path, _, mount) in binds(&service.spec) {
                 let usage = usage.entry(path).or_default();
                 usage.is_written |= !mount.read_only;
                 usage.is_state |= !mount.read_only && !service.mode.is_global();
@@ -75,33 +78,39 @@ impl<'a> Rules<'a> {
         let before = LastDeploy::of(cluster);
         let recorded = cluster.homes.keys().filter(|volume| volume.is_folder()).map(|volume| volume.0.clone());
         let folders = recorded.chain(before.data.iter().cloned()).collect();
-        Self { deploy, cluster, survey, before, usage, folders }
+        Self { deploy, cluster, survey, before, usage, folders, new_seeds: BTreeMap::new() }
     }
 
     /// Returns the paths whose treatment depends on what the nodes have, so the nodes must be queried.
     pub(super) fn open_paths(&self) -> Vec<String> {
-        let is_open = |path: &str, usage: &Usage| {
+        let is_open = |path: &str| {
             let Some(local) = self.deploy.paths.get(path).filter(|local| !local.usage.is_shared) else { return false };
-            if self.folders.contains(path) && kind(local) == Some(Kind::File) {
-                return true;
-            }
+            let usage = self.usage_of(path);
             if self.before.copies.contains_key(path) {
-                return usage.is_written || local.tree.is_none();
+                return !self.is_content(path, usage, local) || (local.found.is_some() && local.tree.is_none());
             }
-            self.settled(path, *usage, local).is_none()
+            let is_on_nodes = self.folders.contains(path) || self.before.created.contains(path);
+            (is_on_nodes && self.is_content(path, usage, local))
+                || (self.in_folder_with_home(path).is_none() && self.as_before(path).is_none())
         };
-        self.usage.iter().filter(|(path, usage)| is_open(path, usage)).map(|(path, _)| path.clone()).collect()
+        self.usage.keys().filter(|path| is_open(path)).cloned().collect()
     }
 
     /// Decides the treatment of every path. A folder is decided before the paths inside it, because those paths share
     /// the folder's home if it gets one.
     pub(super) fn treat_all(mut self) -> Result<BTreeMap<String, Treatment>, Vec<Obstacle>> {
-        let (mut treatments, mut obstacles) = (BTreeMap::new(), Vec::new());
-        for (path, usage) in self.usage.clone() {
-            match self.treat(&path, usage, &treatments) {
+        let mut treatments = BTreeMap::new();
+        let mut obstacles = Vec::new();
+        for path in self.usage.clone().into_keys() {
+            if self.becomes_content(&path) {
+                self.folders.remove(&path);
+                self.before.created.remove(&path);
+            }
+            match self.treat(&path) {
                 Ok(treatment) => {
-                    if matches!(treatment, Treatment::NewData { .. }) {
+                    if let Treatment::NewData { seed, .. } = &treatment {
                         self.folders.insert(path.clone());
+                        self.new_seeds.extend(seed.clone().map(|seed| (path.clone(), seed)));
                     }
                     treatments.insert(path, treatment);
                 }
@@ -111,59 +120,95 @@ impl<'a> Rules<'a> {
         if obstacles.is_empty() { Ok(treatments) } else { Err(obstacles) }
     }
 
-    fn treat(&self, path: &str, usage: Usage, above: &BTreeMap<String, Treatment>) -> Result<Treatment, Obstacle> {
-        let unknown = LocalPath::default();
+    /// Applies the first rule that matches.
+    fn treat(&self, path: &str) -> Result<Treatment, Obstacle> {
         let local = self.deploy.paths.get(path);
-        if let Some(mut settled) = self.settled(path, usage, local.unwrap_or(&unknown)) {
-            if let Treatment::Data { seed: seed @ None, .. } = &mut settled {
-                *seed = lineage(path).find_map(|folder| match above.get(folder) {
-                    Some(Treatment::NewData { seed: Some(tree), .. }) => Some((folder.to_string(), tree.clone())),
-                    _ => None,
-                });
-            }
-            return Ok(settled);
+        if local.is_some_and(|local| local.usage.is_shared) {
+            return Ok(Treatment::Own);
         }
-        match local {
-            None => Ok(Treatment::Own),
-            Some(local) if local.usage.is_beside => self.beside(path, self.with_folders_inside(path, usage), local),
-            Some(local) => self.absolute(path, usage, local),
+        if let Some(unchanged) = self.in_folder_with_home(path).or_else(|| self.as_before(path)) {
+            return Ok(unchanged);
+        }
+        let Some(local) = local else { return Ok(Treatment::Own) };
+        let usage = self.usage_of(path);
+        if self.is_state_file(path, usage, local) {
+            self.new_data(path, Some(self.cluster.me), None)
+        } else if self.is_provided_by_nodes(path, usage, local) {
+            Ok(Treatment::Own)
+        } else if self.is_content(path, usage, local) {
+            self.ship(path, local)
+        } else {
+            self.folder(path, usage, local)
         }
     }
 
-    /// Returns the treatment if the Compose file, the records and the last deploy determine it without a query to the
-    /// nodes.
-    fn settled(&self, path: &str, usage: Usage, local: &LocalPath) -> Option<Treatment> {
-        if local.usage.is_shared {
-            return Some(Treatment::Own);
-        }
+    /// Treats a path that is, or lies in, a folder with a home.
+    fn in_folder_with_home(&self, path: &str) -> Option<Treatment> {
         let mut folders: BTreeSet<String> =
             lineage(path).filter(|folder| self.folders.contains(*folder)).map(ToString::to_string).collect();
-        if self.is_mistaken_folder(path, local) {
-            folders.remove(path);
+        if folders.is_empty() {
+            return None;
         }
-        if !folders.is_empty() {
-            folders.extend(self.folders_inside(path));
-            let seed = |folder: &str| Some((folder.to_string(), (*self.before.seeds.get(folder)?).clone()));
-            return Some(Treatment::Data { folders, seed: lineage(path).find_map(seed) });
-        }
+        folders.extend(self.folders_inside(path));
+        let seed_of = |folder: &str| {
+            let tree = self.before.seeds.get(folder).copied().or_else(|| self.new_seeds.get(folder))?;
+            Some((folder.to_string(), tree.clone()))
+        };
+        Some(Treatment::Data { folders, seed: lineage(path).find_map(seed_of) })
+    }
+
+    /// Treats a path that the running stack mounts from each node.
+    fn as_before(&self, path: &str) -> Option<Treatment> {
         if self.before.own.contains(path) {
             return Some(Treatment::Own);
         }
-        let travels_now = kind(local) == Some(Kind::File) || (kind(local) == Some(Kind::Folder) && !usage.is_written);
         let seed = self.before.seeds.get(path).map(|tree| (*tree).clone());
-        (self.before.created.contains(path) && !travels_now).then_some(Treatment::Created { seed })
+        self.before.created.contains(path).then_some(Treatment::Created { seed })
     }
 
-    /// True if this file was missing at an earlier deploy, so a folder was created in its place, and that folder is
-    /// still empty.
-    fn is_mistaken_folder(&self, path: &str, local: &LocalPath) -> bool {
+    /// True for a relative file or read-only folder. Deploys supply its content.
+    pub(super) fn is_content(&self, path: &str, usage: Usage, local: &LocalPath) -> bool {
+        match kind(local) {
+            Some(Kind::File) => true,
+            Some(Kind::Folder) => !usage.is_written,
+            Some(Kind::EmptyFolder) => !usage.is_written && self.before.copies.contains_key(path),
+            // The Compose file was copied without the files beside it.
+            None => local.usage.is_beside && self.before.copies.contains_key(path),
+            Some(Kind::Special) => false,
+        }
+    }
+
+    /// True if shipped content replaces a folder on the nodes. That happens when a mount becomes read-only, or when a
+    /// file that was missing is provided. The folder must hold only what dunlin put there, unless the user switches.
+    fn becomes_content(&self, path: &str) -> bool {
+        let is_content = |local: &&LocalPath| self.is_content(path, self.usage_of(path), local);
+        let Some(local) = self.deploy.paths.get(path).filter(is_content) else { return false };
+        let can_ship = local.tree.is_some() || local.found.is_none();
+        if self.deploy.is_switched(path) || (self.before.copies.contains_key(path) && can_ship) {
+            return true;
+        }
         let name = VolumeName(path.to_string());
-        let is_empty_at = |home: &NodeId| {
-            let found = self.survey.get(home).and_then(|report| report.findings.get(&name)?.as_ref());
-            let was_replaced = !self.survey.contains_key(home) && self.before.copies.contains_key(path);
-            was_replaced || found.is_some_and(|found| found.kind == Kind::EmptyFolder)
+        let home = self.cluster.homes.get(&name);
+        let seed = self.seed_of(path);
+        let is_untouched =
+            |found: &Finding| found.kind == Kind::EmptyFolder || (seed.is_some() && found.digest == seed);
+        let Some(home) = home else {
+            let is_local = |found: &Finding| local.found.as_ref().is_some_and(|own| is_same(own, found));
+            return self.holders(path).iter().all(|(_, found)| is_untouched(found) || is_local(found));
         };
-        kind(local) == Some(Kind::File) && self.cluster.homes.get(&name).is_none_or(is_empty_at)
+        let found = self.survey.get(&home.node).and_then(|report| report.findings.get(&name)?.as_ref());
+        home.stack.as_ref() == Some(&self.deploy.stack) && found.is_some_and(is_untouched) && can_ship
+    }
+
+    /// False for a path inside a folder with a home. It stays with that folder, however it is mounted.
+    pub(super) fn can_become_content(&self, path: &str) -> bool {
+        lineage(path).all(|folder| folder == path || !self.folders.contains(folder))
+    }
+
+    /// The digest of the content with which an earlier deploy has filled a folder.
+    pub(super) fn seed_of(&self, path: &str) -> Option<u64> {
+        let recorded = self.cluster.homes.get(&VolumeName(path.to_string())).and_then(|home| home.seed);
+        recorded.or_else(|| self.before.seeds.get(path).map(|tree| tree.digest()))
     }
 
     fn folders_inside(&self, path: &str) -> BTreeSet<String> {
@@ -171,79 +216,72 @@ impl<'a> Rules<'a> {
         after.take_while(|other| other.starts_with(path)).filter(|other| is_within(other, path)).cloned().collect()
     }
 
-    /// Marks a folder as holding state if a folder inside it holds state. A shipped copy of the outer folder would
-    /// never show writes to the inner one.
-    fn with_folders_inside(&self, path: &str, usage: Usage) -> Usage {
+    /// How the services mount a path. A relative folder holds state if a folder inside it does, because a shipped copy
+    /// would never show the writes to the inner one.
+    pub(super) fn usage_of(&self, path: &str) -> Usage {
+        let usage = self.usage.get(path).copied().unwrap_or_default();
         let after = self.usage.range::<str, _>((Bound::Excluded(path), Bound::Unbounded));
         let mut inside = after.take_while(|(other, _)| other.starts_with(path));
         let is_folder = |other: &str| self.deploy.paths.get(other).and_then(kind) != Some(Kind::File);
-        let has_state = inside.any(|(other, usage)| is_within(other, path) && usage.is_state && is_folder(other));
+        let has_state = self.deploy.paths.get(path).is_some_and(|local| local.usage.is_beside)
+            && inside.any(|(other, usage)| is_within(other, path) && usage.is_state && is_folder(other));
         Usage { is_written: usage.is_written || has_state, is_state: usage.is_state || has_state, ..usage }
     }
 
-    /// Treats a path such as `/srv/media` or `/var/run/docker.sock`. It is never shipped.
-    fn absolute(&self, path: &str, usage: Usage, local: &LocalPath) -> Result<Treatment, Obstacle> {
-        if !is_missing_somewhere(&VolumeName(path.to_string()), self.survey) {
-            return Ok(Treatment::Own);
-        }
-        match self.holders(path).as_slice() {
-            [] => self.missing(path, usage, local),
-            [(node, found)] if usage.is_state && matches!(found.kind, Kind::Folder | Kind::EmptyFolder) => {
-                self.new_data(path, Some(*node), None)
-            }
-            _ => Ok(Treatment::Own),
-        }
-    }
-
-    /// Treats a path such as `./data` or `./nginx.conf`.
-    fn beside(&self, path: &str, usage: Usage, local: &LocalPath) -> Result<Treatment, Obstacle> {
-        let holders = self.holders(path);
-        let has_content = holders.iter().any(|(_, found)| found.kind != Kind::EmptyFolder);
-        let has_no_folder = holders.iter().any(|(_, found)| matches!(found.kind, Kind::File | Kind::Special));
-        match (kind(local), self.before.copies.get(path)) {
-            (Some(Kind::Special), _) => Ok(Treatment::Own),
-            // The Compose file was copied without the files beside it.
-            (None, Some(tree)) => Ok(Treatment::Copied((*tree).clone())),
-            (None, None) if holders.is_empty() => self.missing(path, usage, local),
-            (None, None) if has_no_folder || !usage.is_written => Ok(Treatment::Own),
-            (Some(Kind::File), _) => self.file(path, usage, local),
-            (Some(Kind::EmptyFolder), None) if !usage.is_written && has_content => Ok(Treatment::Own),
-            (Some(Kind::EmptyFolder | Kind::Folder), _) if !usage.is_written => self.copy(path, local),
-            (None | Some(Kind::EmptyFolder | Kind::Folder), _) => self.written_folder(path, usage, local),
-        }
-    }
-
-    /// Treats a path that no node has.
-    fn missing(&self, path: &str, usage: Usage, local: &LocalPath) -> Result<Treatment, Obstacle> {
-        match (local.usage.may_create, usage.is_state) {
-            (false, _) => Ok(Treatment::Own),
-            (true, false) => Ok(Treatment::Created { seed: None }),
-            (true, true) => self.new_data(path, None, None),
-        }
-    }
-
-    /// Ships a single file as a copy. If the file holds a program's state and is on this node, this node becomes its
-    /// home instead.
-    fn file(&self, path: &str, usage: Usage, local: &LocalPath) -> Result<Treatment, Obstacle> {
+    /// True for a writable file on this node that is no configuration: it is blank, a database, or too large to ship.
+    fn is_state_file(&self, path: &str, usage: Usage, local: &LocalPath) -> bool {
         let bytes = local.tree.as_ref().and_then(FileTree::as_file);
-        let is_state = usage.is_state && bytes.is_none_or(|bytes| bytes.is_empty() || bytes.starts_with(SQLITE));
-        if is_state && !self.before.copies.contains_key(path) && self.is_on_this_node(path, local) {
-            return self.new_data(path, Some(self.cluster.me), None);
-        }
-        self.copy(path, local)
+        let is_state = |bytes: &[u8]| matches!(bytes.trim_ascii(), b"" | b"{}" | b"[]") || bytes.starts_with(SQLITE);
+        let is_shipped = self.before.copies.contains_key(path) || self.changed_file(path).is_some();
+        usage.is_state
+            && kind(local) == Some(Kind::File)
+            && bytes.is_none_or(is_state)
+            && !is_shipped
+            && self.is_on_this_node(path, local)
     }
 
-    /// Ships content as a copy, unless every node already has the path and their contents differ from the local one.
-    fn copy(&self, path: &str, local: &LocalPath) -> Result<Treatment, Obstacle> {
+    /// True if the user has put the path on the nodes that need it, so that each mounts its own.
+    fn is_provided_by_nodes(&self, path: &str, usage: Usage, local: &LocalPath) -> bool {
         let holders = self.holders(path);
-        let differs = holders.iter().any(|(_, other)| local.found.as_ref().is_none_or(|own| !is_same(own, other)));
-        match &local.tree {
-            Some(_) if differs && self.is_everywhere(path) && !self.before.copies.contains_key(path) => {
-                Ok(Treatment::Own)
+        if self.before.copies.contains_key(path) || self.changed_file(path).is_some() {
+            return kind(local) == Some(Kind::Special);
+        }
+        if holders.is_empty() && local.found.is_none() && !local.usage.may_create {
+            return true;
+        }
+        let are_folders = holders.iter().map(|(_, found)| *found).chain(&local.found).all(Finding::is_folder);
+        if !local.usage.is_beside {
+            let is_missing_somewhere = is_missing_somewhere(&VolumeName(path.to_string()), self.survey);
+            let is_data_of_one_node = holders.len() == 1 && are_folders && usage.is_state;
+            return !(is_missing_somewhere && (holders.is_empty() || is_data_of_one_node));
+        }
+        let is_written_folder = are_folders && usage.is_written;
+        if is_written_folder {
+            return self.is_everywhere(path) && (usage.has_replicas || !usage.is_state);
+        }
+        match &local.found {
+            Some(own) if own.has_content() => {
+                self.is_everywhere(path) && holders.iter().any(|(_, found)| !is_same(own, found))
             }
+            Some(own) if own.kind == Kind::Special => true,
+            Some(_) | None => holders.iter().any(|(_, found)| found.kind != Kind::EmptyFolder),
+        }
+    }
+
+    /// Ships a file or folder. If a container has changed the file, or the path is missing here, the content of the
+    /// last deploy is shipped again, so that nothing restarts.
+    fn ship(&self, path: &str, local: &LocalPath) -> Result<Treatment, Obstacle> {
+        let is_kept = self.changed_file(path).is_some_and(|copy| !self.deploy.is_switched(&copy.0));
+        let last = self.before.copies.get(path).copied().filter(|_| is_kept || local.found.is_none());
+        match last.or(local.tree.as_ref()) {
             Some(tree) => Ok(Treatment::Copied(tree.clone())),
             None => self.copied_by_hand(path, local),
         }
+    }
+
+    /// The copy of a shipped file that a container has changed.
+    pub(super) fn changed_file(&self, path: &str) -> Option<&'a VolumeName> {
+        self.cluster.implicit.get(&DataOwner::File { stack: self.deploy.stack.clone(), source: path.to_string() })
     }
 
     /// Treats content that cannot be shipped. The deploy is accepted once another node has the content, or if there is
@@ -254,32 +292,28 @@ impl<'a> Rules<'a> {
         if filled.any(|(node, _)| !is_here || node != self.cluster.me || self.cluster.nodes.len() == 1) {
             return Ok(Treatment::Own);
         }
-        Err(notes::cannot_ship(path, is_here, self.cluster, self.survey))
+        Err(Obstacle::cannot_ship(path, is_here, self.cluster, self.survey))
     }
 
-    /// Treats a folder beside the Compose file that a service writes to, and that exists here or on a node.
-    fn written_folder(&self, path: &str, usage: Usage, local: &LocalPath) -> Result<Treatment, Obstacle> {
+    /// Treats a folder that services write to, or that is empty or missing. It gets a home if it holds state.
+    fn folder(&self, path: &str, usage: Usage, local: &LocalPath) -> Result<Treatment, Obstacle> {
         let is_filled = kind(local) == Some(Kind::Folder);
-        if self.is_everywhere(path) && (usage.has_replicas || !usage.is_state) {
-            return Ok(Treatment::Own);
-        }
+        let seed = local.tree.clone().filter(|_| is_filled);
+        let is_too_large = is_filled && seed.is_none();
         if !usage.is_state {
-            return match &local.tree {
-                None if is_filled => self.copied_by_hand(path, local),
-                tree => Ok(Treatment::Created { seed: tree.clone().filter(|_| is_filled) }),
-            };
+            return if is_too_large { self.copied_by_hand(path, local) } else { Ok(Treatment::Created { seed }) };
         }
         let holder = sole_holder(&VolumeName(path.to_string()), self.cluster, self.survey)?;
         if self.holders(path).iter().any(|(_, found)| found.kind != Kind::EmptyFolder) {
             return self.new_data(path, holder, None);
         }
-        match &local.tree {
-            Some(tree) if is_filled => self.new_data(path, None, Some(tree.clone())),
-            None if is_filled => Err(notes::cannot_ship(path, false, self.cluster, self.survey)),
-            // Prefer the node that has the empty folder, because the user may have set the folder's owner. The user's
-            // constraints override this preference.
-            Some(_) | None => self.new_data(path, holder.filter(|_| !usage.is_constrained), None),
+        if is_too_large {
+            return Err(Obstacle::cannot_ship(path, false, self.cluster, self.survey));
         }
+        // Prefer the node that has the empty folder, because the user may have set the folder's owner. A relative
+        // folder comes with a checkout, so the user's constraints count for more.
+        let is_overruled = usage.is_constrained && local.usage.is_beside;
+        self.new_data(path, holder.filter(|_| !is_filled && !is_overruled), seed)
     }
 
     fn new_data(&self, path: &str, home: Option<NodeId>, seed: Option<FileTree>) -> Result<Treatment, Obstacle> {

@@ -5,11 +5,15 @@ use alloc::sync::Arc;
 use alloc::vec;
 
 use dunlin_gossip::model::{
-    Constraint, ContainerOption, Dependency, EntryKind, FileBytes, FileTree, HostPath, Image, Mode, Mount, MountSource,
-    Purpose, RevisionId, ServiceSpec, StartCondition, TreeEntry,
+    Constraint, ContainerOption, Dependency, EntryKind, FileBytes, FileTree, Home, HostPath, Image, Mode, Mount,
+    MountSource, Purpose, RevisionId, ServiceSpec, StartCondition, TreeEntry,
 };
 
+use dunlin_gossip::hlc::Hlc;
+
 use super::*;
+
+mod continuity;
 
 const BESIDE: PathUse = PathUse { is_beside: true, may_create: true, is_shared: false };
 const ABSOLUTE: PathUse = PathUse { is_beside: false, ..BESIDE };
@@ -20,6 +24,10 @@ fn node(n: u8) -> NodeId {
 
 fn name(text: &str) -> ServiceName {
     ServiceName::new(text).unwrap()
+}
+
+fn shop() -> StackName {
+    StackName::new("shop").unwrap()
 }
 
 fn volume(text: &str) -> VolumeName {
@@ -51,9 +59,8 @@ struct World {
 impl World {
     fn new() -> Self {
         let nodes = (1..=3).map(|n| (node(n), format!("n{n}"))).collect();
-        let (services, paths) = Default::default();
         Self {
-            deploy: Deploy { stack: StackName::new("shop").unwrap(), services, paths },
+            deploy: Deploy::new(shop(), BTreeMap::new(), BTreeMap::new(), BTreeSet::new(), &Cluster::empty()),
             cluster: Cluster { me: node(1), nodes, ..Cluster::empty() },
             survey: (1..=3).map(|n| (node(n), Report::default())).collect(),
         }
@@ -94,7 +101,7 @@ impl World {
     }
 
     fn home(mut self, path: &str, n: u8) -> Self {
-        self.cluster.homes.insert(volume(path), node(n));
+        self.cluster.homes.insert(volume(path), Home::new(Hlc(1), node(n), Some(shop())));
         self
     }
 
@@ -102,20 +109,22 @@ impl World {
     fn after(mut self, services: &BTreeMap<ServiceName, Service>) -> Self {
         self.cluster.in_force =
             services.iter().map(|(name, service)| (name.clone(), Arc::new(service.clone()))).collect();
-        self.cluster.started = services.keys().cloned().collect();
+        self.cluster.runs_on = services.keys().map(|name| (name.clone(), node(1))).collect();
         self
     }
 
     /// Decides as an agent does: the nodes answer only what the inquiry asks.
     fn try_decide(&self) -> Result<Decided, Vec<Obstacle>> {
+        let mut deploy = self.deploy.clone();
+        deploy.keep_paths(&self.cluster);
         let mut survey = Survey::new();
-        if let Some(inquiry) = self.deploy.inquiry(&self.cluster) {
+        if let Some(inquiry) = deploy.inquiry(&self.cluster) {
             for (node, report) in &self.survey {
                 let found = |name: &VolumeName| (name.clone(), report.findings.get(name).cloned().flatten());
                 survey.insert(*node, Report { findings: inquiry.names.iter().map(found).collect(), ..report.clone() });
             }
         }
-        self.deploy.clone().decide(&self.cluster, &survey)
+        deploy.decide(&self.cluster, &survey)
     }
 
     fn decide(&self) -> Decided {
@@ -141,7 +150,7 @@ impl Decided {
     }
 
     fn creates(&self, service: &str) -> bool {
-        facts::binds(&self.services[&name(service)]).all(|(_, host, _)| host.create)
+        mounts::binds(self.spec(service)).all(|(_, host, _)| host.create)
     }
 
     fn found(&self) -> Vec<(&str, NodeId)> {
@@ -250,7 +259,7 @@ fn files_are_shipped_whether_or_not_they_are_read_only() {
 
 #[test]
 fn written_file_that_holds_state_stays_on_the_deploying_node() {
-    for content in [&b""[..], b"SQLite format 3\0rows", &[1; MAX_SPEC + 1]] {
+    for content in [&b""[..], b"{}\n", b"SQLite format 3\0rows", &[1; MAX_SPEC + 1]] {
         let decided = config("/p/state").local(1, "/p/state", Kind::File, content).decide();
         assert_eq!((decided.found(), decided.shipped("web")), (vec![("/p/state", node(1))], vec![]));
     }
@@ -324,7 +333,7 @@ fn running_stack_with_node_local_paths_is_unchanged() {
 fn missing_folder_is_created_for_a_stack_that_never_started() {
     let services = data().deploy.services;
     let mut world = data().after(&services);
-    world.cluster.started.clear();
+    world.cluster.runs_on.clear();
     assert!(world.decide().creates("db"));
 }
 
@@ -363,30 +372,6 @@ fn redeploy_with_a_missing_relative_file_keeps_the_last_content() {
     let second = config("/p/app.yml:ro").after(&first.services).decide();
     assert_eq!(second.services, first.services);
     assert_eq!(second.notes, [Note::CopyKept { path: "/p/app.yml".into() }]);
-}
-
-#[test]
-fn deploy_from_another_checkout_keeps_the_data() {
-    let first = data().decide();
-    let from = |path: &str| World::new().mount("db", path, BESIDE).home("/p/data", 2).after(&first.services);
-    let second = from("/ci/7/data").decide();
-    assert_eq!(second.services, first.services);
-    assert!(matches!(second.notes[..], [Note::FolderKept { .. }]), "{:?}", second.notes);
-    let meant = from("/q/data").local(1, "/q/data", Kind::Folder, b"restored").decide();
-    assert_eq!(meant.folders("db"), ["/q/data"]);
-    assert!(matches!(meant.notes[..], [Note::FolderLeft { .. }, Note::Found { .. }]), "{:?}", meant.notes);
-}
-
-#[test]
-fn changed_copy_gets_a_note() {
-    let mut world = config("/p/app.yml").local(1, "/p/app.yml", Kind::File, b"a");
-    let path = format!("/var/lib/dunlin/files/shop/web/{}", copy_name("/app.yml"));
-    world.survey.get_mut(&node(2)).unwrap().changed.push(ChangedCopy { service: name("web"), path: path.clone() });
-    let first = world.decide();
-    let note = world.after(&first.services).decide().notes[0].to_string();
-    assert!(
-        note.starts_with("shop/web has changed /p/app.yml on n2, and that version is kept") && note.contains(&path)
-    );
 }
 
 #[test]

@@ -8,6 +8,7 @@ mod claims;
 mod cron;
 mod damage;
 mod dependency;
+pub(crate) mod implicit;
 mod in_force;
 mod job;
 mod manifest;
@@ -46,7 +47,7 @@ pub(crate) use apply::{Change, ServiceChange, manifests, service_key};
 pub(crate) use manifest::merged;
 pub(crate) use orders::{Ownership, merged_orders};
 pub(crate) use refusal::ActiveRefusals;
-pub(crate) use rollout::{is_lone, merged_rollout};
+pub(crate) use rollout::merged_rollout;
 
 use self::claims::{Claim, Claims};
 use self::rollout::Rollouts;
@@ -98,6 +99,7 @@ pub struct View {
     /// The nodes whose orders include a drain.
     drained: BTreeSet<NodeId>,
     volumes: BTreeMap<VolumeName, Home>,
+    implicit: implicit::Index,
     addressing: network::Addressing,
     stamps: BTreeSet<Hlc>,
     pub(crate) skip: Skip,
@@ -139,6 +141,7 @@ impl View {
             orders: BTreeMap::new(),
             drained: BTreeSet::new(),
             volumes: BTreeMap::new(),
+            implicit: BTreeMap::new(),
             addressing: network::Addressing::default(),
             stamps: BTreeSet::new(),
             skip: Skip::default(),

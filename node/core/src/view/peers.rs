@@ -20,7 +20,7 @@ impl View {
             if force.service.mode.is_global() {
                 continue;
             }
-            let volumes: Vec<VolumeName> = force.service.spec.data(&user.stack).collect();
+            let volumes: Vec<VolumeName> = self.ties(user, &force.service.spec);
             for peer in self.single_peers(user).into_iter().filter(|_| !volumes.is_empty()) {
                 found.entry(peer).or_default().extend(volumes.iter().cloned());
             }
@@ -47,7 +47,7 @@ impl View {
     /// Why a peer without data of its own cannot stay on a node: a service that uses it has its data on another node.
     pub(crate) fn user_data_elsewhere(&self, peer: &ServiceKey, node: NodeId) -> Option<Misfit> {
         let spec = &self.services.get(peer)?.service.spec;
-        if self.with_peers.is_empty() || spec.data(&peer.stack).next().is_some() {
+        if self.with_peers.is_empty() || !self.ties(peer, spec).is_empty() {
             return None;
         }
         let volumes = self.volumes_of_users().remove(peer)?;

@@ -131,7 +131,7 @@ impl View {
         let asked = self.last_written(service).map(|(asked, _)| asked);
         let is_back = self.is_rolled_back(service) || (rollout.undo && asked == Some(rollout.of));
         let policy = if is_back { rollback } else { update };
-        let is_lone = self.services.get(service).is_some_and(|force| is_lone(&service.stack, &force.service.spec));
+        let is_lone = self.services.get(service).is_some_and(|force| self.is_lone(service, &force.service.spec));
         if is_lone { UpdatePolicy { order: UpdateOrder::StopFirst, ..policy } } else { policy }
     }
 
@@ -300,6 +300,14 @@ impl View {
         changes
     }
 
+    /// True if a replica's old process must stop before the new one starts: it needs a lease, or both would write the
+    /// same data.
+    pub(crate) fn is_lone(&self, service: &ServiceKey, spec: &ServiceSpec) -> bool {
+        spec.prefer == Prefer::Majority
+            || spec.data(&service.stack).next().is_some()
+            || self.has_implicit_data(service, spec)
+    }
+
     fn rollout_changed(&mut self, service: ServiceKey) -> Change {
         let services = match self.settle_service(&service) {
             Change::Services(services) => services,
@@ -307,12 +315,6 @@ impl View {
         };
         Change::Rollout { service, services }
     }
-}
-
-/// True if a replica's old process must stop before the new one starts: it needs a lease, or both would write the same
-/// volume.
-pub(crate) fn is_lone(stack: &StackName, spec: &ServiceSpec) -> bool {
-    spec.prefer == Prefer::Majority || spec.data(stack).next().is_some()
 }
 
 fn drop_from<K: Ord, V>(all: &mut BTreeMap<ServiceKey, BTreeMap<K, V>>, service: &ServiceKey, key: &K) {

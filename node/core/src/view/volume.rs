@@ -13,7 +13,7 @@ use dunlin_gossip::wire::{Record, RecordId};
 use super::apply::Change;
 use super::{InForce, View};
 use crate::placement::{self, Homes, Misfit};
-use crate::storage::FoundHome;
+use crate::storage::{Decided, FoundHome};
 
 impl View {
     /// The volumes that have a home.
@@ -24,13 +24,27 @@ impl View {
 
     /// The services that mount a volume, including global services, which have a copy on each node.
     pub fn services_mounting<'a>(&'a self, volume: &'a VolumeName) -> impl Iterator<Item = &'a ServiceKey> {
-        self.mounts().filter(move |(.., volumes)| volumes.contains(volume)).map(|(key, ..)| key)
+        let by_name = self.mounts().filter(move |(.., volumes)| volumes.contains(volume)).map(|(key, ..)| key);
+        by_name.chain(self.implicit_users(volume))
     }
 
-    /// The services with placement rules or volumes, each with the volumes that it mounts.
+    /// The services that mount a volume or file as their implicit data.
+    pub(crate) fn implicit_users<'a>(&'a self, volume: &VolumeName) -> impl Iterator<Item = &'a ServiceKey> + use<'a> {
+        let owned = self.volumes.get(volume).and_then(|home| Some((&home.implicit.as_ref()?.owner, home)));
+        owned.into_iter().flat_map(move |(owner, home)| {
+            self.services_owning(owner).filter(move |service| self.uses_implicit(service, owner, home))
+        })
+    }
+
+    /// The services with placement rules or volumes, each with the volumes that its specification names.
     pub(crate) fn mounts(&self) -> impl Iterator<Item = (&ServiceKey, &InForce, Vec<VolumeName>)> {
         let all = self.constrained.iter().filter_map(|key| self.services.get_key_value(key));
         all.map(|(key, force)| (key, force, force.service.spec.data(&key.stack).collect()))
+    }
+
+    /// The volumes, folders and files that tie a service to their homes, unless it is global.
+    pub(crate) fn ties(&self, service: &ServiceKey, spec: &ServiceSpec) -> Vec<VolumeName> {
+        spec.data(&service.stack).chain(self.implicit_ties(service, spec)).collect()
     }
 
     /// The volume homes in the form that placement needs.
@@ -38,21 +52,31 @@ impl View {
         let at = self.volumes.iter().map(|(volume, home)| (volume.clone(), home.node)).collect();
         let tied = self.mounts().filter(|(_, force, volumes)| volumes.len() > 1 && !force.service.mode.is_global());
         let mut tied: Vec<Vec<VolumeName>> = tied.map(|(.., volumes)| volumes).collect();
+        let mut implicit = BTreeMap::new();
+        for service in self.services_with_implicit_data() {
+            let Some(force) = self.services.get(service) else { continue };
+            let volumes = self.implicit_ties(service, &force.service.spec);
+            if !volumes.is_empty() {
+                tied.push(self.ties(service, &force.service.spec));
+                implicit.insert(service.clone(), volumes);
+            }
+        }
         let mut of_users = self.volumes_of_users();
         // A peer with its own volumes stays at their home. Volumes without a home follow the rest of the group.
         of_users.retain(|peer, volumes| {
-            let own = self.services.get(peer).into_iter().flat_map(|force| force.service.spec.data(&peer.stack));
+            let own = self.services.get(peer).into_iter().flat_map(|force| self.ties(peer, &force.service.spec));
             let group: Vec<VolumeName> = own.chain(volumes.iter().cloned()).collect();
             let has_own = group.len() > volumes.len();
             tied.push(group);
             !has_own
         });
-        Homes::new(at, tied).with_peers(of_users)
+        Homes::new(at, tied).with_peers(of_users).with_implicit_data(implicit, self.preferred_nodes())
     }
 
     /// Why a replica cannot be on a node, if its data is on another.
     pub(crate) fn data_elsewhere(&self, replica: &ReplicaKey, spec: &ServiceSpec, node: NodeId) -> Option<Misfit> {
-        placement::elsewhere((replica, spec), node, |volume| self.volumes.get(volume).map(|home| home.node))
+        let volumes = placement::required_volumes(replica, spec).chain(self.implicit_ties(&replica.service, spec));
+        placement::elsewhere(volumes, node, |volume| self.volumes.get(volume).map(|home| home.node))
     }
 
     /// True if a node's claim on a replica is valid: the node is up, and no other node has the data.
@@ -67,16 +91,19 @@ impl View {
             Some(home) => self.volumes.insert(volume.clone(), home),
             None => self.volumes.remove(volume),
         };
+        self.index_implicit(volume, before.as_ref());
         before.map(|home| home.node) != node
     }
 
-    /// This view as it would be once these homes are recorded.
+    /// This view as it would be once a deploy has recorded its homes and detached its files.
     #[must_use]
-    pub fn with_homes(&self, homes: &[FoundHome]) -> Self {
+    pub fn with_homes(&self, decided: &Decided) -> Self {
         let mut view = self.clone();
-        for FoundHome { volume, node, stack } in homes.iter().cloned() {
-            let home = Home { since: Hlc::default(), node, stack, vacant: false, name: None };
-            view.set_home(&volume, Some(home));
+        for FoundHome { volume, node, stack } in decided.homes.iter().cloned() {
+            view.set_home(&volume, Some(Home::new(Hlc::default(), node, stack)));
+        }
+        for file in &decided.detached {
+            view.set_home(file, None);
         }
         view
     }

@@ -12,6 +12,7 @@ mod failures;
 mod fetches;
 mod forecasts;
 mod holddown;
+mod implicit_data;
 mod jobs;
 mod learnt_reservations;
 mod network;

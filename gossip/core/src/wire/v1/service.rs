@@ -45,6 +45,7 @@ record!(ServiceSpec {
     }
     extensions {
         1 => networks,
+        2 => caches,
     }
 });
 

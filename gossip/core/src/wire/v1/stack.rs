@@ -31,5 +31,8 @@ record!(Home {
         name: Behind<Option<Cow<'_, NodeName>>> = Behind(home.name.as_ref().map(Cow::Borrowed)),
     }
     from_tails { vacant: vacant.0, name: name.0.map(Cow::into_owned) }
-    extensions {}
+    extensions {
+        1 => seed,
+        2 => implicit,
+    }
 });

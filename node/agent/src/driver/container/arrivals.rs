@@ -51,7 +51,7 @@ impl Engine {
                 Activity::Changing => String::new(),
             };
             return Err(StartFailure::Other(format!(
-                "{} is still being written to{by}: wait for that, or run `dunlin volume home --now` for it",
+                "{} is still being written to{by}: wait for that, or run `dunlin volume home {name} NODE --now`",
                 name.describe()
             )));
         }

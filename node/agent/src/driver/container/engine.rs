@@ -8,10 +8,13 @@ mod bindings;
 mod bounds;
 mod cached;
 mod connect;
+mod create;
 mod description;
 mod digests;
 mod head;
 mod image_env;
+mod image_volumes;
+mod labels;
 mod logins;
 mod long_calls;
 mod lookup;
@@ -33,7 +36,7 @@ use std::time::Duration;
 
 use bollard::Docker;
 use bollard::errors::Error;
-use bollard::models::{ContainerCreateBody, ContainerSummary, ContainerSummaryStateEnum, HostConfig, PortMap};
+use bollard::models::{ContainerSummary, ContainerSummaryStateEnum};
 use bollard::query_parameters::{
     KillContainerOptionsBuilder, LogsOptionsBuilder, RemoveContainerOptionsBuilder, StartContainerOptions,
     WaitContainerOptions,
@@ -41,7 +44,7 @@ use bollard::query_parameters::{
 use bytes::Bytes;
 use dunlin_core::contract::{Exit, StartFailure, StartSpec};
 use dunlin_gossip::id::{ClusterId, NodeId};
-use dunlin_gossip::model::{AllocId, Image, Logging, StackName, Workload};
+use dunlin_gossip::model::{AllocId, StackName};
 use futures_util::{Stream, StreamExt};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -52,15 +55,14 @@ pub(crate) use lookup::LOOKUP_TIMEOUT;
 use pulls::Pulls;
 
 use super::bridge;
+use super::implicit::ImplicitState;
 use super::logging;
 use super::network::{Interfaces, Networks};
-use super::options;
 use super::volumes;
 use crate::dns::resolvers::Resolvers;
 use crate::driver::PublishOn;
 use crate::driver::files::AllocDirs;
 use crate::host::gpus::Gpu;
-use crate::keeper::record;
 
 /// Timeout of a call. A working engine answers within this, even on a busy host.
 pub(in crate::driver) const CALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -90,6 +92,7 @@ pub(in crate::driver) struct Engine {
     pub(in crate::driver) resolvers: Arc<Resolvers>,
     pub(in crate::driver) dirs: AllocDirs,
     pub(in crate::driver) new_volumes: Mutex<volumes::NewVolumes>,
+    pub(in crate::driver) implicit: ImplicitState,
     /// Limits the number of concurrent health checks inside containers.
     pub(in crate::driver) checks: Semaphore,
     pub(in crate::driver) networks: Networks,
@@ -173,6 +176,7 @@ impl Engine {
             publish_on,
             gpus,
             resolvers,
+            implicit: ImplicitState::new(&dirs),
             dirs,
             new_volumes,
             checks,
@@ -235,90 +239,11 @@ impl Engine {
         self.last_ping().bridge
     }
 
-    /// Creates an attempt's container and returns its id. No other container of the allocation may be running.
-    pub(in crate::driver) async fn create_container(&self, spec: &StartSpec) -> Result<String, CreateError> {
-        let docker = self.client().map_err(CreateError::Failed)?;
-        let bindings = self.port_map(spec).map_err(CreateError::Failed)?;
-        let name = format!("dunlin-{}-{}", spec.alloc, spec.attempt);
-        self.resolvers.wait_for_first_probe().await;
-        let spec = &self.prepare_mounts(&docker, spec).await.map_err(CreateError::Failed)?;
-        let Workload::Docker(image) = &spec.workload else { return Err(CreateError::Failed(StartFailure::NoDriver)) };
-        let run = match spec.may_be_done {
-            // Without the run id, a job that an engine shutdown stops would count as completed.
-            true => bridge::engine_run_id(&docker).await.map_err(|error| {
-                tracing::warn!(%error, "start postponed: cannot get the engine's run id");
-                CreateError::Failed(StartFailure::NoDriver)
-            })?,
-            false => String::new(),
-        };
-        let mut body = self.create_request(spec, image, run, bindings);
-        body.image = Some(self.find_name(&docker, &image.image).await);
-        let is_pulled = body.image.as_ref() == Some(&image.image);
-        image_env::drop_defaults(&docker, spec, &mut body).await?;
-        self.mount_configs(spec, &mut body).await.map_err(CreateError::Failed)?;
-        self.join_peers(spec, &mut body).await.map_err(CreateError::Failed)?;
-        self.set_address(&docker, spec, &mut body).await.map_err(CreateError::Failed)?;
-        self.save_options(spec).await.map_err(CreateError::Failed)?;
-        match self.create_with_dns(&docker, &name, spec, body).await {
-            Ok(made) => {
-                self.warnings.record(&spec.replica.service, &made.warnings);
-                if is_pulled {
-                    self.retain_image(&image.image).await;
-                }
-                Ok(made.id)
-            }
-            // A missing volume plugin is a 404 too.
-            Err(error) if status(&error) == Some(404) && !text(&error).contains("volume plugin") => {
-                // Stop tracking the new volumes: if one exists after the pull, someone else has created it.
-                let _unmade = self.release_new_volumes(spec.alloc);
-                Err(CreateError::NoImage)
-            }
-            Err(error) => Err(CreateError::Failed(start_failure(&error, spec))),
-        }
-    }
-
     /// Starts a created container.
     pub(in crate::driver) async fn start_container(&self, id: &str, spec: &StartSpec) -> Result<(), StartFailure> {
         let start = async |docker: Docker| docker.start_container(id, None::<StartContainerOptions>).await;
         let started = self.long_call(&self.client()?, start).await;
         started.map_err(|error| start_failure(&error, spec))
-    }
-
-    fn create_request(&self, spec: &StartSpec, image: &Image, run: String, bindings: PortMap) -> ContainerCreateBody {
-        let labels = [
-            ("cluster", self.cluster.to_string()),
-            ("node", self.node.to_string()),
-            // A duplicate node has the same node id, but another data directory.
-            ("data", self.dirs.data().to_owned()),
-            ("boot", record::boot_id().unwrap_or_default()),
-            ("engine", run),
-            ("alloc", spec.alloc.to_string()),
-            ("epoch", spec.environment.get("DUNLIN_EPOCH").cloned().unwrap_or_default()),
-            ("replica", spec.replica.to_string()),
-            ("attempt", spec.attempt.to_string()),
-            // Always set, to override a label of the image. An image committed from a container has one.
-            ("lease", spec.lease.map_or_else(String::new, |_| "majority".to_owned())),
-        ];
-        let labels = labels.into_iter().map(|(key, value)| (format!("{LABEL}{key}"), value));
-        let mut body = ContainerCreateBody {
-            cmd: image.command.clone(),
-            entrypoint: image.entrypoint.clone(),
-            working_dir: image.working_dir.clone(),
-            env: Some(spec.environment.iter().map(|(key, value)| format!("{key}={value}")).collect()),
-            labels: Some(spec.labels.clone().into_iter().chain(labels).collect()),
-            exposed_ports: Some(bindings.keys().cloned().collect()),
-            stop_signal: (spec.stop.signal != DEFAULT_SIGNAL).then(|| spec.stop.signal.clone()),
-            // The engine stops containers by itself when it shuts down.
-            stop_timeout: i64::try_from(spec.stop.grace.as_millis().div_ceil(1_000)).ok(),
-            host_config: Some(HostConfig {
-                port_bindings: Some(bindings),
-                log_config: Some(logging::config(Logging::default())),
-                ..self.bounds(spec)
-            }),
-            ..ContainerCreateBody::default()
-        };
-        options::set(&image.options, &spec.replica.service.stack, &self.host, &mut body);
-        body
     }
 
     /// Waits until a container has exited, without a timeout and across engine restarts.
@@ -359,12 +284,18 @@ impl Engine {
         }
     }
 
-    /// Kills and removes a container with its anonymous volumes. Returns false if it may still exist; the next sweep
-    /// for unclaimed containers then finds it.
+    /// Kills and removes a container. Returns false if it may still exist; the next sweep for unclaimed containers then
+    /// finds it.
     pub(in crate::driver) async fn remove(&self, id: &str) -> bool {
         let Ok(docker) = self.client() else { return false };
-        let options = RemoveContainerOptionsBuilder::default().force(true).v(true).build();
-        match call(docker.remove_container(id, Some(options))).await {
+        if let Err(why) = self.import_earlier_volumes(&docker).await {
+            tracing::warn!(id, why, "a container stays, because it may have unnamed volumes");
+            return false;
+        }
+        let options = RemoveContainerOptionsBuilder::default().force(true).build();
+        let removed = call(docker.remove_container(id, Some(options))).await;
+        self.implicit.request_cleanup();
+        match removed {
             Err(error) if !matches!(status(&error), Some(404 | 409)) => {
                 tracing::warn!(id, %error, "the engine did not remove a container");
                 false
@@ -376,7 +307,7 @@ impl Engine {
     /// Lists this node's containers, or one allocation's, running or not. Sorted by allocation and attempt.
     pub(in crate::driver) async fn list(&self, alloc: Option<AllocId>) -> Result<Vec<ContainerInfo>, StartFailure> {
         let docker = self.client()?;
-        let mut labels = vec![format!("{LABEL}cluster={}", self.cluster), format!("{LABEL}node={}", self.node)];
+        let mut labels = self.own_filter();
         labels.extend(alloc.map(|alloc| format!("{LABEL}alloc={alloc}")));
         let listed = call(self.list_labelled(&docker, labels));
         let mut found: Vec<ContainerInfo> = listed

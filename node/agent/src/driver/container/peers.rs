@@ -28,15 +28,6 @@ impl Engine {
                 _ => {}
             }
         }
-        if spec.workload.options().contains(&ContainerOption::SharesVolumes)
-            && let Some(previous) = self.last_started(spec.alloc).await?
-        {
-            // Insert first, as later sources win. Drop anonymous mounts, which would win over all with new volumes.
-            host.volumes_from.get_or_insert_default().insert(0, previous);
-            let is_anonymous =
-                |mount: &bollard::models::Mount| mount.volume_options.is_some() && mount.source.is_none();
-            host.mounts.iter_mut().for_each(|mounts| mounts.retain(|mount| !is_anonymous(mount)));
-        }
         Ok(())
     }
 

@@ -10,7 +10,6 @@ use bollard::query_parameters::{ListContainersOptions, ListVolumesOptions};
 use dunlin_core::storage::{Container, Finding, Inquiry, Kind, Occasion, Report, is_within};
 use dunlin_gossip::model::VolumeName;
 
-use super::copies;
 use super::engine::call;
 use super::volumes::sees_host;
 use crate::driver::Drivers;
@@ -57,8 +56,11 @@ impl Drivers {
         let mut containers: Vec<Container> =
             running.iter().filter_map(|summary| foreign(summary, project, &inquiry.names)).collect();
         containers.sort_by(|a, b| a.name.cmp(&b.name));
-        let changed = blocking(move || Ok(stack.map(|stack| copies::changed(&engine.dirs, &stack)))).await;
-        Report { findings, containers, changed: changed.ok().flatten().unwrap_or_default() }
+        let mut image_volumes = BTreeMap::new();
+        for image in &inquiry.images {
+            image_volumes.extend(engine.find_image_volumes(&docker, image).await.map(|paths| (image.clone(), paths)));
+        }
+        Report { findings, containers, image_volumes, changed: [] }
     }
 }
 
@@ -78,6 +80,9 @@ pub(in crate::driver) async fn activity(docker: &Docker, name: &VolumeName) -> A
 
 /// Looks up each volume or folder on this node. With `watch`, also checks whether it is changing.
 async fn findings(docker: &Docker, names: &BTreeSet<VolumeName>, watch: bool) -> Findings {
+    if names.is_empty() {
+        return Findings::new();
+    }
     let Ok(info) = call(docker.info()).await else { return Findings::new() };
     let (folders, named): (Vec<VolumeName>, Vec<VolumeName>) = names.iter().cloned().partition(VolumeName::is_folder);
     let mut findings = volumes(docker, &info, named, watch).await;

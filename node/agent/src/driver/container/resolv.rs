@@ -129,7 +129,7 @@ impl Engine {
     /// Removes the files of an allocation whose containers have exited.
     pub(in crate::driver) async fn forget(&self, alloc: AllocId) {
         let dirs = self.dirs.clone();
-        if let Err(error) = blocking(move || dirs.forget(alloc).and_then(|()| super::copies::sweep(&dirs))).await {
+        if let Err(error) = blocking(move || dirs.forget(alloc)).await {
             tracing::warn!(%alloc, %error, "its files could not be removed");
         }
     }

@@ -1,22 +1,25 @@
 //! Unpacks the files and folders that are shipped with a spec, and points the container's mounts at them.
 //!
-//! A read-only mount gets its own copy in the allocation's directory. A writable file gets the service's copy on this
-//! node ([`copies`]). A seed fills a host folder once.
+//! A file that some service may write to gets the stack's copy on this node ([`provide_copy`]). Other files and folders
+//! get a copy in the allocation's directory. A seed fills a host folder once.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind, Read, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _, lchown, symlink};
 use std::path::{Component, Path};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use dunlin_core::contract::{StartFailure, StartSpec};
 use dunlin_core::images::stored::{StoredImage, files_of};
-use dunlin_core::storage::normalize;
-use dunlin_gossip::model::{EntryKind, FileTree, MountSource, Purpose, TreeEntry};
+use dunlin_core::storage::{is_cache, normalize};
+use dunlin_gossip::model::{
+    DataOwner, EntryKind, FileTree, HostPath, Mount, MountSource, Purpose, Shipment, TreeEntry,
+};
 use dunlin_store::files::{self, PackedEntry, PackedKind};
 use dunlin_store::{Digest, Store};
 
-use super::copies;
 use super::engine::Engine;
+use super::implicit::{Watchlist, provide_copy};
 use super::resolv::set_selinux_label;
 use crate::driver::files::{AllocDirs, make_private};
 use crate::driver::process::runner::blocking;
@@ -31,7 +34,8 @@ impl Engine {
         }
         let (store, stored) = (self.image_store().ok(), files_of(&spec.workload).collect::<Vec<_>>());
         let disk = store.as_ref().map(|store| store.disk.clone());
-        let unpacked = blocking(move || unpack(&dirs, disk.as_ref(), &mut spec).map(|()| spec)).await;
+        let watchlist = Arc::clone(&self.implicit.watchlist);
+        let unpacked = blocking(move || unpack(&dirs, &watchlist, disk.as_ref(), &mut spec).map(|()| spec)).await;
         if let Some(store) = store.filter(|_| unpacked.is_err()) {
             // Drop damaged files from the store, so that the next start fetches them again.
             for digest in stored.into_iter().filter_map(|files| Digest::parse(&files.digest)) {
@@ -42,7 +46,13 @@ impl Engine {
     }
 }
 
-fn unpack(dirs: &AllocDirs, store: Option<&Store>, spec: &mut StartSpec) -> io::Result<()> {
+/// Takes the lock for writing a shared copy or a seeded folder. Several replicas may start at once.
+pub(super) fn lock_writes() -> MutexGuard<'static, ()> {
+    static WRITING: Mutex<()> = Mutex::new(());
+    WRITING.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn unpack(dirs: &AllocDirs, watchlist: &Watchlist, store: Option<&Store>, spec: &mut StartSpec) -> io::Result<()> {
     let shipments = spec.workload.shipments().to_vec();
     let is_unused = |folder: &str| spec.data.iter().all(|used| used.0 != folder);
     for seed in shipments.iter().filter(|shipment| shipment.purpose == Purpose::Seed && is_unused(&shipment.source)) {
@@ -53,26 +63,40 @@ fn unpack(dirs: &AllocDirs, store: Option<&Store>, spec: &mut StartSpec) -> io::
     let folder = dirs.work(spec.alloc).join("shipments");
     remove_tree(&folder)?;
     make_private(&folder)?;
+    let original = spec.clone();
     for (number, mount) in spec.workload.mounts_mut().iter_mut().enumerate() {
-        let MountSource::Host(host) = &mut mount.source else { continue };
+        let MountSource::Host(host) = &mount.source else { continue };
         let source = normalize(&host.path);
         let copied = shipments.iter().find(|shipment| shipment.purpose == Purpose::Copy && shipment.source == source);
-        let Some(tree) = copied.map(|shipment| &shipment.tree) else { continue };
-        let own = folder.join(number.to_string());
-        match (tree.as_stored(), tree.as_file().filter(|_| !mount.read_only)) {
-            (Some(reference), _) => write_stored(store, reference, &own)?,
-            (None, Some(_)) => copies::link(dirs, (&spec.replica.service, &mount.target), tree, &own)?,
-            (None, None) => write_tree(&own, tree)?,
+        let Some(shipment) = copied else { continue };
+        let mut path = folder.join(number.to_string());
+        match shipment.tree.as_stored() {
+            Some(reference) => write_stored(store, reference, &path)?,
+            None if may_change(&original, mount, shipment) => {
+                path = provide_copy(watchlist, &original, mount, shipment)?
+            }
+            None => write_tree(&path, &shipment.tree)?,
         }
         // The copy has its SELinux label already, and must not be created as a folder if the engine does not see it.
-        (host.path, host.create, host.relabel) = (own.display().to_string(), false, String::new());
+        let propagation = host.propagation.clone();
+        mount.source =
+            MountSource::Host(HostPath { path: path.display().to_string(), propagation, ..HostPath::default() });
     }
     Ok(())
 }
 
+/// True for the mount of a shipped file whose changes are kept, or have been.
+fn may_change(spec: &StartSpec, mount: &Mount, shipment: &Shipment) -> bool {
+    let owner = DataOwner::File { stack: spec.replica.service.stack.clone(), source: shipment.source.clone() };
+    let is_written = !mount.read_only
+        || spec.implicit.written_files.contains(&shipment.source)
+        || spec.implicit.recorded.contains_key(&owner);
+    is_written && shipment.tree.as_file().is_some() && !is_cache(&spec.implicit.caches, &mount.target)
+}
+
 /// Seeds a folder that is missing or empty. It is staged and renamed, so that a crash leaves no partial content.
 fn seed_folder(folder: &Path, tree: &FileTree) -> io::Result<()> {
-    let _lock = copies::lock();
+    let _lock = lock_writes();
     if folder.try_exists()? && !disk::is_empty(folder) {
         return Ok(());
     }

@@ -1,4 +1,4 @@
-//! Converts a container's mounts to the engine's API, checks them before a start, and removes volumes.
+//! Converts a container's mounts to the engine's API, and checks them before a start.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,7 +10,6 @@ use bollard::models::{
     HostConfig, Mount as ApiMount, MountBindOptions, MountTmpfsOptions, MountType, MountVolumeOptions,
     MountVolumeOptionsDriverConfig, SystemInfo, Volume as ApiVolume,
 };
-use bollard::query_parameters::RemoveVolumeOptions;
 use dunlin_core::contract::{StartFailure, StartSpec};
 use dunlin_gossip::model::{
     AllocId, ContainerOption, HostPath, Mount, MountSource, StackName, Volume, VolumeName, Workload,
@@ -214,11 +213,7 @@ impl Engine {
     /// Marks missing data as arriving, so that starts wait for a restore. Returns the failure message.
     async fn mark_missing(&self, name: &VolumeName) -> String {
         self.set_arriving(name, true).await;
-        format!(
-            "its host has no {}, whose data is said to be there: bring it back, or give it up by \
-             `dunlin volume rm {name} --forget`",
-            name.describe()
-        )
+        format!("its host has no {}; restore it, or give it up: `dunlin volume rm {name} --forget`", name.describe())
     }
 
     /// Rejects mounts that the engine would silently get wrong. It would create a missing source that is external or
@@ -243,7 +238,7 @@ impl Engine {
     }
 
     /// Checks a volume that an allocation mounts, and returns the problem, if any.
-    async fn check_volume(
+    pub(super) async fn check_volume(
         &self,
         docker: &Docker,
         name: VolumeName,
@@ -260,8 +255,9 @@ impl Engine {
                 }
                 (!volume.external && differs(&found, volume)).then(|| {
                     format!(
-                        "volume {name} was made with another driver or driver_opts on its host: say those in the file, \
-                         or end it and its data by `dunlin volume rm {name}`, or `docker volume rm` if it has no home"
+                        "volume {name} was made with another driver or driver_opts: write those, or delete its data with \
+                         `dunlin rm {}` and `dunlin volume rm {name}`",
+                        spec.replica.service
                     )
                 })
             }
@@ -302,15 +298,6 @@ impl Engine {
             if let Err(why) = self.remove_volume(&volume).await {
                 tracing::warn!(volume, why, "cannot remove the volume of a failed start");
             }
-        }
-    }
-
-    /// Removes a volume with its data. Succeeds if the volume does not exist.
-    pub(in crate::driver) async fn remove_volume(&self, name: &str) -> Result<(), String> {
-        let docker = self.client().map_err(|_| "no container engine answers there".to_owned())?;
-        match call(docker.remove_volume(name, None::<RemoveVolumeOptions>)).await {
-            Err(error) if status(&error) != Some(404) => Err(describe_error(&error)),
-            _ => Ok(()),
         }
     }
 }

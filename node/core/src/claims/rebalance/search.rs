@@ -176,7 +176,9 @@ impl<'a> Search<'a> {
         if let Some(known) = self.mobile.get(key) {
             return *known;
         }
-        let is_bound = !allows_moves(&force.service.spec, force.service.mode) || self.needed.contains(key);
+        let is_bound = !allows_moves(&force.service.spec, force.service.mode)
+            || self.needed.contains(key)
+            || self.view.has_implicit_data(key, &force.service.spec);
         let mobility = if is_bound { Mobility::Never } else { self.mobility_now(key, force) };
         self.mobile.insert(key, mobility);
         mobility

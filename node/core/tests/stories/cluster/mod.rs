@@ -21,7 +21,7 @@ use dunlin_gossip::id::{Actor, ClusterId, Generation, NodeId};
 use dunlin_gossip::model::{
     AllocId, DriverKind, Mode, NodeHeader, NodeName, Platform, PortHolder, PortSpec, Protocol, Requester, Resources,
     RestartCondition, RestartPolicy, RolloutPolicy, RosterEntry, Service, ServiceKey, ServiceName, ServiceSpec,
-    StackName, StopPolicy, Workload,
+    StackName, StopPolicy, VolumeName, Workload,
 };
 use dunlin_gossip::rng::Seed;
 use dunlin_gossip::time::{Duration, Instant, Wall};
@@ -46,6 +46,10 @@ pub(crate) struct Host {
     pub(crate) exited: BTreeMap<AllocId, (u32, Exit)>,
     /// The allocations for which the driver received `Clear`, in order.
     pub(crate) cleared: Vec<AllocId>,
+    /// The volumes for which the driver received `Recorded`, in order.
+    pub(crate) recorded: Vec<VolumeName>,
+    /// The volumes of the driver's last `Protect`.
+    pub(crate) protected: BTreeSet<VolumeName>,
     pub(crate) unhealthy: bool,
     /// Addresses of this host at which no workload accepts connections.
     pub(crate) closed_addresses: BTreeSet<IpAddr>,
@@ -208,6 +212,8 @@ impl Cluster {
                 running: BTreeMap::new(),
                 exited: BTreeMap::new(),
                 cleared: Vec::new(),
+                recorded: Vec::new(),
+                protected: BTreeSet::new(),
                 unhealthy: false,
                 closed_addresses: BTreeSet::new(),
                 busy_ports: BTreeSet::new(),
@@ -589,6 +595,11 @@ impl Cluster {
                 DriverEvent::Attached { alloc, attempt, address, outcome }
             }
             DriverCommand::Extend { .. } => return,
+            DriverCommand::Recorded(volume) => return host.recorded.push(volume),
+            DriverCommand::Protect(volumes) => {
+                host.protected = volumes;
+                return;
+            }
             DriverCommand::Clear { alloc } => return host.cleared.push(alloc),
             DriverCommand::Forget { alloc } => {
                 host.exited.remove(&alloc);

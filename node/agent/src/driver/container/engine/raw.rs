@@ -49,7 +49,7 @@ impl Engine {
     }
 
     /// All containers that have these labels, each given as `NAME=VALUE`.
-    pub(super) async fn list_labelled(
+    pub(in crate::driver) async fn list_labelled(
         &self,
         docker: &Docker,
         labels: Vec<String>,

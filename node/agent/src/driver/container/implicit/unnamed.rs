@@ -1,0 +1,249 @@
+//! Gives a name to each unnamed volume of a container: a `VOLUME` of its image, or a mount without a source.
+//!
+//! The engine would create an anonymous volume for each container, and nothing would lead the next container to it.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::io;
+use std::path::PathBuf;
+
+use bollard::Docker;
+use bollard::errors::Error;
+use bollard::models::{ContainerCreateBody, ContainerSummary, ContainerSummaryStateEnum, Mount, MountType};
+use dunlin_core::contract::{DataOrigin, StartFailure, StartSpec};
+use dunlin_core::storage::{is_cache, is_provided, normalize, unnamed_targets};
+use dunlin_gossip::hash::hash64;
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{
+    AllocId, DataOwner, ReplicaKey, ServiceKey, ServiceName, Slot, StackName, Volume, VolumeName,
+};
+
+use super::watchlist::{Content, EMPTY, Entry, fingerprint};
+use crate::driver::container::engine::{CreateError, Engine, State, call, describe_error, status};
+use crate::driver::process::runner::blocking;
+
+/// The most characters of a target that appear in its volume's name.
+const MAX_STEM: usize = 24;
+/// The length of the name that an engine gives to an anonymous volume: 32 bytes in hexadecimal.
+const ANONYMOUS_NAME: usize = 64;
+
+/// An unnamed volume without a home, which a container is about to mount.
+#[derive(Debug)]
+pub(in crate::driver) struct UnwatchedVolume {
+    volume: VolumeName,
+    origin: Option<DataOrigin>,
+    /// True if the engine creates the volume with the container, and copies the image's files into it.
+    is_new: bool,
+}
+
+impl Engine {
+    /// Adds the unnamed volumes to the request that creates a container. Pass the result to [`Self::watch_volumes`] once
+    /// the container exists.
+    pub(in crate::driver) async fn mount_unnamed(
+        &self,
+        docker: &Docker,
+        spec: &StartSpec,
+        body: &mut ContainerCreateBody,
+    ) -> Result<Vec<UnwatchedVolume>, CreateError> {
+        self.import_earlier_volumes(docker).await.map_err(failed)?;
+        let mut unwatched = Vec::new();
+        for target in self.find_targets(docker, spec, body).await? {
+            let owner = DataOwner::Volume { replica: spec.replica.clone(), target: target.clone() };
+            let volume = if let Some(recorded) = spec.implicit.recorded.get(&owner) {
+                if let Some(why) = self.check_volume(docker, recorded.clone(), &Volume::default(), spec).await {
+                    return Err(failed(why));
+                }
+                recorded.clone()
+            } else {
+                let may_be_lost = spec.implicit.is_job || is_cache(&spec.implicit.caches, &target);
+                let origin = (!may_be_lost).then_some(DataOrigin::Owner(owner));
+                let watched = self.find_watched(spec.alloc, origin.clone()).await?;
+                let volume = watched.unwrap_or_else(|| new_name(spec, &target));
+                let is_new = match call(docker.inspect_volume(&volume.0)).await {
+                    Err(error) if status(&error) == Some(404) => true,
+                    Ok(_) | Err(Error::JsonDataError { .. }) => false,
+                    Err(error) => return Err(failed(describe_error(&error))),
+                };
+                unwatched.push(UnwatchedVolume { volume: volume.clone(), origin, is_new });
+                volume
+            };
+            set_source(body, target, volume, self.own_labels());
+        }
+        Ok(unwatched)
+    }
+
+    /// The paths at which a container gets an unnamed volume.
+    async fn find_targets(
+        &self,
+        docker: &Docker,
+        spec: &StartSpec,
+        body: &ContainerCreateBody,
+    ) -> Result<BTreeSet<String>, CreateError> {
+        let declared = self.declared_volumes(docker, body.image.as_deref().unwrap_or_default()).await;
+        let declared = declared.map_err(|error| failed(describe_error(&error)))?.ok_or(CreateError::NoImage)?;
+        let mut targets: BTreeSet<String> = declared.iter().map(|path| normalize(path)).collect();
+        targets.retain(|target| !is_provided(&spec.workload, target));
+        // `volumes_from` provides a path in place of the image's `VOLUME`.
+        for source in body.host_config.iter().flat_map(|host| host.volumes_from.iter().flatten()) {
+            let peer = call(self.inspect(docker, source.trim_end_matches(":ro"))).await;
+            for mount in peer.map_err(|error| failed(describe_error(&error)))?.mounts.into_iter().flatten() {
+                targets.remove(&normalize(&mount.destination.unwrap_or_default()));
+            }
+        }
+        targets.extend(unnamed_targets(&spec.workload));
+        targets.extend(spec.implicit.recorded.keys().filter_map(|owner| match owner {
+            DataOwner::Volume { target, .. } => Some(target.clone()),
+            DataOwner::File { .. } => None,
+        }));
+        Ok(targets)
+    }
+
+    /// Finds the watched volume that an allocation continues with: one with data, or else its own from an earlier run.
+    async fn find_watched(
+        &self,
+        alloc: AllocId,
+        origin: Option<DataOrigin>,
+    ) -> Result<Option<VolumeName>, CreateError> {
+        if origin.is_none() {
+            return Ok(None);
+        }
+        let found = self.on_watchlist(move |list| {
+            let mut entries = list.select(|entry| entry.origin == origin)?;
+            entries.sort_by_key(|entry| entry.alloc != Some(alloc));
+            let written = entries.iter().find(|entry| entry.check() != Content::Unwritten);
+            Ok(written.or_else(|| entries.first().filter(|entry| entry.alloc == Some(alloc))).cloned())
+        });
+        let Some(entry) = found.await.map_err(cannot_watch)? else { return Ok(None) };
+        if let Some(writer) = entry.alloc.filter(|writer| *writer != alloc) {
+            let containers = self.list(Some(writer)).await.map_err(CreateError::Failed)?;
+            if containers.iter().any(|container| container.state == State::Running) {
+                return Err(failed(format!("its previous container still writes to volume {}", entry.volume)));
+            }
+        }
+        Ok(Some(entry.volume))
+    }
+
+    /// Puts the unnamed volumes of a container that has not started yet on the watchlist.
+    pub(in crate::driver) async fn watch_volumes(
+        &self,
+        docker: &Docker,
+        alloc: AllocId,
+        volumes: Vec<UnwatchedVolume>,
+    ) -> Result<(), CreateError> {
+        for UnwatchedVolume { volume, origin, is_new } in volumes {
+            let path = find_content(docker, &volume).await.map_err(failed)?;
+            let saved = self.on_watchlist(move |list| {
+                let before = list.select(|entry| entry.volume == volume)?.pop();
+                let unwritten = match (&path, before) {
+                    (Some(path), _) if is_new && origin.is_some() => fingerprint(path)?.into_iter().collect(),
+                    (_, Some(before)) => before.unwritten,
+                    // Nothing shows who wrote the files of an existing volume, so they count as data.
+                    (_, None) => vec![EMPTY],
+                };
+                list.save(Entry { volume, origin, alloc: Some(alloc), path, unwritten })
+            });
+            saved.await.map_err(cannot_watch)?;
+        }
+        Ok(())
+    }
+
+    /// Puts the anonymous volumes of containers that version 0.2.0 or earlier created on the watchlist. Runs once, and
+    /// must succeed before any container is created or removed.
+    pub(in crate::driver) async fn import_earlier_volumes(&self, docker: &Docker) -> Result<(), String> {
+        let import = async || {
+            let containers = call(self.list_own(docker)).await;
+            let containers = containers.map_err(|error| describe_error(&error))?;
+            for (volume, (alloc, owner)) in find_anonymous_volumes(self.node(), containers) {
+                let path = find_content(docker, &volume).await?;
+                let origin = Some(DataOrigin::Owner(owner));
+                let entry = Entry { volume, origin, alloc: Some(alloc), path, unwritten: vec![EMPTY] };
+                let saved = self.on_watchlist(move |list| list.save(entry)).await;
+                saved.map_err(|error| format!("cannot record an unnamed volume: {error}"))?;
+            }
+            Ok(())
+        };
+        self.implicit.imported.get_or_try_init(import).await.copied()
+    }
+}
+
+fn failed(why: String) -> CreateError {
+    CreateError::Failed(StartFailure::Other(why))
+}
+
+fn cannot_watch(error: io::Error) -> CreateError {
+    failed(format!("cannot record its unnamed volumes: {error}"))
+}
+
+/// The folder with a volume's files. `None` if this agent cannot list it: it is not root, or runs in a container.
+async fn find_content(docker: &Docker, volume: &VolumeName) -> Result<Option<PathBuf>, String> {
+    let folder = match call(docker.inspect_volume(&volume.0)).await {
+        Ok(found) => PathBuf::from(found.mountpoint),
+        Err(Error::JsonDataError { .. }) => return Ok(None),
+        Err(error) => return Err(describe_error(&error)),
+    };
+    Ok(blocking(move || std::fs::read_dir(&folder).map(|_| folder)).await.ok())
+}
+
+/// Names a new volume, as in `shop_db.1_data_3fa9c1e2`. All runs of an allocation get the same name.
+fn new_name(spec: &StartSpec, target: &str) -> VolumeName {
+    let ServiceKey { stack, service } = &spec.replica.service;
+    let slot = match spec.replica.slot {
+        Slot::Number(number) => format!(".{number}"),
+        Slot::Node(_) | Slot::Run(..) => String::new(),
+    };
+    let stem = target.rsplit('/').next().unwrap_or_default();
+    let stem: String = stem.chars().filter(char::is_ascii_alphanumeric).take(MAX_STEM).collect();
+    let hash = hash64(format!("{}{}{target}", spec.node, spec.alloc).as_bytes()) >> 32;
+    VolumeName(format!("{stack}_{service}{slot}_{stem}_{hash:08x}"))
+}
+
+/// Mounts a volume at a path. A mount that the Compose file has there keeps its options. A new volume gets `labels`.
+fn set_source(body: &mut ContainerCreateBody, target: String, volume: VolumeName, labels: HashMap<String, String>) {
+    let mounts = body.host_config.get_or_insert_default().mounts.get_or_insert_default();
+    let stated = mounts.iter().position(|mount| mount.target.as_deref().is_some_and(|own| normalize(own) == target));
+    let mut mount = stated.map(|index| mounts.remove(index)).unwrap_or_default();
+    mount.volume_options.get_or_insert_default().labels.get_or_insert_default().extend(labels);
+    mounts.push(Mount { typ: Some(MountType::VOLUME), source: Some(volume.0), target: Some(target), ..mount });
+}
+
+/// Finds the anonymous volumes of each replica's latest container.
+fn find_anonymous_volumes(
+    node: NodeId,
+    mut containers: Vec<ContainerSummary>,
+) -> BTreeMap<VolumeName, (AllocId, DataOwner)> {
+    let label = |container: &ContainerSummary, name: &str| container.labels.as_ref()?.get(name).cloned();
+    containers.retain(|container| container.state != Some(ContainerSummaryStateEnum::CREATED));
+    containers.sort_by_key(|container| {
+        let attempt = label(container, "dunlin.attempt").and_then(|attempt| attempt.parse::<u32>().ok());
+        (container.state == Some(ContainerSummaryStateEnum::RUNNING), container.created, attempt)
+    });
+    let mut latest = BTreeMap::new();
+    for container in &containers {
+        let replica = label(container, "dunlin.replica").and_then(|text| parse_replica(node, &text));
+        let alloc = label(container, "dunlin.alloc").and_then(|text| AllocId::parse(&text));
+        latest.extend(replica.zip(alloc).map(|(replica, alloc)| (replica, (alloc, container))));
+    }
+    // With `volumes_from`, several containers mount a volume. It belongs to the one that got it from no other.
+    let mut latest: Vec<_> = latest.into_iter().collect();
+    latest.sort_by_key(|(_, (_, container))| container.created);
+    let mut found = BTreeMap::new();
+    for (replica, (alloc, container)) in latest {
+        for mount in container.mounts.iter().flatten() {
+            let is_anonymous =
+                |name: &&String| name.len() == ANONYMOUS_NAME && name.bytes().all(|b| b.is_ascii_hexdigit());
+            if let Some((name, target)) = mount.name.as_ref().filter(is_anonymous).zip(mount.destination.as_ref()) {
+                let owner = DataOwner::Volume { replica: replica.clone(), target: normalize(target) };
+                found.entry(VolumeName(name.clone())).or_insert((alloc, owner));
+            }
+        }
+    }
+    found
+}
+
+/// Parses the label `stack/service.slot` of a container on `node`. `None` for the run of a scheduled job.
+fn parse_replica(node: NodeId, text: &str) -> Option<ReplicaKey> {
+    let (stack, rest) = text.split_once('/')?;
+    let (service, slot) = rest.rsplit_once('.')?;
+    let slot = if slot == Slot::Node(node).to_string() { Slot::Node(node) } else { Slot::Number(slot.parse().ok()?) };
+    let service = ServiceKey { stack: StackName::new(stack).ok()?, service: ServiceName::new(service).ok()? };
+    Some(ReplicaKey { service, slot })
+}

@@ -1,0 +1,326 @@
+//! Enforces the rule that a deploy never shows a service other data than it has now, unless `--switch-data` says so.
+//!
+//! A relative path from another checkout is redirected to the data that the service has. Every other change of a
+//! mount's source is refused.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+use dunlin_gossip::model::{
+    ContainerOption, DataOwner, Home, Mount, MountSource, ReplicaKey, Service, ServiceKey, ServiceName, ServiceSpec,
+    StackName, VolumeName,
+};
+
+use super::facts::{Cluster, Finding, Kind, Survey, is_within, lineage, normalize};
+use super::holders::holders;
+use super::last_deploy::LastDeploy;
+use super::mounts::{binds, is_cache, mount_at, mounts_implicitly, shipped_files};
+use super::{Deploy, Note, Obstacle};
+
+impl Deploy {
+    /// True if the user lets services switch from this volume or path to other data.
+    pub(super) fn is_switched(&self, name: &str) -> bool {
+        lineage(name).any(|name| self.switch_data.contains(&VolumeName(name.to_string())))
+    }
+
+    /// Redirects each relative path that replaces a path with the same last component. That happens when the same
+    /// Compose file is deployed from another folder.
+    pub(super) fn keep_paths(&mut self, cluster: &Cluster) {
+        let before = LastDeploy::of(cluster);
+        let mounted_now: BTreeSet<String> =
+            cluster.in_force.values().flat_map(|service| binds(&service.spec)).map(|(path, ..)| path).collect();
+        let is_beside = |path: &str| self.paths.get(path).is_some_and(|local| local.usage.is_beside);
+        let mut redirects = BTreeMap::new();
+        for (name, service) in &self.services {
+            let Some(running) = cluster.in_force.get(name) else { continue };
+            for (old, _, mount) in binds(&running.spec) {
+                let Some(MountSource::Host(host)) = mount_at(&service.spec, &mount.target).map(|new| &new.source)
+                else {
+                    continue;
+                };
+                let new = normalize(&host.path);
+                let is_other_checkout =
+                    is_beside(&new) && !is_beside(&old) && !mounted_now.contains(&new) && has_same_name(&new, &old);
+                let may_hold_data = !mount.read_only || before.has_home(&old) || self.has_changed_file(cluster, &old);
+                if is_other_checkout && may_hold_data && !self.is_replaced_on_purpose(cluster, &old, &new) {
+                    redirects.insert(new, old);
+                }
+            }
+        }
+        // Inner paths go first, because redirecting a folder also redirects the paths inside it.
+        for (new, old) in redirects.into_iter().rev() {
+            self.redirect(&new, &old);
+            if !before.copies.contains_key(old.as_str()) {
+                let node = cluster.home_of(&old).map(|home| cluster.name(home.node));
+                self.notes.push(Note::FolderKept { written: new, kept: old, node });
+            }
+        }
+    }
+
+    fn has_changed_file(&self, cluster: &Cluster, source: &str) -> bool {
+        cluster.implicit.contains_key(&DataOwner::File { stack: self.stack.clone(), source: source.to_string() })
+    }
+
+    /// True if the user switches from `old`, or has given `new` a home with `dunlin volume home` since `old` got one.
+    fn is_replaced_on_purpose(&self, cluster: &Cluster, old: &str, new: &str) -> bool {
+        let is_newer = |home: &Home| cluster.home_of(old).is_none_or(|old| old.since < home.since);
+        self.is_switched(old) || cluster.home_of(new).is_some_and(|home| home.stack.is_none() && is_newer(home))
+    }
+
+    /// Replaces the prefix `from` with `to` in every host path of the deploy.
+    fn redirect(&mut self, from: &str, to: &str) {
+        let redirected =
+            |path: &str| Some(format!("{to}{}", path.strip_prefix(from).filter(|_| is_within(path, from))?));
+        for mount in self.services.values_mut().flat_map(|service| service.spec.workload.mounts_mut()) {
+            if let MountSource::Host(host) = &mut mount.source
+                && let Some(path) = redirected(&normalize(&host.path))
+            {
+                host.path = path;
+            }
+        }
+        let paths = core::mem::take(&mut self.paths).into_iter();
+        self.paths = paths.map(|(path, local)| (redirected(&path).unwrap_or(path), local)).collect();
+    }
+}
+
+fn has_same_name(a: &str, b: &str) -> bool {
+    a.rsplit('/').next() == b.rsplit('/').next()
+}
+
+/// A writable mount of a running service, at whose target a deploy puts something else.
+struct Replaced<'a> {
+    service: &'a ServiceName,
+    mount: &'a Mount,
+    /// The volume or path that the service has now.
+    old: VolumeName,
+    /// The volume or path that it would get. `None` if nothing, or nothing with a name, is mounted there.
+    new: Option<String>,
+}
+
+/// The comparison of the data that services have with the data that a deploy gives them.
+pub(super) struct Continuity<'a> {
+    pub(super) deploy: &'a Deploy,
+    pub(super) cluster: &'a Cluster,
+    pub(super) survey: &'a Survey,
+}
+
+/// The result of [`Continuity::check`].
+#[derive(Default)]
+pub(super) struct Verdict {
+    pub(super) notes: Vec<Note>,
+    pub(super) obstacles: Vec<Obstacle>,
+    /// The changed files that their services stop using.
+    pub(super) detached: Vec<VolumeName>,
+}
+
+impl<'a> Continuity<'a> {
+    /// The paths that the deploy would leave behind. The nodes must report whether they hold anything.
+    pub(super) fn open_paths(&self) -> impl Iterator<Item = VolumeName> {
+        let replaced = self.replaced_mounts().into_iter().map(|replaced| replaced.old);
+        replaced.chain(self.other_checkouts().into_iter().map(|(_, old)| old)).filter(VolumeName::is_folder)
+    }
+
+    /// Finds the data that the deploy would take from its services. `services` have their shipments.
+    pub(super) fn check(&self, services: &BTreeMap<ServiceName, Service>) -> Verdict {
+        let mut verdict = Verdict::default();
+        for Replaced { service, mount, old, new } in self.replaced_mounts() {
+            if !self.has_data(&old, new.is_some()) {
+                continue;
+            }
+            if self.deploy.is_replaced_on_purpose(self.cluster, &old.0, new.as_deref().unwrap_or_default()) {
+                verdict.notes.push(self.note_of_unused(&old));
+            } else {
+                let service = self.key(service);
+                let node = self.node_of(&old);
+                verdict.obstacles.push(Obstacle::Replaces { service, target: mount.target.clone(), old, node });
+            }
+        }
+        for (path, old) in self.other_checkouts() {
+            if self.has_data(&old, false) && !self.deploy.is_switched(&old.0) {
+                let kept = self.source_of(&old).unwrap_or(&old.0).to_string();
+                verdict.obstacles.push(Obstacle::OtherCheckout { path, kept, node: self.node_of(&old), old });
+            }
+        }
+        for (owner, volume) in &self.cluster.implicit {
+            match owner {
+                DataOwner::Volume { replica, target } => {
+                    self.check_volume(owner, replica, target, volume, &mut verdict)
+                }
+                DataOwner::File { source, .. } => self.check_file(source, volume, services, &mut verdict),
+            }
+        }
+        verdict.notes.dedup();
+        verdict
+    }
+
+    /// Checks that an unnamed volume with data stays mounted.
+    fn check_volume(
+        &self,
+        owner: &DataOwner,
+        replica: &ReplicaKey,
+        target: &str,
+        volume: &VolumeName,
+        verdict: &mut Verdict,
+    ) {
+        let running = self.cluster.in_force.get(&replica.service.service);
+        let Some(service) = self.deploy.services.get(&replica.service.service) else {
+            verdict.notes.extend(running.map(|_| self.note_of_unused(volume)));
+            return;
+        };
+        let new = source_at(&service.spec, &self.deploy.stack, target);
+        // If the service was removed, a home of the new source shows that it had switched before.
+        let was_mounted = match running {
+            Some(running) => mounts_implicitly(&running.spec, owner),
+            None => new.as_ref().is_none_or(|new| self.cluster.home_of(new).is_none()),
+        };
+        let is_wanted = service.mode.has(replica.slot) || service.mode.count() == Some(0);
+        if !was_mounted || !is_wanted || mounts_implicitly(&service.spec, owner) || new.as_ref() == Some(&volume.0) {
+            return;
+        }
+        if self.deploy.is_switched(&volume.0) || is_cache(&service.spec.caches, target) {
+            verdict.notes.extend(running.map(|_| self.note_of_unused(volume)));
+        } else {
+            let service = replica.service.clone();
+            let node = self.node_of(volume);
+            verdict.obstacles.push(Obstacle::Hides { service, target: target.to_string(), old: volume.clone(), node });
+        }
+    }
+
+    /// Checks that the services which mount a changed file keep it.
+    fn check_file(
+        &self,
+        source: &str,
+        copy: &VolumeName,
+        services: &BTreeMap<ServiceName, Service>,
+        verdict: &mut Verdict,
+    ) {
+        if self.deploy.is_switched(&copy.0) {
+            verdict.notes.push(self.note_of_unused(copy));
+            verdict.detached.push(copy.clone());
+            return;
+        }
+        for (name, service) in services {
+            let mounts: Vec<&Mount> = match self.cluster.in_force.get(name) {
+                Some(running) => {
+                    shipped_files(&running.spec).filter(|(path, _)| path == source).map(|(_, m)| m).collect()
+                }
+                None => binds(&service.spec).filter(|(path, ..)| path == source).map(|(.., mount)| mount).collect(),
+            };
+            let keeps =
+                |target: &str| shipped_files(&service.spec).any(|(path, new)| path == source && new.target == target);
+            let is_lost =
+                |old: &&Mount| !old.read_only && !keeps(&old.target) && !is_cache(&service.spec.caches, &old.target);
+            if let Some(lost) = mounts.into_iter().find(is_lost) {
+                let target = lost.target.clone();
+                let node = self.node_of(copy);
+                verdict.obstacles.push(Obstacle::Replaces { service: self.key(name), target, old: copy.clone(), node });
+            }
+        }
+    }
+
+    /// The writable volumes and host paths that a service has now, and would not find at the same place afterwards.
+    fn replaced_mounts(&self) -> Vec<Replaced<'a>> {
+        let stack = &self.deploy.stack;
+        let mut found = Vec::new();
+        for (service, running) in &self.cluster.in_force {
+            let Some(next) = self.deploy.services.get(service) else { continue };
+            for mount in running.spec.workload.mounts().iter().filter(|mount| !mount.read_only) {
+                let Some(old) = name_of(mount, stack) else { continue };
+                let is_copy =
+                    running.spec.workload.shipments().iter().any(|s| s.source == old.0 && s.tree.as_file().is_some());
+                // A volume that should have a home and has none was never used.
+                let is_unused = !running.mode.is_global()
+                    && running.spec.data(stack).any(|volume| volume == old)
+                    && !self.cluster.homes.contains_key(&old);
+                let new = source_at(&next.spec, stack, &mount.target);
+                if !is_copy && !is_unused && new != source_at(&running.spec, stack, &mount.target) {
+                    found.push(Replaced { service, mount, old, new });
+                }
+            }
+        }
+        found
+    }
+
+    /// Pairs each new relative path with data of the stack that has the same last component, and that no service mounts.
+    /// That data is left over if the stack was removed, and is now deployed from another checkout.
+    fn other_checkouts(&self) -> Vec<(String, VolumeName)> {
+        let running = self.cluster.in_force.values().map(|service| &service.spec);
+        let mounted_now: BTreeSet<String> = running.flat_map(binds).map(|(path, ..)| path).collect();
+        let mounts = || self.deploy.services.values().flat_map(|service| binds(&service.spec));
+        let mut pairs = Vec::new();
+        for (old, home) in self.cluster.homes.iter().filter(|(old, _)| old.is_folder()) {
+            let kept = self.source_of(old).unwrap_or(&old.0);
+            if home.stack.as_ref() != Some(&self.deploy.stack)
+                || mounted_now.contains(kept)
+                || mounts().any(|(path, ..)| is_within(kept, &path) || is_within(&path, kept))
+            {
+                continue;
+            }
+            let is_new = |path: &String| {
+                self.deploy.paths.get(path).is_some_and(|local| local.usage.is_beside)
+                    && !mounted_now.contains(path)
+                    && self.cluster.home_of(path).is_none()
+                    && !self.deploy.has_changed_file(self.cluster, path)
+            };
+            let mut written = mounts().filter(|(.., mount)| !mount.read_only).map(|(path, ..)| path);
+            pairs
+                .extend(written.find(|path| has_same_name(path, kept) && is_new(path)).map(|path| (path, old.clone())));
+        }
+        pairs
+    }
+
+    /// The path from which a changed file in use was shipped.
+    fn source_of(&self, copy: &VolumeName) -> Option<&'a str> {
+        self.cluster.implicit.iter().find_map(|(owner, volume)| match owner {
+            DataOwner::File { source, .. } if volume == copy => Some(source.as_str()),
+            DataOwner::File { .. } | DataOwner::Volume { .. } => None,
+        })
+    }
+
+    /// True if a volume or path may hold data. One without a home counts only if other data replaces it, because it may
+    /// be a part of the host, such as `/var/log`.
+    fn has_data(&self, name: &VolumeName, is_replaced: bool) -> bool {
+        let Some(home) = self.cluster.home_of(&name.0) else {
+            let mut found = holders(name, self.cluster, self.survey).into_iter();
+            return is_replaced && (!name.is_folder() || found.any(|(_, found)| found.kind == Kind::Folder));
+        };
+        let reported = self.survey.get(&home.node).and_then(|report| report.findings.get(name));
+        !home.vacant && reported.is_none_or(|found| found.as_ref().is_some_and(Finding::has_content))
+    }
+
+    fn note_of_unused(&self, volume: &VolumeName) -> Note {
+        Note::DataUnused { volume: volume.clone(), node: self.node_of(volume) }
+    }
+
+    fn node_of(&self, volume: &VolumeName) -> Option<String> {
+        self.cluster.home_of(&volume.0).map(|home| self.cluster.name(home.node))
+    }
+
+    fn key(&self, service: &ServiceName) -> ServiceKey {
+        ServiceKey { stack: self.deploy.stack.clone(), service: service.clone() }
+    }
+}
+
+/// The named volume or the host path of a mount.
+fn name_of(mount: &Mount, stack: &StackName) -> Option<VolumeName> {
+    match &mount.source {
+        MountSource::Host(host) => Some(VolumeName(normalize(&host.path))),
+        MountSource::Volume(volume) => volume.name.as_ref().map(|name| VolumeName::resolve(name, stack)),
+        MountSource::Memory { .. } => None,
+    }
+}
+
+/// What a container finds at a path: a named volume or a host path, followed by the path inside it.
+fn source_at(spec: &ServiceSpec, stack: &StackName, target: &str) -> Option<String> {
+    let target = normalize(target);
+    let above = spec.workload.mounts().iter().filter(|mount| is_within(&target, &normalize(&mount.target)));
+    let mount = above.max_by_key(|mount| normalize(&mount.target).len())?;
+    let subpath = spec.workload.options().iter().find_map(|option| match option {
+        ContainerOption::Subpaths(subpaths) => subpaths.get(&mount.target).map(|subpath| normalize(subpath)),
+        _ => None,
+    });
+    let inside = target.strip_prefix(&normalize(&mount.target))?;
+    Some(format!("{}{}{inside}", name_of(mount, stack)?, subpath.unwrap_or_default()))
+}

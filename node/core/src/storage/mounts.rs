@@ -1,0 +1,75 @@
+//! Reads from a specification which paths it mounts, and which of them can become implicit data.
+
+use alloc::string::String;
+
+use dunlin_gossip::model::{
+    ContainerOption, DataOwner, HostPath, Mount, MountSource, Purpose, ServiceSpec, Volume, Workload,
+};
+
+use super::facts::{is_within, normalize};
+
+/// Returns the bind mounts, each with its [`normalize`]d host path.
+pub(super) fn binds(spec: &ServiceSpec) -> impl Iterator<Item = (String, &HostPath, &Mount)> {
+    spec.workload.mounts().iter().filter_map(|mount| match &mount.source {
+        MountSource::Host(host) => Some((normalize(&host.path), host, mount)),
+        MountSource::Volume(_) | MountSource::Memory { .. } => None,
+    })
+}
+
+/// Returns the mount at a path of the container.
+pub(super) fn mount_at<'a>(spec: &'a ServiceSpec, target: &str) -> Option<&'a Mount> {
+    let target = normalize(target);
+    spec.workload.mounts().iter().find(|mount| normalize(&mount.target) == target)
+}
+
+/// True if a path of the container lies in one of a service's [`caches`](ServiceSpec::caches).
+#[must_use]
+pub fn is_cache(caches: &[String], target: &str) -> bool {
+    caches.iter().any(|cache| is_within(&normalize(target), &normalize(cache)))
+}
+
+/// True if the Compose file puts something other than an unnamed volume at a [`normalize`]d path of the container.
+#[must_use]
+pub fn is_provided(workload: &Workload, target: &str) -> bool {
+    workload.options().iter().any(|option| match option {
+        ContainerOption::Mounts(mounts) => {
+            mounts.iter().any(|mount| normalize(&mount.target) == target && !is_unnamed(mount))
+        }
+        ContainerOption::Tmpfs(paths) => paths.keys().any(|path| normalize(path) == target),
+        _ => false,
+    })
+}
+
+/// Returns the [`normalize`]d targets of the mounts that have no source.
+pub fn unnamed_targets(workload: &Workload) -> impl Iterator<Item = String> {
+    workload.mounts().iter().filter(|mount| is_unnamed(mount)).map(|mount| normalize(&mount.target))
+}
+
+const fn is_unnamed(mount: &Mount) -> bool {
+    matches!(mount.source, MountSource::Volume(Volume { name: None, .. }))
+}
+
+/// Returns the mounts of shipped single files that are no caches, each with its source.
+pub(super) fn shipped_files(spec: &ServiceSpec) -> impl Iterator<Item = (String, &Mount)> {
+    let is_shipped = |path: &str| {
+        let mut copies = spec.workload.shipments().iter().filter(|shipment| shipment.purpose == Purpose::Copy);
+        copies.any(|shipment| shipment.source == path && shipment.tree.as_file().is_some())
+    };
+    binds(spec)
+        .filter(move |(path, _, mount)| is_shipped(path) && !is_cache(&spec.caches, &mount.target))
+        .map(|(path, _, mount)| (path, mount))
+}
+
+/// True if a replica with this specification mounts an owner's data. The caller has matched the replica or the stack.
+///
+/// An unnamed volume with data stays mounted even if a new image has no `VOLUME` at its path.
+pub(crate) fn mounts_implicitly(spec: &ServiceSpec, owner: &DataOwner) -> bool {
+    match owner {
+        DataOwner::Volume { target, .. } => {
+            matches!(spec.workload, Workload::Docker(_))
+                && !is_cache(&spec.caches, target)
+                && !is_provided(&spec.workload, target)
+        }
+        DataOwner::File { source, .. } => shipped_files(spec).any(|(path, _)| path == *source),
+    }
+}

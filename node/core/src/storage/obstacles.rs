@@ -1,0 +1,98 @@
+//! The reasons for refusing a deploy because of its data or files.
+
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use core::fmt;
+
+use dunlin_gossip::limits::{MAX_FOLDER, MAX_SPEC};
+use dunlin_gossip::model::{ServiceKey, VolumeName};
+
+use super::facts::{Cluster, Survey};
+use super::notes::{ComposeProject, place, quoted};
+use crate::contract::{Message, Problem, VolumeProblem};
+use crate::images::stored::MAX_STORED_FILES;
+use crate::text::listed;
+
+/// Why a deploy is refused.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[expect(missing_docs, reason = "the line of each variant explains its fields")]
+pub enum Obstacle {
+    /// Several nodes have different data of this name.
+    SeveralHolders { volume: VolumeName, nodes: Vec<String> },
+    /// A path is too large to ship, or unreadable. The message suggests copying it to the node `target`, or making the
+    /// node `here` its home.
+    CannotTravel { path: String, target: String, here: Option<String> },
+    /// A folder's path is too long for the key of its record.
+    PathTooLong { path: String },
+    /// Containers of Docker Compose still write to data that the deploy would mount.
+    ComposeWrites { volume: VolumeName, project: ComposeProject },
+    /// A service would no longer find its volume, folder or changed file at this path of the container.
+    Replaces { service: ServiceKey, target: String, old: VolumeName, node: Option<String> },
+    /// A new mount would cover an unnamed volume that holds data.
+    Hides { service: ServiceKey, target: String, old: VolumeName, node: Option<String> },
+    /// The stack has left data under the path `kept`, and the deploy mounts a new path of the same name.
+    OtherCheckout { path: String, kept: String, old: VolumeName, node: Option<String> },
+}
+
+impl Obstacle {
+    /// The obstacle for a path that cannot be shipped. `is_here` is true if the deploying node has it.
+    pub(super) fn cannot_ship(path: &str, is_here: bool, cluster: &Cluster, survey: &Survey) -> Self {
+        let target = survey.keys().find(|node| !is_here || **node != cluster.me);
+        let target = target.map_or_else(|| "NODE".to_string(), |node| cluster.name(*node));
+        Self::CannotTravel { path: path.to_string(), target, here: is_here.then(|| cluster.name(cluster.me)) }
+    }
+
+    fn message(&self) -> Message {
+        let (error, remedy) = match self {
+            Self::SeveralHolders { volume, nodes } => (
+                format!("{} has different data on {}", volume.describe(), listed(nodes.clone())),
+                format!("choose one with `dunlin volume home {} NODE` and deploy again", quoted(&volume.0)),
+            ),
+            Self::CannotTravel { path, target, here } => {
+                let (most, stored, word) = (MAX_SPEC / 1_024, MAX_STORED_FILES >> 20, quoted(path));
+                let stay = here.as_ref().map(|here| format!(", or stay here with `dunlin volume home {word} {here}`"));
+                let copy = format!("copy it with `rsync -aR {word} {target}:/` to each node that may run it");
+                (
+                    format!(
+                        "{path} is too large to ship ({most} KiB per service, {stored} MiB if read-only) or cannot be read"
+                    ),
+                    copy + stay.as_deref().unwrap_or_default(),
+                )
+            }
+            Self::PathTooLong { path } => (
+                format!("{path} is too long for a folder with a home"),
+                format!("use a path of at most {MAX_FOLDER} bytes"),
+            ),
+            Self::ComposeWrites { volume, project } => {
+                let Message { error, remedy } = project.message();
+                (format!("{} is in use: {error}", volume.describe()), remedy)
+            }
+            Self::Replaces { service, target, old, node } => (
+                format!("{service} would no longer find its data in {target}: {} on {}", old.describe(), place(node)),
+                format!("mount it as before, or continue without it: `--switch-data {}`", quoted(&old.0)),
+            ),
+            Self::Hides { service, target, old, node } => (
+                format!("{service} has data in {target} on {}, which the new mount would hide", place(node)),
+                format!("mount a volume with `name: {old}` to keep it, or continue without it: `--switch-data {old}`"),
+            ),
+            Self::OtherCheckout { path, kept, old, node } => (
+                format!("the stack has data from {kept} on {}, but this deploy mounts {path}", place(node)),
+                format!("deploy from the earlier folder, or continue without it: `--switch-data {}`", quoted(&old.0)),
+            ),
+        };
+        Message { error, remedy }
+    }
+}
+
+impl fmt::Display for Obstacle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.message().fmt(f)
+    }
+}
+
+impl From<&Obstacle> for Problem {
+    fn from(obstacle: &Obstacle) -> Self {
+        VolumeProblem::Obstacle { message: obstacle.message() }.into()
+    }
+}
