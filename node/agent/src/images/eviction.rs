@@ -1,13 +1,13 @@
 //! Makes room on the disks of the store and of the engine. [`dunlin_core::images::eviction`] decides which images go.
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use dunlin_core::contract::Problem;
 use dunlin_core::images::eviction::{GRACE, HeldImage, Need, Pressure, order_evictions};
 use dunlin_core::images::stored::StoredImage;
 use dunlin_store::{Digest, Entry};
+use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::store::ImageStore;
@@ -18,6 +18,17 @@ use crate::host::clock;
 const CHECK_EVERY: Duration = Duration::from_secs(60);
 /// How often the engine releases images while its disk has room. A guess.
 const RELEASE_EVERY: Duration = Duration::from_secs(3_600);
+/// The shortest pause between two requests to the engine for room. An upload asks for room many times a second.
+const RELIEVE_EVERY: Duration = Duration::from_secs(5);
+
+/// The store's way to make the engine delete images.
+#[derive(Debug, Default)]
+pub(super) struct EngineRelief {
+    /// Weak, because the drivers hold the store.
+    drivers: OnceLock<Weak<Drivers>>,
+    /// When the engine last did so. The lock is held while it does.
+    last: Mutex<Option<Instant>>,
+}
 
 fn identify(entry: &Entry) -> StoredImage {
     StoredImage { name: entry.name.clone(), digest: entry.digest.to_string() }
@@ -49,7 +60,17 @@ impl ImageStore {
             idle: Duration::from_millis(now_ms.saturating_sub(entry.used_ms)),
         };
         let held: Vec<HeldImage> = self.disk.entries().iter().map(describe).collect();
-        for (least, image) in order_evictions(&held, &self.handle.image_needs().await?) {
+        let needs = self.handle.image_needs().await?;
+        let (early, late): (Vec<_>, Vec<_>) =
+            order_evictions(&held, &needs).into_iter().partition(|(least, _)| *least == Pressure::Low);
+        self.evict_in_order(early, bytes).await?;
+        // The engine usually shares the disk. Its images can be installed again, while the store's may be the last copies.
+        self.relieve_engine(bytes).await;
+        self.evict_in_order(late, bytes).await
+    }
+
+    async fn evict_in_order(&self, order: Vec<(Pressure, StoredImage)>, bytes: u64) -> Result<(), Problem> {
+        for (least, image) in order {
             if self.measure_pressure(bytes).await? < least {
                 break;
             }
@@ -63,6 +84,32 @@ impl ImageStore {
             );
         }
         Ok(())
+    }
+
+    /// Has the engine delete images, if its disk is short of room for `bytes` more.
+    async fn relieve_engine(&self, bytes: u64) {
+        let Some(drivers) = self.relief.drivers.get().and_then(Weak::upgrade) else { return };
+        let mut last = self.relief.last.lock().await;
+        if last.is_some_and(|last| last.elapsed() < RELIEVE_EVERY) {
+            return;
+        }
+        let pressure = drivers.measure_engine_pressure(bytes).await;
+        if pressure > Pressure::None {
+            self.release_images(&drivers, pressure).await;
+            drivers.prune_old_builds(pressure).await;
+            *last = Some(Instant::now());
+        }
+    }
+
+    /// Has the engine release the images that it does not keep under this pressure.
+    async fn release_images(&self, drivers: &Drivers, pressure: Pressure) {
+        let kept = async {
+            let needs = self.handle.image_needs().await.ok()?.into_iter();
+            Some(
+                needs.filter(|(image, need)| pressure.spares_in_engine(image, *need)).map(|(image, _)| image).collect(),
+            )
+        };
+        drivers.release_images(kept).await;
     }
 
     /// True if this node would soon evict an image again, so that it should not take a copy of it.
@@ -84,28 +131,15 @@ impl ImageStore {
 
 /// Deletes images from the store and from the engine, until the agent stops.
 pub(super) async fn maintain(store: Arc<ImageStore>, drivers: Arc<Drivers>) {
+    store.relief.drivers.get_or_init(|| Arc::downgrade(&drivers));
     let mut next_release = Instant::now() + RELEASE_EVERY;
     loop {
         sleep(CHECK_EVERY).await;
         store.make_room(0).await;
-        let pressure = drivers.measure_engine_pressure().await;
-        if pressure == Pressure::None && Instant::now() < next_release {
-            continue;
-        }
-        next_release = Instant::now() + RELEASE_EVERY;
-        let in_use = async {
-            let needs = store.handle.image_needs().await.ok()?;
-            Some(
-                needs
-                    .into_iter()
-                    .filter(|(_, need)| pressure.spares(*need))
-                    .map(|(image, _)| image)
-                    .collect::<BTreeSet<_>>(),
-            )
-        };
-        drivers.release_images(in_use).await;
-        if pressure > Pressure::None {
-            drivers.prune_old_builds().await;
+        store.relieve_engine(0).await;
+        if Instant::now() >= next_release {
+            store.release_images(&drivers, Pressure::None).await;
+            next_release = Instant::now() + RELEASE_EVERY;
         }
     }
 }

@@ -20,6 +20,7 @@ use hyper::body::Body;
 use tokio::sync::OnceCell;
 use tokio::time::timeout;
 
+use super::eviction::EngineRelief;
 use super::fetch::Transfers;
 use super::registry::Endpoint;
 use crate::api::call::LoopHandle;
@@ -40,6 +41,7 @@ pub(crate) struct ImageStore {
     pub(super) me: NodeId,
     pub(super) net: Net,
     pub(super) transfers: Transfers,
+    pub(super) relief: EngineRelief,
     pub(super) endpoint: OnceCell<Endpoint>,
     pub(super) handle: LoopHandle,
     /// True if the node shares the images that it pulls from registries, and uses those of its peers.
@@ -54,6 +56,7 @@ impl ImageStore {
             me,
             net,
             transfers: Transfers::default(),
+            relief: EngineRelief::default(),
             endpoint: OnceCell::new(),
             handle,
             is_cache_on,

@@ -90,10 +90,12 @@ impl Pressure {
         }
     }
 
-    /// True if a node under this pressure keeps an image with this need.
+    /// True if an engine under this pressure keeps an image with this need. An image of the stores goes earlier than
+    /// one of a registry, which may have deleted it.
     #[must_use]
-    pub fn spares(self, need: Need) -> bool {
-        self < Self::Critical || need > Need::OldRollback
+    pub fn spares_in_engine(self, image: &str, need: Need) -> bool {
+        let least = if StoredImage::parse(image).is_some() { Self::Low } else { Self::Critical };
+        self < least || need > Need::OldRollback
     }
 }
 
@@ -131,8 +133,8 @@ pub fn order_evictions(held: &[HeldImage], needs: &Needs) -> Vec<(Pressure, Stor
         let is_idle = candidate.idle >= GRACE;
         let mut later = held.iter().skip(position + 1);
         let pressure = match need {
-            Some(need) if Pressure::Critical.spares(need) => continue,
-            Some(_) => Pressure::Critical,
+            Some(Need::Current | Need::LastRollback) => continue,
+            Some(Need::OldRollback) => Pressure::Critical,
             None if cache::split(&candidate.image.name).is_some() && is_idle => Pressure::Low,
             None if later.any(|later| candidate.is_superseded_by(later, needs)) => Pressure::Low,
             None if is_idle => Pressure::Critical,
@@ -187,6 +189,16 @@ mod tests {
     #[test]
     fn older_build_that_arrives_later_supersedes_nothing() {
         assert_eq!(evictions(&[("web:2", 2, false, None), ("web:1", 0, false, Some(Need::Current))]), []);
+    }
+
+    #[test]
+    fn engine_gives_up_old_builds_before_old_images_of_a_registry() {
+        let spared = |image, need| {
+            [Pressure::None, Pressure::Low, Pressure::Critical].map(|pressure| pressure.spares_in_engine(image, need))
+        };
+        assert_eq!(spared("dunlin.invalid/web:1@sha256:00", Need::OldRollback), [true, false, false]);
+        assert_eq!(spared("redis:7@sha256:00", Need::OldRollback), [true, true, false]);
+        assert_eq!(spared("dunlin.invalid/web:1@sha256:00", Need::LastRollback), [true; 3]);
     }
 
     #[test]
