@@ -69,11 +69,9 @@ impl Registry {
         fs::read_to_string(self.folder.path().join("access.log")).expect("the log").matches(request).count()
     }
 
-    /// The number of pulls of an image. A deploy resolves the tag and reads the index. A pull reads the index and a
-    /// manifest.
+    /// The number of pulls of an image. A pull reads the index and a manifest, and a deploy reads neither.
     fn count_pulls(&self, name: &str) -> usize {
-        let deploys = self.count(&format!("HEAD /v2/{name}/manifests/1"));
-        (self.count(&format!("GET /v2/{name}/manifests/")) - deploys).div_ceil(2)
+        self.count(&format!("GET /v2/{name}/manifests/")).div_ceil(2)
     }
 }
 

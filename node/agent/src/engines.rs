@@ -5,13 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_core::contract::Problem;
-use dunlin_core::engines::{Inquiry, Report, find_gaps};
+use dunlin_core::engines::{Inquiry, Limit, Report, find_gaps};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Service, ServiceName};
 use futures_util::{StreamExt as _, stream};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::api::call::LoopHandle;
+use crate::api::types::{CheckRow, Verdict};
 use crate::api::{Context, relay};
 use crate::driver::Drivers;
 
@@ -38,6 +39,25 @@ pub(crate) async fn survey(
     let mut reports: Vec<(String, Report)> = context.handle.names(nodes).await?.into_iter().zip(reports).collect();
     reports.sort_by(|a, b| a.0.cmp(&b.0));
     Ok(find_gaps(services, &reports).iter().map(ToString::to_string).collect())
+}
+
+/// The doctor's check of whether the engine enforces limits. None without an engine that answers.
+pub(crate) async fn check_limits(drivers: &Drivers) -> Option<CheckRow> {
+    let unenforced = timeout(SURVEY, drivers.list_unenforced_limits()).await.ok()??;
+    let row = |verdict, seen: String, remedy: &str| {
+        Some(CheckRow { check: "limits".to_owned(), verdict, seen, remedy: remedy.to_owned() })
+    };
+    if unenforced.is_empty() {
+        return row(Verdict::Ok, "the engine enforces memory and CPU limits".to_owned(), "");
+    }
+    let kinds: Vec<String> = unenforced.iter().map(ToString::to_string).collect();
+    let seen = format!("{} limits are not enforced: the engine lacks the cgroup controller", kinds.join(" and "));
+    let remedy = if unenforced.contains(&Limit::Memory) {
+        "boot with cgroup_enable=memory (Raspberry Pi OS: /boot/firmware/cmdline.txt); rootless: use cgroup v2"
+    } else {
+        "delegate the cpu controller to a rootless engine, or use a kernel with CONFIG_CFS_BANDWIDTH"
+    };
+    row(Verdict::Warn, seen, remedy)
 }
 
 /// Logs the engine's warnings as events, until the agent stops.

@@ -157,6 +157,26 @@ impl SecondEngine {
         engine
     }
 
+    /// Hides a folder from this engine, as the confinement of a snap does.
+    ///
+    /// # Panics
+    /// If the mount fails.
+    pub fn hide(&self, folder: &Path) {
+        let mut command = Command::new("nsenter");
+        command.args([
+            "--mount",
+            "--target",
+            &self.daemon.id().to_string(),
+            "mount",
+            "-t",
+            "tmpfs",
+            "-o",
+            "ro",
+            "none",
+        ]);
+        assert!(command.arg(folder).status().expect("nsenter").success());
+    }
+
     /// Runs the `docker` command against this engine.
     ///
     /// # Errors

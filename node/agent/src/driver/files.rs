@@ -58,6 +58,16 @@ impl AllocDirs {
         &self.data
     }
 
+    /// The agent's data directory.
+    pub(super) fn data_dir(&self) -> &Path {
+        self.root.parent().unwrap_or(&self.root)
+    }
+
+    /// True if a path belongs to an allocation, whose next start writes it anew.
+    pub(super) fn is_of_one_run(&self, path: &Path) -> bool {
+        path.starts_with(&self.root)
+    }
+
     pub(super) fn alloc(&self, alloc: AllocId) -> PathBuf {
         self.root.join(alloc.to_string())
     }

@@ -55,6 +55,7 @@ pub(crate) async fn remove_workloads(data: &Path, cluster: ClusterId, node: Node
         // A keeper removes its groups, unless it was killed.
         processes.iter().for_each(|process| cgroup::remove(&process.spec.cgroups));
         dirs.allocs().collect::<Vec<_>>().into_iter().try_for_each(|alloc| dirs.forget(alloc))?;
+        engine.sweep_mirror().await;
     }
     Ok(Remains { workloads, is_engine_missing })
 }

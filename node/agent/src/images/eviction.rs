@@ -129,13 +129,17 @@ impl ImageStore {
     }
 }
 
-/// Deletes images from the store and from the engine, until the agent stops.
+/// Deletes images from the store and from the engine, and stale links from the engine's folder, until the agent stops.
 pub(super) async fn maintain(store: Arc<ImageStore>, drivers: Arc<Drivers>) {
     store.relief.drivers.get_or_init(|| Arc::downgrade(&drivers));
     let mut next_release = Instant::now() + RELEASE_EVERY;
     loop {
         sleep(CHECK_EVERY).await;
-        store.make_room(0).await;
+        drivers.sweep_mirror().await;
+        // A store that was never used has no folder, and measuring it would create one.
+        if !store.disk.entries().is_empty() {
+            store.make_room(0).await;
+        }
         store.relieve_engine(0).await;
         if Instant::now() >= next_release {
             store.release_images(&drivers, Pressure::None).await;

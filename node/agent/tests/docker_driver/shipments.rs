@@ -8,9 +8,10 @@ use dunlin_gossip::model::{
     ContainerOption, EntryKind, FileBytes, FileTree, HostPath, Mount, MountSource, Purpose, Shipment, TreeEntry,
     Volume, VolumeName, Workload,
 };
-use dunlin_test_host::engine::{ContainerCleanup, docker};
+use dunlin_test_host::engine::{ContainerCleanup, SecondEngine, docker};
+use dunlin_test_host::wait::until_true;
 
-use crate::host::{Host, image};
+use crate::host::{Host, TIMEOUT, image};
 
 fn entry(path: &str, kind: EntryKind) -> TreeEntry {
     TreeEntry { path: path.to_owned(), kind, uid: 0, gid: 0, mode: 0o750 }
@@ -58,6 +59,38 @@ async fn read_only_folder_arrives_with_modes_and_links_and_leaves_the_host_alone
     let spec = shipping(host.spec(1, &image.name, "/it/run"), "/nonexistent/scripts", true, Purpose::Copy, tree);
     assert_eq!(last_line(&mut host, spec).await, "it runs");
     assert!(!fs::exists("/nonexistent").unwrap());
+}
+
+#[tokio::test]
+async fn files_reach_an_engine_that_cannot_see_the_data_directory() {
+    let test = "files_reach_an_engine_that_cannot_see_the_data_directory";
+    let Some(image) = image(test, &[]) else { return };
+    if !nix::unistd::geteuid().is_root() {
+        return dunlin_test_host::skip_test(test, "a second engine needs root");
+    }
+    let engine = SecondEngine::start(&image);
+    let mut host = Host::with_engine(&engine.host).await;
+    host.adopted().await;
+    engine.hide(host.dir.path());
+
+    let tree = vec![entry("", EntryKind::Folder), file("page", "hello"), entry("link", EntryKind::Link("page".into()))];
+    let spec = shipping(host.spec(1, &image.name, "cat /it/link"), "/project/html", true, Purpose::Copy, tree);
+    assert_eq!(last_line(&mut host, spec).await, "hello");
+    for (attempt, expected) in [(2, "a b"), (3, "a b b")] {
+        let spec = host.spec(attempt, &image.name, "echo b >> /it; echo $(cat /it)");
+        let spec = shipping(spec, "/project/db.json", false, Purpose::Copy, vec![file("", "a\n")]);
+        assert_eq!(last_line(&mut host, spec).await, expected, "a write reaches the agent's copy");
+    }
+
+    let root = engine.docker(&["info", "--format", "{{.DockerRootDir}}"]).unwrap();
+    let links = format!("{}/dunlin-{}", root.trim(), host.node());
+    assert!(fs::exists(&links).unwrap());
+    host.forget();
+    until_true("the links to go", TIMEOUT, async || {
+        host.drivers.sweep_mirror().await;
+        !fs::exists(&links).unwrap()
+    })
+    .await;
 }
 
 #[tokio::test]

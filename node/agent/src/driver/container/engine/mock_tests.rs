@@ -229,7 +229,8 @@ async fn only_the_bridge_of_root_s_podman_is_expected_later() {
 }
 
 #[tokio::test]
-async fn engine_without_a_memory_controller_is_reported() {
+async fn doctor_warns_of_an_engine_without_memory_limits() {
     let fixture = Fixture::new(Product::Docker, Value::Null).await;
-    assert_eq!(fixture.drivers.list_unenforced_limits().await, Some(vec![dunlin_core::engines::Limit::Memory]));
+    let row = crate::engines::check_limits(&fixture.drivers).await.unwrap();
+    assert!(row.seen.starts_with("memory limits are not enforced"), "{row:?}");
 }

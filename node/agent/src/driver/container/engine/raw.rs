@@ -5,6 +5,8 @@
 //! - The library has no call that checks a registry login.
 //! - Engines before Docker 25 read a MAC address from a field that the library no longer has.
 
+mod mirror;
+
 use std::io;
 
 use bollard::errors::Error;
@@ -26,8 +28,8 @@ use super::Engine;
 const MAC_IN_ENDPOINT: ClientVersion = ClientVersion { major_version: 1, minor_version: 44 };
 
 impl Engine {
-    /// Creates a container with this name.
-    pub(in crate::driver) async fn create_named(
+    /// Creates a container with this name, and with its mounts as they are.
+    async fn create_as_is(
         &self,
         docker: &Docker,
         name: &str,
