@@ -609,10 +609,14 @@ fn seed_and_owner_of_a_home_keep_their_bytes() {
     let stack = StackName::new("s").unwrap();
     let service = ServiceKey { stack: stack.clone(), service: ServiceName::new("d").unwrap() };
     let owner = DataOwner::Volume { replica: ReplicaKey { service, slot: Slot::Number(1) }, target: "/a".into() };
-    let volume = ImplicitData { owner, is_superseded: false };
-    extends(&home, &tails, |home| home.implicit = Some(volume.clone()), "eeeeef01020c0100017301640001022f6100");
-    let file = ImplicitData { owner: DataOwner::File { stack, source: "/a".into() }, is_superseded: true };
-    extends(&home, &tails, |home| home.implicit = Some(file.clone()), "eeeeef01020801010173022f6101");
+    let volume = ImplicitData { owner, is_superseded: false, writer: None };
+    extends(&home, &tails, |home| home.implicit = Some(volume.clone()), "eeeeef01020d0100017301640001022f610000");
+    let file = ImplicitData {
+        owner: DataOwner::File { stack, source: "/a".into() },
+        is_superseded: true,
+        writer: ServiceName::new("d").ok(),
+    };
+    extends(&home, &tails, |home| home.implicit = Some(file.clone()), "eeeeef01020b01010173022f6101010164");
 }
 
 #[test]

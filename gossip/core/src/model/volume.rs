@@ -13,7 +13,8 @@ use core::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Constraint, ConstraintOp, ContainerOption, NodeName, Purpose, ReplicaKey, ServiceSpec, StackName, Workload,
+    Constraint, ConstraintOp, ContainerOption, NodeName, Purpose, ReplicaKey, ServiceName, ServiceSpec, StackName,
+    Workload,
 };
 use crate::hlc::Hlc;
 use crate::id::NodeId;
@@ -101,6 +102,8 @@ pub struct ImplicitData {
     pub owner: DataOwner,
     /// True if the owner has continued with other data.
     pub is_superseded: bool,
+    /// For a file: a service that had it mounted for writing when it changed.
+    pub writer: Option<ServiceName>,
 }
 
 /// A mount that can hold data although the Compose file names no volume or folder for it.

@@ -58,7 +58,7 @@ pub(super) async fn deploy(context: &Arc<Context>, by: &Requester, body: DeployB
     let Decided { services, homes, detached, .. } = decided;
     record_homes(context, by, homes).await?;
     for volume in detached {
-        submit(context, by, Request::DetachFile { volume }).await?;
+        submit(context, by, Request::DetachData { volume }).await?;
     }
     let request =
         Request::Deploy { stack, services, policies, waves, options, ack, timeout: write_timeout(timeout_ms) };

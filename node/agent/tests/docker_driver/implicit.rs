@@ -91,22 +91,29 @@ async fn second_allocation_does_not_share_a_volume_with_its_running_writer() {
 async fn anonymous_volume_of_an_earlier_version_passes_to_the_next_container() {
     let Some(image) = image("anonymous_volume_of_an_earlier_version", &["VOLUME /data"]) else { return };
     let host = Host::new().await;
-    let labels = [
-        format!("--label=dunlin.cluster={}", "07".repeat(16)),
-        format!("--label=dunlin.node={}", host.node()),
-        format!("--label=dunlin.alloc={}", host.alloc()),
-    ];
+    let labels =
+        [format!("--label=dunlin.cluster={}", "07".repeat(16)), format!("--label=dunlin.node={}", host.node())];
+    let run = |replica: &str, alloc: u64, more: &[&str]| {
+        let own = [format!("--label=dunlin.replica={replica}"), format!("--label=dunlin.alloc={}", AllocId(alloc))];
+        let mut args = vec!["run", "--detach", "--label=dunlin.attempt=1"];
+        args.extend(labels.iter().chain(&own).map(String::as_str));
+        let id =
+            docker(&[&args[..], more, &[&image.name, "/bin/sh", "-c", "echo rows > /data/rows"]].concat()).unwrap();
+        docker(&["wait", &id]).unwrap();
+        id
+    };
+    let alloc = host.alloc().0;
     let create = async || {
-        let mut args = vec!["run", "--label=dunlin.replica=t/web.1", "--label=dunlin.attempt=1"];
-        args.extend(labels.iter().map(String::as_str));
-        docker(&[&args[..], &[&image.name, "/bin/sh", "-c", "echo rows > /data/rows"]].concat()).unwrap();
+        let db = run("t/web.1", alloc, &[]);
+        run("t/backup.1", alloc ^ 2, &["--volumes-from", &db]);
     };
     let mut host = host.restart(create).await;
     host.adopted().await;
     host.forget();
+    host.drivers.command(DriverCommand::Forget { alloc: AllocId(alloc ^ 2) });
     host.no_containers().await;
     let spec = host.spec(1, &image.name, "cat /data/rows");
-    assert_eq!(run_as(&mut host, 1, spec).await, "rows");
+    assert_eq!(run_as(&mut host, 1, spec).await, "rows", "the volume must not pass to the sidecar");
     let volume = host.first_write().await.volume;
     host.no_containers().await;
     docker(&["volume", "rm", &volume.0]).unwrap();

@@ -15,7 +15,7 @@ use crate::client::{Client, percent_encode};
 use crate::failure::{Failure, Kind};
 use crate::render;
 use crate::render::table::{Table, cell};
-use crate::rows::VolumeRow;
+use crate::rows::{AllocationRow, VolumeRow};
 
 /// The timeout for a removal. The engine on the home node gets 30 s of it.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(45);
@@ -95,8 +95,19 @@ fn outcome(name: &VolumeName, home: &str, forget: bool) -> String {
     }
 }
 
-/// Fetches the volumes and folders that a stack created, each with the name of its home node.
-pub(super) fn fetch_stack_volumes(client: &Client, stack: &str) -> Result<Vec<(VolumeName, String)>, Failure> {
+/// Fetches the volumes and folders that a removed stack created, each with the name of its home node. First waits for
+/// its containers to exit, because some write to an unnamed volume only then.
+pub(super) fn fetch_stack_volumes(
+    client: &Client,
+    stack: &str,
+    within: Duration,
+) -> Result<Vec<(VolumeName, String)>, Failure> {
+    let until = Instant::now() + within;
+    let prefix = format!("{stack}/");
+    let is_left = |row: &AllocationRow| row.service.starts_with(&prefix) && row.phase != "lost";
+    while Instant::now() < until && client.get::<Vec<AllocationRow>>("allocations")?.iter().any(is_left) {
+        sleep(RETRY_INTERVAL);
+    }
     let rows: Vec<VolumeRow> = client.get("volumes")?;
     let own = rows.into_iter().filter(|row| row.stack.as_deref() == Some(stack));
     Ok(own.map(|row| (VolumeName(row.volume), row.node)).collect())

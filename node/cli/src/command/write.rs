@@ -90,9 +90,11 @@ pub(super) fn rm(client: &Client, args: &Rm) -> CommandResult {
     }
     let body =
         RemoveBody { stack: args.stack.clone(), ack: ack(&args.durability)?, timeout_ms: timeout_ms(&args.durability) };
-    let volumes = if args.volumes { volume::fetch_stack_volumes(client, &args.stack)? } else { Vec::new() };
     let written: WrittenBody = client.post("remove", &body, timeout(&args.durability))?;
     let code = report(&written, &format!("stack {} removed", args.stack), args.json)?;
-    volume::remove_all(&volumes, timeout(&args.durability), |volume| volume::remove(client, volume, false))?;
+    if args.volumes {
+        let volumes = volume::fetch_stack_volumes(client, &args.stack, timeout(&args.durability))?;
+        volume::remove_all(&volumes, timeout(&args.durability), |volume| volume::remove(client, volume, false))?;
+    }
     Ok(code)
 }

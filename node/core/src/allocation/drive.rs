@@ -277,7 +277,9 @@ impl Node {
                 && self.owned.has_free_ports_and_devices(id)
                 && offered(&self.config.header).holds(&sum)
         };
-        let may_start = (!own.is_leased() || self.lease_to_start(id, now).is_some()) && has_room();
+        let may_start = (!own.is_leased() || self.lease_to_start(id, now).is_some())
+            && has_room()
+            && !implicit::has_other_writer(self.snapshot(), id);
         let peers = self.owned.select_peers(own).filter(|_| may_start);
         if peers.is_none() && self.owned.lost_peer(own).is_some() {
             self.scheduler.mark(own.record.replica.clone());

@@ -119,8 +119,7 @@ impl NewClaim<'_> {
         let older =
             self.replaces.iter().filter_map(|id| owned.get(id)).filter(|own| own.record.replica == *self.replica);
         let inherited = older.flat_map(|own| own.after.iter().copied());
-        let spec = &self.force.service.spec;
-        let has_data = keeps_data(self.replica, spec) || !cluster.view.owners_of(self.replica, spec).is_empty();
+        let has_data = keeps_data(self.replica, &self.force.service.spec);
         let runs = if has_data { cluster.own_of(self.replica) } else { Vec::new() };
         let stopping =
             runs.into_iter().filter(|id| owned.get(id).is_some_and(|own| own.record.phase == Phase::Stopping));

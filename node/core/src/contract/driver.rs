@@ -14,7 +14,7 @@ use dunlin_gossip::model::{
     AllocId, DataOwner, DriverKind, HostAddresses, HostIps, PortHolder, Probe, PublishedPort, ReplicaKey, Resources,
     ServiceKey, ServiceName, StopPolicy, VolumeName, Workload,
 };
-use dunlin_gossip::time::{Duration, Instant};
+use dunlin_gossip::time::{Duration, Instant, Wall};
 
 /// A command for a driver.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -166,7 +166,7 @@ pub struct ImplicitMounts {
 }
 
 /// An unnamed volume or a copy of a shipped file that a container has written to.
-#[derive(Clone, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WrittenData {
     /// The volume's name, or the copy's path.
     pub volume: VolumeName,
@@ -174,6 +174,9 @@ pub struct WrittenData {
     pub origin: DataOrigin,
     /// The allocation that mounted it last, if known.
     pub alloc: Option<AllocId>,
+    /// Since when a container of version 0.2.0 has had it. That version reported no writes, so the data is older than
+    /// this report.
+    pub since: Option<Wall>,
 }
 
 /// The mount for which a driver created a volume or a copy.

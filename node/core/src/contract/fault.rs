@@ -45,6 +45,8 @@ coded_enum! {
         "rollout-paused" => RolloutPaused,
         /// A container has written data that its service no longer uses, because it continued with other data.
         "data-set-aside" => DataSetAside,
+        /// A service cannot run on the node where a file that it mounts has changed, so it has a copy of its own.
+        "file-not-shared" => FileNotShared,
         /// Concurrent writes differ, and one of them is not in force.
         "conflict" => Conflict,
     }

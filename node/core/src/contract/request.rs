@@ -238,9 +238,9 @@ pub enum Request {
         /// How long to wait for them before replying with the copies so far.
         timeout: Duration,
     },
-    /// Detaches a changed file from the services that mount it. It keeps its home and its content.
-    DetachFile {
-        /// The path of the file on its node.
+    /// Detaches an unnamed volume or a changed file from the services that mount it. It keeps its home and its content.
+    DetachData {
+        /// The volume, or the file's path on its node.
         volume: VolumeName,
     },
     /// Moves the service network to another range. Containers and services get new addresses.

@@ -3,6 +3,7 @@
 //! A service has one row for each kind of fault, however many replicas have it. The row names one affected replica as
 //! an example, and the allocation whose log has the details.
 
+mod data;
 pub(super) mod network;
 mod replicas;
 
@@ -24,10 +25,8 @@ use super::{ConflictRow, RolloutRow, conflicts, rollouts};
 use crate::allocation::ending::exit_code_in;
 use crate::contract::Fault;
 use crate::engine::Node;
-use crate::forecast::misses::home_name;
 use crate::text::{listed, node_name, replica_text};
-use crate::view::implicit::is_tie;
-use crate::view::{InForce, View};
+use crate::view::InForce;
 
 /// A blocked rollout counts as stuck after this long without a new replica (a guess: most images arrive sooner).
 const STUCK_AFTER: Duration = Duration::from_secs(120);
@@ -151,27 +150,8 @@ pub(super) fn of_service(
     if force.service.mode.job().is_none() {
         rows.extend(of_rollout(node, (key, force), rollout, wall));
     }
-    rows.extend(of_unused_data(node.view(), key, force));
+    rows.extend(data::problems(node.view(), key, force));
     rows
-}
-
-/// The problem of a service that is tied to its implicit data, and has written other data that it does not use.
-fn of_unused_data(view: &View, key: &ServiceKey, force: &InForce) -> Option<ProblemRow> {
-    let owners = view.owners_in(key, &force.service.spec).filter(|owner| is_tie(owner, force.service.mode));
-    let mut all = owners.flat_map(|owner| view.data_of(owner));
-    let (volume, home) = all.find(|(volume, _)| view.implicit_users(volume).next().is_none())?;
-    let node = home_name(view, home.node);
-    let text = format!(
-        "does not use what it wrote to {} on {node}; discard that with `dunlin volume rm {volume}`, or scale the \
-         service to 0 and return to it with `dunlin volume home {volume} {node}`",
-        volume.describe()
-    );
-    let since_ms = Some(home.since.wall().0);
-    Some(ProblemRow {
-        node: Some(node),
-        since_ms,
-        ..ProblemRow::new(&Fault::DataSetAside, "service", key.to_string(), text)
-    })
 }
 
 fn of_rollout(

@@ -139,7 +139,7 @@ impl Node {
                 let batch = volumes::set_home(self.snapshot(), &volume, node, stack, wall)?;
                 self.write(quiet, batch, policy(ack, timeout), now, wall)
             }
-            Request::DetachFile { volume } => {
+            Request::DetachData { volume } => {
                 self.write(quiet, volumes::detach(&self.view, &volume)?, DEFAULT_ACK, now, wall)
             }
             Request::SetNetworkPool { range } => {

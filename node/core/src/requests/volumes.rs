@@ -29,9 +29,22 @@ pub(crate) fn home_of_unused(view: &View, volume: &VolumeName) -> Result<NodeId,
         None => view.services().get(*service).is_some_and(|force| force.service.mode.count() != Some(0)),
     };
     match view.implicit_users(volume).find(is_wanted) {
-        Some(service) => Err(VolumeProblem::MovesUsed { volume: volume.clone(), service: service.clone() }.into()),
+        Some(service) => Err(in_use(view, volume, service)),
         None => Ok(home.node),
     }
+}
+
+/// The refusal for a volume that a running service mounts. A service without a number of replicas cannot be scaled.
+fn in_use(view: &View, volume: &VolumeName, service: &ServiceKey) -> Problem {
+    let can_scale = view.services().get(service).is_some_and(|force| force.service.mode.count().is_some());
+    let volume = volume.clone();
+    let service = service.clone();
+    if can_scale {
+        VolumeProblem::MovesUsed { volume, service }
+    } else {
+        VolumeProblem::RemovesUsed { volume, service }
+    }
+    .into()
 }
 
 /// The replica that an unnamed volume belongs to.
@@ -52,7 +65,7 @@ fn check_idle(view: &View, volume: &VolumeName, home: &Home) -> Result<(), Probl
         })
     };
     match view.services_mounting(volume).find(runs).filter(|_| view.is_up(home.node)) {
-        Some(service) => Err(VolumeProblem::MovesUsed { volume: volume.clone(), service: service.clone() }.into()),
+        Some(service) => Err(in_use(view, volume, service)),
         None => Ok(()),
     }
 }
@@ -85,11 +98,12 @@ pub(crate) fn set_home(
     let Some(node) = to else { return Ok(Vec::from([(RecordId::volume(volume), None)])) };
     let admitted = cluster.require_member(node)?;
     let header = view.nodes().get(&node).and_then(|known| known.header.as_ref());
-    let owner = before.and_then(|before| before.implicit.as_ref()).map(|implicit| &implicit.owner);
+    let implicit = before.and_then(|before| before.implicit.as_ref());
+    let owner = implicit.map(|implicit| &implicit.owner);
     let home = Home {
         name: Some(header.map_or(admitted.name, |header| header.name.clone())),
         seed: before.and_then(|before| before.seed),
-        implicit: owner.map(|owner| ImplicitData { owner: owner.clone(), is_superseded: false }),
+        implicit: implicit.map(|implicit| ImplicitData { is_superseded: false, ..implicit.clone() }),
         ..Home::new(home_stamp(cluster, wall), node, before.map_or(stack, |before| before.stack.clone()))
     };
     let mut homes = Vec::from([(volume.clone(), Some(home))]);
@@ -100,10 +114,16 @@ pub(crate) fn set_home(
     Ok(batch_of(&homes))
 }
 
-/// The batch that detaches a changed file from its owner, so that the next start gets the shipped content.
+/// The batch that detaches implicit data, and all other data of its owner. The next start then gets a new volume or
+/// the shipped file.
 pub(crate) fn detach(view: &View, volume: &VolumeName) -> Result<Batch, Problem> {
-    let home = Home { implicit: None, ..home_of(view, volume)?.clone() };
-    Ok(batch_of(&[(volume.clone(), Some(home))]))
+    let all = home_of(view, volume)?.implicit.iter().flat_map(|implicit| view.data_of(&implicit.owner));
+    let homes: Vec<_> =
+        all.map(|(volume, home)| (volume.clone(), Some(Home { implicit: None, ..home.clone() }))).collect();
+    if homes.is_empty() {
+        return Err(VolumeProblem::NoSuchVolume { volume: volume.clone() }.into());
+    }
+    Ok(batch_of(&homes))
 }
 
 /// The warning about the volumes whose data is on a node that is being removed.

@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::model::{
     ContainerOption, DataOwner, Home, Mount, MountSource, ReplicaKey, Service, ServiceKey, ServiceName, ServiceSpec,
-    StackName, VolumeName,
+    Slot, StackName, VolumeName,
 };
 
 use super::facts::{Cluster, Finding, Kind, Survey, is_within, lineage, normalize};
@@ -66,7 +66,9 @@ impl Deploy {
     /// True if the user switches from `old`, or has given `new` a home with `dunlin volume home` since `old` got one.
     fn is_replaced_on_purpose(&self, cluster: &Cluster, old: &str, new: &str) -> bool {
         let is_newer = |home: &Home| cluster.home_of(old).is_none_or(|old| old.since < home.since);
-        self.is_switched(old) || cluster.home_of(new).is_some_and(|home| home.stack.is_none() && is_newer(home))
+        // An external volume belongs to no stack either, so only a folder shows what an operator has done.
+        let is_chosen = |home: &Home| new.starts_with('/') && home.stack.is_none() && is_newer(home);
+        self.is_switched(old) || cluster.home_of(new).is_some_and(is_chosen)
     }
 
     /// Replaces the prefix `from` with `to` in every host path of the deploy.
@@ -111,7 +113,7 @@ pub(super) struct Continuity<'a> {
 pub(super) struct Verdict {
     pub(super) notes: Vec<Note>,
     pub(super) obstacles: Vec<Obstacle>,
-    /// The changed files that their services stop using.
+    /// The implicit data that its services stop using.
     pub(super) detached: Vec<VolumeName>,
 }
 
@@ -175,17 +177,39 @@ impl<'a> Continuity<'a> {
             Some(running) => mounts_implicitly(&running.spec, owner),
             None => new.as_ref().is_none_or(|new| self.cluster.home_of(new).is_none()),
         };
-        let is_wanted = service.mode.has(replica.slot) || service.mode.count() == Some(0);
-        if !was_mounted || !is_wanted || mounts_implicitly(&service.spec, owner) || new.as_ref() == Some(&volume.0) {
+        let changes_mode = service.mode.is_global() != matches!(replica.slot, Slot::Node(_));
+        let is_scaled_away = !changes_mode && !service.mode.has(replica.slot) && service.mode.count() != Some(0);
+        let is_kept = !changes_mode && mounts_implicitly(&service.spec, owner);
+        if !was_mounted || is_scaled_away || is_kept || new.as_ref() == Some(&volume.0) {
             return;
         }
-        if self.deploy.is_switched(&volume.0) || is_cache(&service.spec.caches, target) {
+        // The volumes of all replicas at one path are refused, and switched, together.
+        let all: Vec<&VolumeName> = self.volumes_at(&replica.service, target).collect();
+        if all.iter().any(|volume| self.deploy.is_switched(&volume.0)) || is_cache(&service.spec.caches, target) {
             verdict.notes.extend(running.map(|_| self.note_of_unused(volume)));
-        } else {
-            let service = replica.service.clone();
-            let node = self.node_of(volume);
-            verdict.obstacles.push(Obstacle::Hides { service, target: target.to_string(), old: volume.clone(), node });
+            verdict.detached.extend(changes_mode.then(|| volume.clone()));
+            return;
         }
+        let service = replica.service.clone();
+        let target = target.to_string();
+        let is_reported = verdict.obstacles.iter().any(|obstacle| match obstacle {
+            Obstacle::Replaces { old, .. } => all.contains(&old),
+            _ => false,
+        });
+        let node = self.node_of(volume).filter(|_| all.len() == 1);
+        if all.len() == 1 {
+            verdict.obstacles.push(Obstacle::Hides { service, target, old: volume.clone(), node });
+        } else if !is_reported {
+            verdict.obstacles.push(Obstacle::Replaces { service, target, old: volume.clone(), node });
+        }
+    }
+
+    /// The unnamed volumes that the replicas of a service have at one path.
+    fn volumes_at(&self, service: &ServiceKey, path: &str) -> impl Iterator<Item = &'a VolumeName> {
+        self.cluster.implicit.iter().filter_map(move |(owner, volume)| match owner {
+            DataOwner::Volume { replica, target } if replica.service == *service && target == path => Some(volume),
+            DataOwner::Volume { .. } | DataOwner::File { .. } => None,
+        })
     }
 
     /// Checks that the services which mount a changed file keep it.
@@ -243,8 +267,8 @@ impl<'a> Continuity<'a> {
         found
     }
 
-    /// Pairs each new relative path with data of the stack that has the same last component, and that no service mounts.
-    /// That data is left over if the stack was removed, and is now deployed from another checkout.
+    /// Pairs each relative path of an added service with data of the stack that has the same last component, and that no service mounts.
+    /// That data is left over if the service was removed, and is now deployed from another checkout.
     fn other_checkouts(&self) -> Vec<(String, VolumeName)> {
         let running = self.cluster.in_force.values().map(|service| &service.spec);
         let mounted_now: BTreeSet<String> = running.flat_map(binds).map(|(path, ..)| path).collect();
@@ -264,7 +288,9 @@ impl<'a> Continuity<'a> {
                     && self.cluster.home_of(path).is_none()
                     && !self.deploy.has_changed_file(self.cluster, path)
             };
-            let mut written = mounts().filter(|(.., mount)| !mount.read_only).map(|(path, ..)| path);
+            let added = self.deploy.services.iter().filter(|(name, _)| !self.cluster.in_force.contains_key(*name));
+            let added = added.flat_map(|(_, service)| binds(&service.spec));
+            let mut written = added.filter(|(.., mount)| !mount.read_only).map(|(path, ..)| path);
             pairs
                 .extend(written.find(|path| has_same_name(path, kept) && is_new(path)).map(|path| (path, old.clone())));
         }

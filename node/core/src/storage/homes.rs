@@ -97,7 +97,13 @@ impl VolumeHomes {
         self.vacant.is_empty() && self.occupied.is_empty() && !self.is_protection_stale
     }
 
-    /// Records that a home or a service has changed.
+    /// Records that a volume's home has changed.
+    pub(crate) fn mark_home(&mut self, cluster: Snapshot<'_>, volume: &VolumeName) {
+        let was_protected = self.protected.as_ref().is_some_and(|protected| protected.contains(volume));
+        self.is_protection_stale |= was_protected || has_data_here(cluster, volume);
+    }
+
+    /// Records that a service has changed.
     pub(crate) const fn mark_changed(&mut self) {
         self.is_protection_stale = true;
     }
@@ -214,20 +220,23 @@ impl VolumeHomes {
     }
 }
 
+/// True if this node has a home of a volume that is in use. The losing side of a conflict has one too.
+fn has_data_here(cluster: Snapshot<'_>, volume: &VolumeName) -> bool {
+    let is_here = |home: &Home| home.node == cluster.me && !home.vacant;
+    let has_conflict = cluster.gossip.state().siblings(&RecordId::volume(volume)).len() > 1;
+    cluster.view.volumes().get(volume).is_some_and(is_here)
+        || (has_conflict && all_homes(cluster, volume).iter().any(is_here))
+}
+
 /// The volumes on this node that belong to a deployed service. Removing the service ends the protection, as
 /// `docker compose down` does.
 fn volumes_to_protect(cluster: Snapshot<'_>) -> BTreeSet<VolumeName> {
     let Snapshot { me, view, .. } = cluster;
-    // The losing side of a conflict has data too.
-    let has_data_here = |volume: &VolumeName| {
-        let is_here = |home: &Home| home.node == me && !home.vacant;
-        let has_conflict = cluster.gossip.state().siblings(&RecordId::volume(volume)).len() > 1;
-        view.volumes().get(volume).is_some_and(is_here)
-            || (has_conflict && all_homes(cluster, volume).iter().any(is_here))
-    };
     let mut protected = BTreeSet::new();
     for (_, force, volumes) in view.mounts() {
-        protected.extend(volumes.into_iter().filter(|volume| force.service.mode.is_global() || has_data_here(volume)));
+        protected.extend(
+            volumes.into_iter().filter(|volume| force.service.mode.is_global() || has_data_here(cluster, volume)),
+        );
     }
     for (volume, home) in view.volumes().iter().filter(|(_, home)| home.node == me) {
         if let Some(implicit) = &home.implicit

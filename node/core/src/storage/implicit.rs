@@ -8,8 +8,9 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
+use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::model::{
-    AllocId, Allocation, DataOwner, Home, ImplicitData, Phase, ReplicaKey, Service, StackName, VolumeName,
+    AllocId, Allocation, DataOwner, Home, ImplicitData, Phase, ReplicaKey, Service, ServiceName, StackName, VolumeName,
 };
 use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::RecordId;
@@ -20,7 +21,7 @@ use super::mounts::shipped_files;
 use crate::contract::{DataOrigin, ImplicitMounts, WrittenData};
 use crate::snapshot::Snapshot;
 use crate::view::View;
-use crate::view::implicit::{has_several_replicas, is_superseded, is_tie};
+use crate::view::implicit::{has_several_replicas, is_superseded};
 
 /// Plans the home of data that a container has just written. `None` if the data has a home, or no known owner.
 pub(crate) fn plan_first_write(cluster: Snapshot<'_>, written: &WrittenData, wall: Wall) -> Option<HomeUpdate> {
@@ -39,10 +40,12 @@ pub(crate) fn plan_first_write(cluster: Snapshot<'_>, written: &WrittenData, wal
         homes.extend(earlier.filter_map(|(volume, home)| set_superseded(volume, home, true)));
     }
     let stack = owner.stack().clone();
+    let writer = find_writer(cluster, written).filter(|_| matches!(owner, DataOwner::File { .. }));
+    let since = written.since.map_or_else(|| home_stamp(cluster, wall), Hlc::from_wall);
     let home = Home {
         name: Some(cluster.config.header.name.clone()),
-        implicit: Some(ImplicitData { owner, is_superseded }),
-        ..Home::new(home_stamp(cluster, wall), cluster.me, Some(stack))
+        implicit: Some(ImplicitData { owner, is_superseded, writer }),
+        ..Home::new(since, cluster.me, Some(stack))
     };
     homes.push((written.volume.clone(), Some(home)));
     Some(HomeUpdate::of_implicit_data(homes))
@@ -59,6 +62,13 @@ fn find_owner(view: &View, written: &WrittenData) -> Option<DataOwner> {
     }
 }
 
+fn find_writer(cluster: Snapshot<'_>, written: &WrittenData) -> Option<ServiceName> {
+    match &written.origin {
+        DataOrigin::Owner(_) => Some(cluster.owned.map.get(&written.alloc?)?.record.replica.service.service.clone()),
+        DataOrigin::EarlierCopy(service) => Some(service.service.clone()),
+    }
+}
+
 /// True if the writer has handed over to a container that started without this data. Redis, for example, first writes
 /// when it stops. The successor keeps running, and does not return to data that it never had.
 fn has_continued_without(cluster: Snapshot<'_>, written: &WrittenData) -> bool {
@@ -68,6 +78,8 @@ fn has_continued_without(cluster: Snapshot<'_>, written: &WrittenData) -> bool {
         return false;
     }
     let replica = match (&written.origin, writer) {
+        // Another node has taken the replica over while this one was being upgraded.
+        (DataOrigin::Owner(_), _) if written.since.is_some() => return false,
         (DataOrigin::Owner(DataOwner::Volume { replica, .. }), _) => replica,
         (DataOrigin::Owner(DataOwner::File { .. }), Some(writer)) => &writer.replica,
         (DataOrigin::Owner(DataOwner::File { .. }), None) => return false,
@@ -115,7 +127,7 @@ pub(crate) fn plan_takeover(cluster: Snapshot<'_>, id: AllocId) -> Option<HomeUp
         return None;
     }
     let mut homes = Vec::new();
-    for owner in owners.into_iter().filter(|owner| !is_tie(owner, mode)) {
+    for owner in owners.into_iter().filter(|owner| matches!(owner, DataOwner::Volume { .. })) {
         let mounted = latest_here(cluster, owner).map(|(volume, _)| volume);
         let all = view.data_of(owner);
         homes.extend(all.filter_map(|(volume, home)| set_superseded(volume, home, Some(volume) != mounted)));
@@ -129,19 +141,25 @@ fn latest_here<'a>(cluster: Snapshot<'a>, owner: &DataOwner) -> Option<(&'a Volu
     here.min_by_key(|(_, home)| (is_superseded(home), Reverse(home.since)))
 }
 
+/// True if an allocation must not start, because another one of its replica still runs with the same implicit data.
+pub(crate) fn has_other_writer(cluster: Snapshot<'_>, id: AllocId) -> bool {
+    let Some(own) = cluster.owned.map.get(&id) else { return false };
+    let replica = &own.record.replica;
+    own.spec().is_some_and(|spec| !cluster.view.owners_of(replica, spec).is_empty())
+        && cluster.owned.map.iter().any(|(other, run)| *other != id && run.is_of(replica) && run.may_run())
+}
+
 /// Tells the driver which implicit data a replica has on this node.
 pub(crate) fn mounts_for_start(cluster: Snapshot<'_>, replica: &ReplicaKey, service: &Service) -> ImplicitMounts {
     let view = cluster.view;
     let mode = view.services().get(&replica.service).map_or(service.mode, |force| force.service.mode);
     let mut recorded = BTreeMap::new();
     for owner in view.owners_of(replica, &service.spec) {
-        let data = if is_tie(owner, mode) {
-            view.current_data(owner)
-        } else {
-            // A replica that heals on a node where it ran before finds what it left there.
-            latest_here(cluster, owner).filter(|(_, home)| has_several_replicas(mode) || !is_superseded(home))
-        };
-        recorded.extend(data.map(|(volume, _)| (owner.clone(), volume.clone())));
+        // One of several replicas that heals on a node where it ran before finds the volume that it left there.
+        let may_return = has_several_replicas(mode) && matches!(owner, DataOwner::Volume { .. });
+        let here = || latest_here(cluster, owner).filter(|(_, home)| may_return || !is_superseded(home));
+        let data = view.tie_of(&replica.service, &service.spec, owner).or_else(|| Some(here()?.0));
+        recorded.extend(data.map(|volume| (owner.clone(), volume.clone())));
     }
     ImplicitMounts {
         recorded,

@@ -69,7 +69,7 @@ pub struct Decided {
     pub services: BTreeMap<ServiceName, Service>,
     /// The homes of data that already exists. They must be recorded before the services.
     pub homes: Vec<FoundHome>,
-    /// The changed files that the services stop using. They must be detached before the services are written.
+    /// The implicit data that the services stop using. They must be detached before the services are written.
     pub detached: Vec<VolumeName>,
     /// Notes for the user who deploys.
     pub notes: Vec<Note>,

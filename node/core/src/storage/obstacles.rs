@@ -29,7 +29,7 @@ pub enum Obstacle {
     ComposeWrites { volume: VolumeName, project: ComposeProject },
     /// A service would no longer find its volume, folder or changed file at this path of the container.
     Replaces { service: ServiceKey, target: String, old: VolumeName, node: Option<String> },
-    /// A new mount would cover an unnamed volume that holds data.
+    /// A new mount or mode would take an unnamed volume with data from a service.
     Hides { service: ServiceKey, target: String, old: VolumeName, node: Option<String> },
     /// The stack has left data under the path `kept`, and the deploy mounts a new path of the same name.
     OtherCheckout { path: String, kept: String, old: VolumeName, node: Option<String> },
@@ -73,7 +73,7 @@ impl Obstacle {
                 format!("mount it as before, or continue without it: `--switch-data {}`", quoted(&old.0)),
             ),
             Self::Hides { service, target, old, node } => (
-                format!("{service} has data in {target} on {}, which the new mount would hide", place(node)),
+                format!("{service} has data in {target} on {}, which it would no longer find", place(node)),
                 format!("mount a volume with `name: {old}` to keep it, or continue without it: `--switch-data {old}`"),
             ),
             Self::OtherCheckout { path, kept, old, node } => (

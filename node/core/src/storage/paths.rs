@@ -184,11 +184,13 @@ impl<'a> Rules<'a> {
         let is_content = |local: &&LocalPath| self.is_content(path, self.usage_of(path), local);
         let Some(local) = self.deploy.paths.get(path).filter(is_content) else { return false };
         let can_ship = local.tree.is_some() || local.found.is_none();
-        if self.deploy.is_switched(path) || (self.before.copies.contains_key(path) && can_ship) {
-            return true;
-        }
         let name = VolumeName(path.to_string());
         let home = self.cluster.homes.get(&name);
+        // A home that an operator has set, or another stack, wins over shipping.
+        let is_of_stack = home.is_none_or(|home| home.stack.as_ref() == Some(&self.deploy.stack));
+        if self.deploy.is_switched(path) || (self.before.copies.contains_key(path) && can_ship && is_of_stack) {
+            return true;
+        }
         let seed = self.seed_of(path);
         let is_untouched =
             |found: &Finding| found.kind == Kind::EmptyFolder || (seed.is_some() && found.digest == seed);
@@ -197,7 +199,7 @@ impl<'a> Rules<'a> {
             return self.holders(path).iter().all(|(_, found)| is_untouched(found) || is_local(found));
         };
         let found = self.survey.get(&home.node).and_then(|report| report.findings.get(&name)?.as_ref());
-        home.stack.as_ref() == Some(&self.deploy.stack) && found.is_some_and(is_untouched) && can_ship
+        is_of_stack && found.is_some_and(is_untouched) && can_ship
     }
 
     /// False for a path inside a folder with a home. It stays with that folder, however it is mounted.

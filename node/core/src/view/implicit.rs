@@ -11,6 +11,7 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{DataOwner, Home, Mode, ReplicaKey, ServiceKey, ServiceSpec, Slot, StackName, VolumeName};
 
 use super::View;
+use crate::placement::{self, ConstraintSet};
 use crate::storage::mounts::mounts_implicitly;
 
 /// The volumes and files of each owner.
@@ -97,28 +98,61 @@ impl View {
             return Vec::new();
         }
         let Some(force) = self.services.get(service) else { return Vec::new() };
+        let mode = force.service.mode;
         let first = ReplicaKey { service: service.clone(), slot: Slot::Number(1) };
-        let owners = self.owners_of(&first, spec).into_iter().filter(|owner| is_tie(owner, force.service.mode));
-        owners.filter_map(|owner| self.current_data(owner)).map(|(volume, _)| volume.clone()).collect()
+        let owners = self.owners_of(&first, spec).into_iter().filter(|owner| may_tie(owner, mode));
+        let mut data: Vec<_> = owners.filter_map(|owner| self.current_data(owner)).collect();
+        let is_own = |home: &Home| {
+            home.implicit.as_ref().is_some_and(|data| match data.owner {
+                DataOwner::Volume { .. } => true,
+                DataOwner::File { .. } => data.writer.as_ref() == Some(&service.service),
+            })
+        };
+        data.sort_by_key(|(_, home)| !is_own(home));
+        // A service waits for the data that it wrote, but another service's write must not leave it without a node.
+        let mut node = spec.data(&service.stack).find_map(|volume| Some(self.volumes.get(&volume)?.node));
+        let can_gather = can_share_node(spec, mode);
+        let mut ties = Vec::new();
+        for (volume, home) in data {
+            let can_follow = node.is_none_or(|node| node == home.node) && self.meets_constraints(spec, home.node);
+            if can_gather && (is_own(home) || can_follow) {
+                node.get_or_insert(home.node);
+                ties.push(volume.clone());
+            }
+        }
+        ties
+    }
+
+    /// True unless a node is known to violate a constraint of the specification.
+    fn meets_constraints(&self, spec: &ServiceSpec, node: NodeId) -> bool {
+        let header = self.nodes.get(&node).and_then(|known| known.header.as_deref());
+        header.is_none_or(|header| ConstraintSet::of(spec).violated(node, header).is_none())
+    }
+
+    /// The data of an owner to which a service is tied, if any.
+    pub(crate) fn tie_of(&self, service: &ServiceKey, spec: &ServiceSpec, owner: &DataOwner) -> Option<&VolumeName> {
+        let (current, _) = self.current_data(owner)?;
+        self.implicit_ties(service, spec).contains(current).then_some(current)
     }
 
     /// The services in force that mount an owner's data.
     pub(crate) fn services_owning<'a>(&'a self, owner: &'a DataOwner) -> impl Iterator<Item = &'a ServiceKey> {
-        let is_candidate = move |key: &ServiceKey| match owner {
-            DataOwner::Volume { replica, .. } => replica.service == *key,
-            DataOwner::File { .. } => true,
+        let (one, stack) = match owner {
+            DataOwner::Volume { replica, .. } => (self.services.get_key_value(&replica.service), None),
+            DataOwner::File { stack, .. } => (None, Some(self.services_of(stack))),
         };
-        self.services_of(owner.stack())
-            .filter(move |(key, force)| is_candidate(key) && mounts_implicitly(&force.service.spec, owner))
-            .map(|(key, _)| key)
+        let candidates = one.into_iter().chain(stack.into_iter().flatten());
+        candidates.filter(|(_, force)| mounts_implicitly(&force.service.spec, owner)).map(|(key, _)| key)
     }
 
     /// True if a service uses this volume or file, and not other data of the same owner.
     pub(super) fn uses_implicit(&self, service: &ServiceKey, owner: &DataOwner, home: &Home) -> bool {
-        // Each replica of a global service has the data of its own node.
-        let is_global = self.services.get(service).is_some_and(|force| force.service.mode.is_global());
-        let is_current = || self.current_data(owner).is_some_and(|(_, current)| current == home);
-        !is_superseded(home) && (is_global || is_current())
+        let Some(force) = self.services.get(service).filter(|_| !is_superseded(home)) else { return false };
+        if matches!(owner, DataOwner::Volume { .. }) || self.tie_of(service, &force.service.spec, owner).is_some() {
+            return self.current_data(owner).is_some_and(|(_, current)| current == home);
+        }
+        // A service that is not tied to a file uses the copy of each node on which it runs.
+        self.of_service(service).any(|(node, ..)| node == home.node)
     }
 
     /// The services in force that mount any implicit data.
@@ -143,12 +177,18 @@ impl View {
     }
 }
 
-/// True if a service in this mode runs only on the node that has an owner's data.
-pub(crate) fn is_tie(owner: &DataOwner, mode: Mode) -> bool {
+/// True if a service in this mode can be tied to an owner's data.
+pub(crate) fn may_tie(owner: &DataOwner, mode: Mode) -> bool {
     match owner {
         DataOwner::Volume { replica, .. } => matches!(mode, Mode::Replicated(0 | 1)) && replica.slot == Slot::Number(1),
         DataOwner::File { .. } => !mode.is_global(),
     }
+}
+
+/// False if a service has several replicas, and its ports or placement rules may keep them apart.
+fn can_share_node(spec: &ServiceSpec, mode: Mode) -> bool {
+    let has_fixed_port = spec.ports.iter().any(|port| port.published.is_some());
+    !has_several_replicas(mode) || !(has_fixed_port || placement::has_hard_rules(&spec.placing))
 }
 
 /// True for a service whose replicas each have their own unnamed volumes, and heal without them.

@@ -64,7 +64,12 @@ fn report(cluster: &mut Cluster, n: usize, written: WrittenData) {
 
 fn volume_of(spec: &StartSpec, name: &str) -> WrittenData {
     let owner = DataOwner::Volume { replica: spec.replica.clone(), target: "/data".into() };
-    WrittenData { volume: VolumeName(name.into()), origin: DataOrigin::Owner(owner), alloc: Some(spec.alloc) }
+    WrittenData {
+        volume: VolumeName(name.into()),
+        origin: DataOrigin::Owner(owner),
+        alloc: Some(spec.alloc),
+        since: None,
+    }
 }
 
 /// Lets a running replica write to its unnamed volume. Returns its host.
@@ -206,7 +211,7 @@ fn replica_that_first_writes_while_it_hands_over_does_not_recall_its_successor()
     cluster.exit(drained, old.alloc, Exit::Code(0));
     cluster.run(Duration::from_secs(20));
     assert_eq!(running(&cluster, "db.1").0, 1 - drained);
-    assert!(problems(&cluster, 0)[0].starts_with("does not use what it wrote to volume dump"));
+    assert!(problems(&cluster, 0)[0].starts_with("does not use its data in volume dump"));
 }
 
 #[test]
@@ -225,7 +230,7 @@ fn older_data_wins_after_a_partition_and_the_problem_names_the_way_back() {
     cluster.cut.clear();
     cluster.until("the older one is left", 120, |f| f.is_up("db", 1) && running(f, "db.1").0 == first);
     cluster.run(Duration::from_secs(5));
-    let remedy = format!("scale the service to 0 and return to it with `dunlin volume home newer n{second}`");
+    let remedy = format!("`dunlin volume home newer n{second}` returns to it");
     assert!(problems(&cluster, 0)[0].ends_with(&remedy), "{:?}", problems(&cluster, 0));
     assert!(cluster.hosts[second].protected.contains(&VolumeName("newer".into())));
 
@@ -305,7 +310,11 @@ fn reader_of_a_file_moves_to_the_host_where_the_writer_has_changed_it() {
     let (home, writer) = start_writer_and_reader(&mut cluster);
     assert_eq!(running(&cluster, "exporter.1").1.implicit.written_files, [SOURCE.to_string()].into());
     let origin = DataOrigin::Owner(DataOwner::File { stack: stack(), source: SOURCE.into() });
-    report(&mut cluster, home, WrittenData { volume: VolumeName("/copy".into()), origin, alloc: Some(writer.alloc) });
+    report(
+        &mut cluster,
+        home,
+        WrittenData { volume: VolumeName("/copy".into()), origin, alloc: Some(writer.alloc), since: None },
+    );
     cluster.until("the reader has moved", 30, |f| f.is_up("exporter", 1) && running(f, "exporter.1").0 == home);
     assert_eq!(mounted(&running(&cluster, "exporter.1").1), ["/copy"]);
 
@@ -321,9 +330,106 @@ fn changed_copy_of_an_earlier_version_is_used_only_where_its_service_runs() {
     let copy = |n: usize| format!("/{n}/files/shop/proxy/{}", copy_name("/acme.json"));
     for n in [(home + 1) % 3, home] {
         let origin = DataOrigin::EarlierCopy(key("proxy"));
-        report(&mut cluster, n, WrittenData { volume: VolumeName(copy(n)), origin, alloc: None });
+        report(&mut cluster, n, WrittenData { volume: VolumeName(copy(n)), origin, alloc: None, since: None });
         cluster.run(Duration::from_secs(1));
     }
     assert_eq!(query::volumes(node(&cluster, 0)).len(), 2);
     assert_eq!(in_use(&cluster, 0), [copy(home)]);
+}
+
+fn change_file(cluster: &mut Cluster, n: usize, replica: &str, copy: &str) {
+    let alloc = running_on(cluster, n, replica).map(|spec| spec.alloc);
+    let origin = DataOrigin::Owner(DataOwner::File { stack: stack(), source: SOURCE.into() });
+    report(cluster, n, WrittenData { volume: VolumeName(copy.into()), origin, alloc, since: None });
+    cluster.run(Duration::from_secs(20));
+}
+
+fn on_host(mut service: Service, n: usize) -> Service {
+    let value = format!("n{n}");
+    service.spec.constraints.push(Constraint { attribute: "node.hostname".into(), op: ConstraintOp::Equal, value });
+    service
+}
+
+#[test]
+fn service_that_cannot_follow_a_changed_file_keeps_running_with_a_problem() {
+    let mut cluster = with_engines(2);
+    let mut reader = on_host(with_file(false), 1);
+    cluster.deploy(0, &[("proxy", on_host(with_file(false), 0)), ("exporter", reader.clone())]);
+    cluster.until("both are up", 30, |f| f.is_up("proxy", 1) && f.is_up("exporter", 1));
+    change_file(&mut cluster, 0, "proxy.1", "/copy");
+    assert_eq!(cluster.hosts[1].starts.len(), 1);
+    assert!(cluster.is_up("exporter", 1), "{}", cluster.describe());
+    assert!(problems(&cluster, 0)[0].ends_with("list the file under `x-dunlin.cache`"));
+
+    reader.spec.caches = vec!["/acme.json".into()];
+    cluster.deploy(0, &[("proxy", on_host(with_file(false), 1)), ("exporter", reader)]);
+    cluster.run(Duration::from_secs(30));
+    assert!(problems(&cluster, 0).iter().all(|problem| !problem.contains("x-dunlin.cache")));
+    assert!(running_on(&cluster, 1, "proxy.1").is_none(), "the writer must not leave its data");
+}
+
+#[test]
+fn replicas_that_must_be_apart_each_keep_their_changed_file_until_it_is_detached() {
+    let mut cluster = with_engines(2);
+    let mut apart = Service { mode: Mode::Replicated(2), ..with_file(false) };
+    apart.spec.placing.max_per_node = Some(1);
+    start(&mut cluster, apart.clone());
+    for replica in ["db.1", "db.2"] {
+        let (n, _) = running(&cluster, replica);
+        change_file(&mut cluster, n, replica, &format!("/{replica}"));
+    }
+    cluster.deploy(0, &[("db", updated(apart))]);
+    cluster.run(Duration::from_secs(60));
+    for replica in ["db.1", "db.2"] {
+        assert_eq!(mounted(&running(&cluster, replica).1), [format!("/{replica}")]);
+    }
+    written(&call(&mut cluster, Request::DetachData { volume: VolumeName("/db.1".into()) }));
+    assert_eq!(in_use(&cluster, 0), [""; 0]);
+}
+
+#[test]
+fn data_of_a_host_that_was_being_upgraded_wins_over_that_of_its_stand_in() {
+    let mut cluster = with_engines(3);
+    start(&mut cluster, db(1));
+    let (upgraded, old) = running(&cluster, "db.1");
+    let since = Some(cluster.wall());
+    cluster.kill_agent(upgraded);
+    cluster.until("another host runs it", 60, |f| f.placed("db").len() == 2);
+    let (stand_in, new) =
+        (0..3).filter(|n| *n != upgraded).find_map(|n| Some((n, running_on(&cluster, n, "db.1")?))).unwrap();
+    report(&mut cluster, stand_in, volume_of(&new, "empty"));
+    cluster.boot(upgraded);
+    cluster.run(Duration::from_secs(20));
+    report(&mut cluster, upgraded, WrittenData { since, ..volume_of(&old, "rows") });
+    cluster.run(Duration::from_secs(30));
+    let (on, spec) = running(&cluster, "db.1");
+    assert_eq!((on, mounted(&spec)), (upgraded, vec!["rows"]));
+}
+
+#[test]
+fn successor_that_restarts_does_not_share_the_volume_of_its_running_predecessor() {
+    let mut cluster = with_engines(1);
+    start(&mut cluster, db(1));
+    let (_, old) = running(&cluster, "db.1");
+    let mut never_ready = updated(db(1));
+    never_ready.spec.health = Some(HealthCheck {
+        probe: Probe::Command(vec!["false".into()]),
+        interval: Duration::from_secs(1),
+        timeout: Duration::from_secs(1),
+        retries: 100,
+        start_period: Duration::ZERO,
+    });
+    cluster.hosts[0].withholds_probes = true;
+    cluster.hosts[0].ignores_stops = true;
+    let update = UpdatePolicy { order: UpdateOrder::StartFirst, ..UpdatePolicy::default() };
+    cluster.deploy_with(0, &[("db", never_ready)], RolloutPolicy { update, ..RolloutPolicy::default() });
+    cluster.until("both run", 30, |f| f.hosts[0].running.len() == 2);
+    report(&mut cluster, 0, volume_of(&old, "rows"));
+    let successor = cluster.hosts[0].starts[1].alloc;
+    cluster.exit(0, successor, Exit::Code(1));
+    cluster.run(Duration::from_secs(20));
+    assert_eq!(cluster.hosts[0].starts.len(), 2);
+    cluster.exit(0, old.alloc, Exit::Code(0));
+    cluster.until("the successor starts", 30, |f| f.hosts[0].starts.len() == 3);
+    assert_eq!(mounted(&cluster.hosts[0].starts[2]), ["rows"]);
 }

@@ -288,8 +288,8 @@ impl Engine {
     /// finds it.
     pub(in crate::driver) async fn remove(&self, id: &str) -> bool {
         let Ok(docker) = self.client() else { return false };
-        if let Err(why) = self.import_earlier_volumes(&docker).await {
-            tracing::warn!(id, why, "a container stays, because it may have unnamed volumes");
+        if let Err(error) = self.import_earlier_volumes(&docker).await {
+            tracing::warn!(id, %error, "a container stays, because it may have unnamed volumes");
             return false;
         }
         let options = RemoveContainerOptionsBuilder::default().force(true).build();

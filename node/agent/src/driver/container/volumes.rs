@@ -254,10 +254,14 @@ impl Engine {
                     starts.insert(spec.alloc);
                 }
                 (!volume.external && differs(&found, volume)).then(|| {
+                    let remove = match spec.data.contains(&name) {
+                        true => format!("`dunlin volume rm {name}`"),
+                        false => format!("`docker volume rm {name}` on its host"),
+                    };
+                    let service = &spec.replica.service;
                     format!(
-                        "volume {name} was made with another driver or driver_opts: write those, or delete its data with \
-                         `dunlin rm {}` and `dunlin volume rm {name}`",
-                        spec.replica.service
+                        "volume {name} was made with another driver or driver_opts: write those, or delete its data \
+                         with `dunlin rm {service}` and {remove}"
                     )
                 })
             }

@@ -29,7 +29,7 @@ impl World {
     fn implicit(mut self, name: &str, owner: DataOwner) -> Self {
         self = self.home(name, 2);
         let home = self.cluster.homes.get_mut(&volume(name)).unwrap();
-        home.implicit = Some(ImplicitData { owner: owner.clone(), is_superseded: false });
+        home.implicit = Some(ImplicitData { owner: owner.clone(), is_superseded: false, writer: None });
         self.cluster.implicit.insert(owner, volume(name));
         self
     }
@@ -292,4 +292,40 @@ fn missing_path_is_created_once_the_file_allows_it() {
     let mut allowed = data().after(&first.services);
     allowed.cluster.runs_on.clear();
     assert!(allowed.decide().creates("db"));
+}
+
+#[test]
+fn home_that_an_operator_gives_to_a_shipped_folder_ends_the_shipping() {
+    let running = html("/p/html:ro", b"v1").decide().services;
+    let mut world = html("/p/html:ro", b"v1").after(&running);
+    world.cluster.homes.insert(volume("/p/html"), Home::new(Hlc(1), node(2), None));
+    assert_eq!(world.decide().folders("web"), ["/p/html"]);
+}
+
+#[test]
+fn change_to_global_mode_is_refused_for_a_service_with_unnamed_data() {
+    let unnamed = || data().source("db", MountSource::Volume(Volume::default()));
+    let world =
+        unnamed().with("db", |db| db.mode = Mode::Global).with_unnamed_data().after(&unnamed().decide().services);
+    let refusal = world.refusal();
+    assert_eq!(world.follow(&refusal).decide().detached, [volume("shop_db.1_data_0f")]);
+}
+
+#[test]
+fn one_flag_switches_the_unnamed_volumes_of_all_replicas() {
+    let two = |world: World| world.with("db", |db| db.mode = Mode::Replicated(2));
+    let running = two(data().source("db", MountSource::Volume(Volume::default()))).decide().services;
+    let replica = ReplicaKey { service: ServiceKey { stack: shop(), service: name("db") }, slot: Slot::Number(2) };
+    let second = DataOwner::Volume { replica, target: "/data".into() };
+    let world = two(data().named("db", "_data")).with_unnamed_data().implicit("second", second).after(&running);
+    assert_eq!(world.try_decide().unwrap_err().len(), 1);
+    let refusal = world.refusal();
+    assert!(world.follow(&refusal).try_decide().is_ok());
+}
+
+#[test]
+fn external_volume_with_a_newer_home_does_not_replace_data_without_the_flag() {
+    let mut world = redeploy("/p/data").named("db", "external");
+    world.cluster.homes.insert(volume("external"), Home::new(Hlc(2), node(2), None));
+    assert!(world.refusal().contains("--switch-data /p/data"));
 }

@@ -15,6 +15,7 @@ use dunlin_core::contract::{DataOrigin, StartSpec};
 use dunlin_core::storage::copy_name;
 use dunlin_gossip::hash::hash64;
 use dunlin_gossip::model::{DataOwner, Mount, ServiceKey, ServiceName, Shipment, StackName, VolumeName};
+use dunlin_gossip::time::Wall;
 
 use super::watchlist::{Content, Entry, Watchlist};
 use crate::driver::container::shipments::{lock_writes, write_tree};
@@ -50,7 +51,7 @@ pub(in crate::driver) fn provide_copy(
         None => {
             let path = write_copy(&watchlist.dirs, spec, file)?;
             let volume = VolumeName(path.display().to_string());
-            Entry { volume, origin: None, alloc: None, path: Some(path), unwritten: vec![content] }
+            Entry { volume, origin: None, alloc: None, path: Some(path), unwritten: vec![content], since: None }
         }
     };
     let path = PathBuf::from(&entry.volume.0);
@@ -90,7 +91,9 @@ pub(super) fn find_earlier_copies(dirs: &AllocDirs) -> Vec<Entry> {
             let origin = DataOrigin::EarlierCopy(ServiceKey { stack, service });
             for copy in entries(&service_folder) {
                 let Ok(hashes) = fs::read_to_string(delivered_list(&copy)) else { continue };
+                let delivered_at = fs::metadata(delivered_list(&copy)).ok().map(|list| list.mtime().cast_unsigned());
                 found.push(Entry {
+                    since: delivered_at.map(|seconds| Wall(seconds.saturating_mul(1_000))),
                     volume: VolumeName(copy.display().to_string()),
                     origin: Some(origin.clone()),
                     alloc: None,

@@ -5,6 +5,7 @@
 //! or the new deploy's content. [`holders`] protect recorded volumes from `docker volume prune`.
 
 mod copies;
+mod earlier;
 mod holders;
 mod unnamed;
 mod watchlist;

@@ -2,29 +2,25 @@
 //!
 //! The engine would create an anonymous volume for each container, and nothing would lead the next container to it.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap};
 use std::io;
 use std::path::PathBuf;
 
 use bollard::Docker;
 use bollard::errors::Error;
-use bollard::models::{ContainerCreateBody, ContainerSummary, ContainerSummaryStateEnum, Mount, MountType};
+use bollard::models::{ContainerCreateBody, Mount, MountType};
 use dunlin_core::contract::{DataOrigin, StartFailure, StartSpec};
 use dunlin_core::storage::{is_cache, is_provided, normalize, unnamed_targets};
 use dunlin_gossip::hash::hash64;
-use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{
-    AllocId, DataOwner, ReplicaKey, ServiceKey, ServiceName, Slot, StackName, Volume, VolumeName,
-};
+use dunlin_gossip::model::{AllocId, DataOwner, ServiceKey, Slot, Volume, VolumeName};
 
+use super::earlier::NAMES_VOLUMES;
 use super::watchlist::{Content, EMPTY, Entry, fingerprint};
 use crate::driver::container::engine::{CreateError, Engine, State, call, describe_error, status};
 use crate::driver::process::runner::blocking;
 
 /// The most characters of a target that appear in its volume's name.
 const MAX_STEM: usize = 24;
-/// The length of the name that an engine gives to an anonymous volume: 32 bytes in hexadecimal.
-const ANONYMOUS_NAME: usize = 64;
 
 /// An unnamed volume without a home, which a container is about to mount.
 #[derive(Debug)]
@@ -44,7 +40,8 @@ impl Engine {
         spec: &StartSpec,
         body: &mut ContainerCreateBody,
     ) -> Result<Vec<UnwatchedVolume>, CreateError> {
-        self.import_earlier_volumes(docker).await.map_err(failed)?;
+        self.import_earlier_volumes(docker).await.map_err(|error| failed(describe_error(&error)))?;
+        body.labels.get_or_insert_default().insert(NAMES_VOLUMES.to_owned(), "true".to_owned());
         let mut unwatched = Vec::new();
         for target in self.find_targets(docker, spec, body).await? {
             let owner = DataOwner::Volume { replica: spec.replica.clone(), target: target.clone() };
@@ -130,38 +127,21 @@ impl Engine {
         volumes: Vec<UnwatchedVolume>,
     ) -> Result<(), CreateError> {
         for UnwatchedVolume { volume, origin, is_new } in volumes {
-            let path = find_content(docker, &volume).await.map_err(failed)?;
+            let path = find_content(docker, &volume).await.map_err(|error| failed(describe_error(&error)))?;
             let saved = self.on_watchlist(move |list| {
                 let before = list.select(|entry| entry.volume == volume)?.pop();
+                let since = before.as_ref().and_then(|before| before.since);
                 let unwritten = match (&path, before) {
                     (Some(path), _) if is_new && origin.is_some() => fingerprint(path)?.into_iter().collect(),
                     (_, Some(before)) => before.unwritten,
                     // Nothing shows who wrote the files of an existing volume, so they count as data.
                     (_, None) => vec![EMPTY],
                 };
-                list.save(Entry { volume, origin, alloc: Some(alloc), path, unwritten })
+                list.save(Entry { volume, origin, alloc: Some(alloc), path, unwritten, since })
             });
             saved.await.map_err(cannot_watch)?;
         }
         Ok(())
-    }
-
-    /// Puts the anonymous volumes of containers that version 0.2.0 or earlier created on the watchlist. Runs once, and
-    /// must succeed before any container is created or removed.
-    pub(in crate::driver) async fn import_earlier_volumes(&self, docker: &Docker) -> Result<(), String> {
-        let import = async || {
-            let containers = call(self.list_own(docker)).await;
-            let containers = containers.map_err(|error| describe_error(&error))?;
-            for (volume, (alloc, owner)) in find_anonymous_volumes(self.node(), containers) {
-                let path = find_content(docker, &volume).await?;
-                let origin = Some(DataOrigin::Owner(owner));
-                let entry = Entry { volume, origin, alloc: Some(alloc), path, unwritten: vec![EMPTY] };
-                let saved = self.on_watchlist(move |list| list.save(entry)).await;
-                saved.map_err(|error| format!("cannot record an unnamed volume: {error}"))?;
-            }
-            Ok(())
-        };
-        self.implicit.imported.get_or_try_init(import).await.copied()
     }
 }
 
@@ -174,11 +154,11 @@ fn cannot_watch(error: io::Error) -> CreateError {
 }
 
 /// The folder with a volume's files. `None` if this agent cannot list it: it is not root, or runs in a container.
-async fn find_content(docker: &Docker, volume: &VolumeName) -> Result<Option<PathBuf>, String> {
+pub(super) async fn find_content(docker: &Docker, volume: &VolumeName) -> Result<Option<PathBuf>, Error> {
     let folder = match call(docker.inspect_volume(&volume.0)).await {
         Ok(found) => PathBuf::from(found.mountpoint),
         Err(Error::JsonDataError { .. }) => return Ok(None),
-        Err(error) => return Err(describe_error(&error)),
+        Err(error) => return Err(error),
     };
     Ok(blocking(move || std::fs::read_dir(&folder).map(|_| folder)).await.ok())
 }
@@ -203,47 +183,4 @@ fn set_source(body: &mut ContainerCreateBody, target: String, volume: VolumeName
     let mut mount = stated.map(|index| mounts.remove(index)).unwrap_or_default();
     mount.volume_options.get_or_insert_default().labels.get_or_insert_default().extend(labels);
     mounts.push(Mount { typ: Some(MountType::VOLUME), source: Some(volume.0), target: Some(target), ..mount });
-}
-
-/// Finds the anonymous volumes of each replica's latest container.
-fn find_anonymous_volumes(
-    node: NodeId,
-    mut containers: Vec<ContainerSummary>,
-) -> BTreeMap<VolumeName, (AllocId, DataOwner)> {
-    let label = |container: &ContainerSummary, name: &str| container.labels.as_ref()?.get(name).cloned();
-    containers.retain(|container| container.state != Some(ContainerSummaryStateEnum::CREATED));
-    containers.sort_by_key(|container| {
-        let attempt = label(container, "dunlin.attempt").and_then(|attempt| attempt.parse::<u32>().ok());
-        (container.state == Some(ContainerSummaryStateEnum::RUNNING), container.created, attempt)
-    });
-    let mut latest = BTreeMap::new();
-    for container in &containers {
-        let replica = label(container, "dunlin.replica").and_then(|text| parse_replica(node, &text));
-        let alloc = label(container, "dunlin.alloc").and_then(|text| AllocId::parse(&text));
-        latest.extend(replica.zip(alloc).map(|(replica, alloc)| (replica, (alloc, container))));
-    }
-    // With `volumes_from`, several containers mount a volume. It belongs to the one that got it from no other.
-    let mut latest: Vec<_> = latest.into_iter().collect();
-    latest.sort_by_key(|(_, (_, container))| container.created);
-    let mut found = BTreeMap::new();
-    for (replica, (alloc, container)) in latest {
-        for mount in container.mounts.iter().flatten() {
-            let is_anonymous =
-                |name: &&String| name.len() == ANONYMOUS_NAME && name.bytes().all(|b| b.is_ascii_hexdigit());
-            if let Some((name, target)) = mount.name.as_ref().filter(is_anonymous).zip(mount.destination.as_ref()) {
-                let owner = DataOwner::Volume { replica: replica.clone(), target: normalize(target) };
-                found.entry(VolumeName(name.clone())).or_insert((alloc, owner));
-            }
-        }
-    }
-    found
-}
-
-/// Parses the label `stack/service.slot` of a container on `node`. `None` for the run of a scheduled job.
-fn parse_replica(node: NodeId, text: &str) -> Option<ReplicaKey> {
-    let (stack, rest) = text.split_once('/')?;
-    let (service, slot) = rest.rsplit_once('.')?;
-    let slot = if slot == Slot::Node(node).to_string() { Slot::Node(node) } else { Slot::Number(slot.parse().ok()?) };
-    let service = ServiceKey { stack: StackName::new(stack).ok()?, service: ServiceName::new(service).ok()? };
-    Some(ReplicaKey { service, slot })
 }

@@ -15,6 +15,7 @@ use dunlin_core::contract::{DataOrigin, WrittenData};
 use dunlin_gossip::hash::{hash64, mix};
 use dunlin_gossip::limits::MAX_SPEC;
 use dunlin_gossip::model::{AllocId, VolumeName};
+use dunlin_gossip::time::Wall;
 use serde::{Deserialize, Serialize};
 
 use super::copies;
@@ -44,6 +45,8 @@ pub(super) struct Entry {
     pub(super) path: Option<PathBuf>,
     /// The fingerprints with which it counts as unwritten.
     pub(super) unwritten: Vec<u64>,
+    /// Since when a container of version 0.2.0 has had it.
+    pub(super) since: Option<Wall>,
 }
 
 /// Whether a container has written to a volume or copy.
@@ -63,6 +66,8 @@ impl Entry {
             Ok(Some(found)) if self.unwritten.contains(&found) => Content::Unwritten,
             Ok(_) => Content::Written,
             Err(error) if error.kind() == ErrorKind::NotFound => Content::Unwritten,
+            // A container can lock out an agent that is not root.
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => Content::Written,
             Err(_) => Content::Unknown,
         }
     }
@@ -194,7 +199,7 @@ impl Watchlist {
                 Ok(true)
             })?;
             if is_written && is_watched {
-                reports.push(WrittenData { volume: entry.volume, origin, alloc: entry.alloc });
+                reports.push(WrittenData { volume: entry.volume, origin, alloc: entry.alloc, since: entry.since });
             }
         }
         Ok(reports)
@@ -220,27 +225,39 @@ pub(super) fn fingerprint(root: &Path) -> io::Result<Option<u64>> {
         return Ok(read_at_most(root, MAX_SPEC)?.map(|bytes| hash64(&bytes)));
     }
     let mut sum = EMPTY;
+    let is_complete = walk_files(root, |path, metadata| {
+        let facts = [metadata.len(), metadata.ctime().cast_unsigned(), metadata.ctime_nsec().cast_unsigned()];
+        // A sum does not depend on the order of the entries.
+        sum = sum.wrapping_add(facts.into_iter().fold(hash64(path.as_os_str().as_bytes()), mix));
+    })?;
+    Ok(is_complete.then_some(sum))
+}
+
+/// Visits the files and links below a folder. Returns false if it gave up because there are too many.
+pub(super) fn walk_files(root: &Path, mut visit: impl FnMut(&Path, &fs::Metadata)) -> io::Result<bool> {
+    // An entry that vanishes during the walk proves nothing. It must not look like a missing volume.
+    let unless_vanished = |error: io::Error| match error.kind() {
+        ErrorKind::NotFound => io::Error::other(error),
+        _ => error,
+    };
     let mut count = 0;
     let mut folders = vec![root.to_owned()];
     while let Some(folder) = folders.pop() {
-        // An entry that vanishes during the walk proves nothing. It must not look like a missing volume.
-        for entry in fs::read_dir(folder).map_err(io::Error::other)? {
-            let entry = entry?;
-            let metadata = entry.metadata().map_err(io::Error::other)?;
+        for entry in fs::read_dir(folder).map_err(unless_vanished)? {
+            let entry = entry.map_err(unless_vanished)?;
+            let metadata = entry.metadata().map_err(unless_vanished)?;
             if metadata.is_dir() {
                 folders.push(entry.path());
             } else if metadata.is_file() || metadata.is_symlink() {
-                let facts = [metadata.len(), metadata.ctime().cast_unsigned(), metadata.ctime_nsec().cast_unsigned()];
-                // A sum does not depend on the order of the entries.
-                sum = sum.wrapping_add(facts.into_iter().fold(hash64(entry.path().as_os_str().as_bytes()), mix));
+                visit(&entry.path(), &metadata);
             }
             count += 1;
             if count > MAX_ENTRIES {
-                return Ok(None);
+                return Ok(false);
             }
         }
     }
-    Ok(Some(sum))
+    Ok(true)
 }
 
 #[cfg(test)]
@@ -276,7 +293,14 @@ mod tests {
 
     #[test]
     fn volume_that_the_agent_cannot_read_counts_as_written() {
-        let entry = Entry { volume: VolumeName("v".into()), origin: None, alloc: None, path: None, unwritten: vec![] };
+        let entry = Entry {
+            volume: VolumeName("v".into()),
+            origin: None,
+            alloc: None,
+            path: None,
+            unwritten: vec![],
+            since: None,
+        };
         assert_eq!(entry.check(), Content::Written);
     }
 }

@@ -1,0 +1,60 @@
+//! The problems of a service's unnamed volumes and changed files.
+
+use alloc::format;
+use alloc::string::{String, ToString};
+
+use dunlin_gossip::model::{DataOwner, Home, ServiceKey};
+
+use super::ProblemRow;
+use crate::contract::Fault;
+use crate::forecast::misses::home_name;
+use crate::view::implicit::may_tie;
+use crate::view::{InForce, View};
+
+pub(super) fn problems(view: &View, key: &ServiceKey, force: &InForce) -> impl Iterator<Item = ProblemRow> {
+    of_unused_data(view, key, force).into_iter().chain(of_separate_file(view, key, force))
+}
+
+/// The problem of a service that has written data which no service uses.
+fn of_unused_data(view: &View, key: &ServiceKey, force: &InForce) -> Option<ProblemRow> {
+    let spec = &force.service.spec;
+    let owners = view.owners_in(key, spec).filter(|owner| may_tie(owner, force.service.mode));
+    let mut all = owners.filter(|owner| is_single(view, key, force, owner)).flat_map(|owner| view.data_of(owner));
+    let (volume, home) = all.find(|(volume, _)| view.implicit_users(volume).next().is_none())?;
+    let node = home_name(view, home.node);
+    let text = format!(
+        "does not use its data in {} on {node}; `dunlin volume rm {volume}` discards it, and `dunlin volume home \
+         {volume} {node}` returns to it",
+        volume.describe()
+    );
+    Some(row(view, &Fault::DataSetAside, key, home, text))
+}
+
+/// False if a service has a copy of a file on each of its nodes. It then leaves one behind with every move.
+fn is_single(view: &View, key: &ServiceKey, force: &InForce, owner: &DataOwner) -> bool {
+    view.current_data(owner).is_none() || view.tie_of(key, &force.service.spec, owner).is_some()
+}
+
+/// The problem of a service that runs apart from a file that has changed.
+fn of_separate_file(view: &View, key: &ServiceKey, force: &InForce) -> Option<ProblemRow> {
+    let owners = view.owners_in(key, &force.service.spec).filter(|owner| may_tie(owner, force.service.mode));
+    owners.filter(|owner| !is_single(view, key, force, owner)).find_map(|owner| {
+        let DataOwner::File { source, .. } = owner else { return None };
+        let (_, home) = view.current_data(owner)?;
+        view.of_service(key).find(|(node, _, alloc)| alloc.phase.is_live() && *node != home.node)?;
+        let text = format!(
+            "does not see the changes to {source} on {}, because it cannot run only there; if that is fine, list the \
+             file under `x-dunlin.cache`",
+            home_name(view, home.node)
+        );
+        Some(row(view, &Fault::FileNotShared, key, home, text))
+    })
+}
+
+fn row(view: &View, fault: &Fault, key: &ServiceKey, home: &Home, text: String) -> ProblemRow {
+    ProblemRow {
+        node: Some(home_name(view, home.node)),
+        since_ms: Some(home.since.wall().0),
+        ..ProblemRow::new(fault, "service", key.to_string(), text)
+    }
+}
