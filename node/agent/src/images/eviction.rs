@@ -64,7 +64,7 @@ impl ImageStore {
         let (early, late): (Vec<_>, Vec<_>) =
             order_evictions(&held, &needs).into_iter().partition(|(least, _)| *least == Pressure::Low);
         self.evict_in_order(early, bytes).await?;
-        // The engine usually shares the disk. Its images can be installed again, while the store's may be the last copies.
+        // The engine usually shares the disk. It can get its images again, but the store may have the last copy.
         self.relieve_engine(bytes).await;
         self.evict_in_order(late, bytes).await
     }

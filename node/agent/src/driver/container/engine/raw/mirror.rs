@@ -1,7 +1,7 @@
 //! Mounts the agent's files for an engine that cannot see the data directory, such as Docker's snap.
 //!
-//! Every engine sees its own root folder. So the files get hard links in `ROOT/dunlin-NODE/CONTAINER`, and the container
-//! mounts those. A write through a link reaches the agent's file, and deleting a link loses nothing.
+//! Every engine sees its own root folder. So the files get hard links in `ROOT/dunlin-NODE/CONTAINER`, and the
+//! container mounts those. A write through a link reaches the agent's file, and deleting a link loses nothing.
 
 use std::fs;
 use std::io::{self, ErrorKind};
