@@ -96,7 +96,7 @@ async fn failed_start_removes_new_volume_and_keeps_existing_one() {
     }
     host.run(spec(&host, 3, None, &plain)).await;
     assert_eq!(host.exit(3).await, Exit::Code(0));
-    for (attempt, volume, text) in [(4, &plain, "/nonexistent"), (5, &share, "`dunlin volume rm t_dunlin-fresh-")] {
+    for (attempt, volume, text) in [(4, &plain, "/nonexistent"), (5, &share, "`docker volume rm t_dunlin-fresh-")] {
         host.start(spec(&host, attempt, Some("/nonexistent"), volume));
         let StartFailure::Other(why) = host.failure().await else { panic!("expected StartFailure::Other") };
         assert!(why.contains(text), "{why}");
