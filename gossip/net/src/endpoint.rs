@@ -15,6 +15,7 @@ use tokio::sync::{Semaphore, broadcast, mpsc};
 use tokio::task::AbortHandle;
 
 use crate::authority::Credentials;
+use crate::beacon::Beacons;
 use crate::book::Book;
 use crate::conn::{CloseReason, Conn, explain, is_unknown_error};
 use crate::duplicate::{self, AgentPhase, DuplicateCheck};
@@ -146,7 +147,8 @@ impl Net {
         let resolver = CertResolver::new(&keys, &credentials)?;
         let book = Arc::new(Book::new(anchor));
         let sealer = Sealer::new(keys.id(), keys.seal_secret(), credentials.cluster, generation);
-        let packets = Arc::new(Packets::new(sealer, Arc::clone(&book), events.clone()));
+        let packets =
+            Arc::new(Packets::new(sealer, Beacons::new(credentials.cluster), Arc::clone(&book), events.clone()));
         let handler = Arc::clone(&packets);
         let socket = Socket::bind(bind, handler).map_err(|source| NetError::bind(bind, source))?;
         let server = tls::server(&resolver, &book)?;

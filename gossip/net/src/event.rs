@@ -83,6 +83,11 @@ pub enum NetEvent {
         /// The member.
         peer: NodeId,
     },
+    /// A [beacon](crate::Net::beacon) claims that a member listens at this address. These events are rate limited.
+    Beacon {
+        /// The sender's address, with the port that the beacon names.
+        at: SocketAddr,
+    },
     /// A certificate was rejected between this node and a member, because one of them has stale credentials.
     Stale {
         /// The member.

@@ -16,6 +16,7 @@
 //! This crate does not interpret payloads, decide membership, or log secrets.
 
 mod authority;
+mod beacon;
 mod book;
 mod conn;
 mod duplicate;

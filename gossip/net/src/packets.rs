@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::{broadcast, mpsc};
 
+use crate::beacon::Beacons;
 use crate::book::Book;
 use crate::event::NetEvent;
 use crate::limits::{Limiter, Rate};
@@ -21,6 +22,8 @@ use crate::socket::PacketHandler;
 const REJECTIONS: Rate = Rate { burst: 8, every: Duration::from_secs(5) };
 /// Malformed packets are cheap to send, so their events have a separate rate limit.
 const GARBAGE: Rate = Rate { burst: 1, every: Duration::from_secs(10) };
+/// Rate limit for `Beacon` events, each of which may cost a handshake.
+const BEACONS: Rate = Rate { burst: 16, every: Duration::from_millis(250) };
 /// For this long, rejecting a node that the roster does not list causes no event. A starting agent has not read its
 /// roster yet, and nodes that join together may dial each other before their admissions spread. The value is an
 /// estimate, far above either delay.
@@ -134,6 +137,8 @@ pub(crate) struct Counters {
 #[derive(Debug)]
 pub(crate) struct Packets {
     sealer: Mutex<Sealer>,
+    pub(crate) beacons: Beacons,
+    beacon_limit: Limiter,
     book: Arc<Book>,
     events: mpsc::Sender<NetEvent>,
     refusals: broadcast::Sender<SocketAddr>,
@@ -142,10 +147,19 @@ pub(crate) struct Packets {
 }
 
 impl Packets {
-    pub(crate) fn new(sealer: Sealer, book: Arc<Book>, events: mpsc::Sender<NetEvent>) -> Self {
+    pub(crate) fn new(sealer: Sealer, beacons: Beacons, book: Arc<Book>, events: mpsc::Sender<NetEvent>) -> Self {
         let reporter = Reporter::new(events.clone());
         let (refusals, _) = broadcast::channel(REFUSAL_BACKLOG);
-        Self { sealer: Mutex::new(sealer), book, events, refusals, reporter, counters: Counters::default() }
+        Self {
+            sealer: Mutex::new(sealer),
+            beacons,
+            beacon_limit: Limiter::new(BEACONS, Instant::now()),
+            book,
+            events,
+            refusals,
+            reporter,
+            counters: Counters::default(),
+        }
     }
 
     pub(crate) fn sealer(&self) -> MutexGuard<'_, Sealer> {
@@ -165,6 +179,12 @@ impl Packets {
 
 impl PacketHandler for Packets {
     fn datagram(&self, from: SocketAddr, bytes: &[u8]) {
+        if let Some(port) = self.beacons.decode(bytes) {
+            if self.beacon_limit.pass(Instant::now()).is_some() {
+                self.emit(NetEvent::Beacon { at: SocketAddr::new(from.ip(), port) });
+            }
+            return;
+        }
         let opened = self.sealer().open(bytes);
         match opened {
             Ok(opened) => {

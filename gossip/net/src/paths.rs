@@ -1,6 +1,8 @@
-//! QUIC statistics: round-trip times, packet loss and queued bytes. They are for display; no decision may use them.
+//! The paths to peers: addresses, round-trip times, packet loss and queued bytes. They are for display; no decision may
+//! use them.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -44,6 +46,12 @@ pub struct QuicStats {
 }
 
 impl Net {
+    /// The address at which a member is tried first.
+    #[must_use]
+    pub fn address_of(&self, peer: NodeId) -> Option<SocketAddr> {
+        self.inner.book.dial_addresses(peer)?.first().copied()
+    }
+
     /// The current QUIC statistics.
     #[must_use]
     pub fn quic_stats(&self) -> QuicStats {

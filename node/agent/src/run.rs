@@ -38,7 +38,7 @@ use crate::driver::Drivers;
 use crate::host::clock;
 use crate::identity::certificates::CertManager;
 use crate::identity::join::{Certifier, Newcomer};
-use crate::identity::seeds;
+use crate::identity::{lan, seeds};
 use crate::network::{Network, Report};
 use crate::registries::Keyring;
 use crate::status::counters::Counters;
@@ -243,6 +243,7 @@ impl Agent {
             NetEvent::LinkDown { link, peer, reason } => GossipInput::LinkDown { link, peer, reason },
             NetEvent::Expelled { by } => GossipInput::Expelled { by },
             NetEvent::Located { peer } => GossipInput::Located { node: peer },
+            NetEvent::Beacon { at } => return lan::follow_beacon(at, self.node.gossip(), &self.net),
             NetEvent::Vouched(admissions) => GossipInput::Facts(admissions),
             NetEvent::DuplicateNode { by } => {
                 self.end = Some(End::Outlasted(by));

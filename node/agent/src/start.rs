@@ -35,8 +35,8 @@ use crate::host::clock;
 use crate::identity::certificates::{self, CertManager};
 use crate::identity::duplicate_node::{self, OvertakeHistory, PeerAddresses};
 use crate::identity::lock::{DataLock, LockError};
-use crate::identity::seeds;
 use crate::identity::setup::{self, Membership};
+use crate::identity::{lan, seeds};
 use crate::network::{self, Network};
 use crate::run::{Agent, End, Parts, Sources, StopSignals, offending_record};
 use crate::settings::Settings;
@@ -207,6 +207,7 @@ async fn agent(
     let prober = tokio::spawn(resolvers::probe(handle.clone(), resolvers, cluster.to_string()));
     let sweeper = tokio::spawn(crate::storage::work_dirs::sweep(handle.clone(), Arc::clone(&agent.drivers)));
     let releases = tokio::spawn(images::maintain(handle.clone(), Arc::clone(&agent.drivers)));
+    let beacons = tokio::spawn(lan::announce(at.ip(), handle.clone(), agent.net.clone()));
     let seeds = tokio::spawn(seeds::search(settings.join.clone(), agent.me, handle, agent.net.clone(), seeds::resolve));
     let moves = addresses::watch(settings, Arc::clone(&agent.drivers), agent.net.local_addr(), at.ip());
     let (end, next) = tokio::select! {
@@ -217,7 +218,7 @@ async fn agent(
     if let End::DiskIsOld(_) = end {
         peer_addresses.update(agent.node.gossip().state());
     }
-    [seeds, prober, sweeper, releases].iter().for_each(|task| task.abort());
+    [seeds, beacons, prober, sweeper, releases].iter().for_each(|task| task.abort());
     api.stop();
     let ended = close(agent, end, settings, cluster, &elsewhere).await?;
     // A signal that arrived during the shutdown is not sent again, so it must prevent a restart.

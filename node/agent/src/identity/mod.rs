@@ -3,6 +3,7 @@
 pub(crate) mod certificates;
 pub(crate) mod duplicate_node;
 pub(crate) mod join;
+pub(crate) mod lan;
 pub mod lock;
 pub(crate) mod seeds;
 pub mod setup;

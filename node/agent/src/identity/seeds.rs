@@ -37,9 +37,9 @@ const ADDRESSES: usize = 8;
 #[derive(Debug)]
 pub(crate) struct SeedSearch {
     /// The number of live members, including this node.
-    alive: usize,
+    pub(super) alive: usize,
     /// The addresses worth dialling: a lost member may answer there, or a node that knows of one.
-    leads: Vec<SocketAddr>,
+    pub(super) leads: Vec<SocketAddr>,
 }
 
 /// Counts the live members and selects the addresses worth dialling. None if no member is lost.

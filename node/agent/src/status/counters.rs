@@ -117,6 +117,7 @@ impl Counters {
             | NetEvent::Expelled { .. }
             | NetEvent::DuplicateNode { .. }
             | NetEvent::Located { .. }
+            | NetEvent::Beacon { .. }
             | NetEvent::Stale { .. }
             | NetEvent::Handover(_)
             | NetEvent::Vouched(_)
