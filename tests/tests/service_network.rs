@@ -1,6 +1,8 @@
 //! Tests the service network on hosts with a real container engine each. A cluster takes long to set up, so each test
 //! makes many checks, and each check is a function that names what it proves.
 
+#[path = "service_network/addresses.rs"]
+mod addresses;
 #[path = "service_network/application.rs"]
 mod application;
 #[path = "service_network/doctor.rs"]

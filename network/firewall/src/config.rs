@@ -17,6 +17,8 @@ pub struct Config {
     pub bridge_prefix: String,
     /// The tunnel's UDP port. The relay for other hosts listens on the next higher port.
     pub tunnel_port: u16,
+    /// The agent's own UDP port, if it is known. Other firewalls are opened for it too.
+    pub agent_port: Option<u16>,
     /// The tunnel's MTU.
     pub mtu: u16,
 }
@@ -42,12 +44,14 @@ impl Config {
         Ok(())
     }
 
-    /// Formats the tunnel's port and the relay's port as a range, with `separator` between them.
-    pub(crate) fn port_range(&self, separator: char) -> String {
-        match self.tunnel_port.checked_add(1) {
+    /// Formats the UDP ports that other hosts must reach. The tunnel's port and the relay's port form a range, with
+    /// `separator` between them.
+    pub(crate) fn open_ports(&self, separator: char) -> Vec<String> {
+        let tunnel = match self.tunnel_port.checked_add(1) {
             Some(relay_port) => format!("{}{separator}{relay_port}", self.tunnel_port),
             None => self.tunnel_port.to_string(),
-        }
+        };
+        self.agent_port.iter().map(ToString::to_string).chain([tunnel]).collect()
     }
 
     pub(crate) fn is_bridge(&self, device: &str) -> bool {
@@ -66,7 +70,7 @@ mod tests {
 
     fn config(table: &str, tunnel_device: &str, bridge_prefix: &str) -> Config {
         let [table, tunnel_device, bridge_prefix] = [table, tunnel_device, bridge_prefix].map(str::to_owned);
-        Config { table, tunnel_device, bridge_prefix, tunnel_port: 7401, mtu: 1280 }
+        Config { table, tunnel_device, bridge_prefix, tunnel_port: 7401, agent_port: None, mtu: 1280 }
     }
 
     #[test]

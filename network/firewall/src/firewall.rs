@@ -10,11 +10,10 @@ use crate::iptables::{self, LegacyFingerprint, Mode};
 use crate::netlink::Socket;
 use crate::netlink::nftables::{self, Family};
 use crate::ports::Ports;
-use crate::program::Program;
 use crate::rules::{self, NetworkNumbers};
 use crate::sysctl::{self, Sysctl};
 use crate::table::Table;
-use crate::{Config, Error, firewalld};
+use crate::{Config, Error, bridges, firewalld};
 
 /// After `iptables` or `firewall-cmd` fails, this many calls skip both programs. Running them every second would keep a
 /// core busy.
@@ -27,7 +26,7 @@ pub enum Repair {
     Table,
     /// Dunlin's accept rules in iptables.
     AcceptRules,
-    /// The tunnel's device and port in firewalld.
+    /// The tunnel's device and dunlin's ports in firewalld.
     FirewalldZone,
     /// A kernel setting.
     Sysctl(Sysctl),
@@ -52,6 +51,8 @@ pub struct Firewall {
     plan: Option<HostPlan>,
     numbers: NetworkNumbers,
     table: Table,
+    /// True if the kernel lets a rule set a connection's timeouts.
+    has_timeouts: bool,
     ports: Ports,
     /// The table that restricts each bridge port to its container's address. `None` if the kernel lacks the `bridge`
     /// family.
@@ -79,11 +80,13 @@ impl Firewall {
         let ports = Ports::open().map_err(Error::io("watch the network devices"))?;
         let port_table = Table::new(Family::Bridge, &config.table);
         let is_supported = port_table.check(&ports.rules(sample_plan().pools.containers)).is_ok();
+        let table = Table::new(Family::Inet, &config.table);
         Ok(Self {
             socket: open_socket()?,
             plan: None,
             numbers: NetworkNumbers::default(),
-            table: Table::new(Family::Inet, &config.table),
+            has_timeouts: table.check(&rules::timeouts()).is_ok(),
+            table,
             ports,
             port_table: is_supported.then_some(port_table),
             sweeper: Sweeper::default(),
@@ -105,14 +108,13 @@ impl Firewall {
     pub fn apply(&mut self, plan: &HostPlan) -> Result<(), Error> {
         let is_first = self.plan.is_none();
         if self.plan.as_ref() != Some(plan) {
-            self.table.stage(rules::build(&self.config, plan, &mut self.numbers));
+            self.table.stage(rules::build(&self.config, plan, &mut self.numbers, self.has_timeouts));
             self.plan = Some(plan.clone());
             self.stage_ports();
         }
         // The plan is in force once its rules filter all packets. `repair` retries and reports the other steps.
-        let result = self
-            .converge()
-            .or_else(|error| if self.table.is_pending() || !sysctl::filters_bridges() { Err(error) } else { Ok(()) });
+        let converged = self.converge();
+        let result = if self.table.is_pending() || !self.ports.unfiltered.is_empty() { converged } else { Ok(()) };
         if is_first {
             self.repairs.clear();
         }
@@ -138,7 +140,9 @@ impl Firewall {
         }
         let generation = self.load_tables()?;
         // A step that keeps failing must not hold up the others.
-        [self.sweep(), self.correct_sysctls(), self.open_other_firewalls(generation)].into_iter().collect()
+        let results =
+            [self.filter_bridges(), self.sweep(), self.correct_sysctls(), self.open_other_firewalls(generation)];
+        results.into_iter().collect()
     }
 
     fn stage_ports(&mut self) {
@@ -181,11 +185,20 @@ impl Firewall {
         Ok(())
     }
 
+    fn filter_bridges(&mut self) -> Result<(), Error> {
+        if !self.ports.bridges.is_empty() {
+            bridges::load_module()?;
+        }
+        while let Some(bridge) = self.ports.unfiltered.last() {
+            bridges::filter_bridge(bridge)?;
+            self.ports.unfiltered.pop();
+            self.report(Repair::Sysctl(Sysctl::BridgeNetfilter));
+        }
+        Ok(())
+    }
+
     fn correct_sysctls(&mut self) -> Result<(), Error> {
         for correction in sysctl::find_corrections(&self.config, &self.ports.bridges) {
-            if correction.sysctl == Sysctl::BridgeNetfilter {
-                load_bridge_netfilter()?;
-            }
             correction.write().map_err(Error::io("change a kernel setting"))?;
             self.report(Repair::Sysctl(correction.sysctl));
         }
@@ -235,11 +248,12 @@ pub fn check_prerequisites() -> Result<(), Error> {
         tunnel_device: "dunlin-tunnel".to_owned(),
         bridge_prefix: "dunlin-bridge".to_owned(),
         tunnel_port: 0,
+        agent_port: None,
         mtu: 1280,
     };
-    let contents = rules::build(&config, &sample_plan(), &mut NetworkNumbers::default());
+    let contents = rules::build(&config, &sample_plan(), &mut NetworkNumbers::default(), false);
     Table::new(Family::Inet, &config.table).check(&contents)?;
-    load_bridge_netfilter()
+    bridges::load_module()
 }
 
 /// Removes all rules of a node. Kernel settings stay, since the engine needs them too.
@@ -261,12 +275,6 @@ pub fn remove(config: &Config) -> Result<(), Error> {
 
 pub(crate) fn open_socket() -> Result<Socket, Error> {
     Socket::netfilter().map_err(Error::io("open a netfilter socket"))
-}
-
-fn load_bridge_netfilter() -> Result<(), Error> {
-    let load = || Program::find("modprobe").is_some_and(|modprobe| modprobe.run(&["br_netfilter"], "").is_ok());
-    let is_loaded = sysctl::has_bridge_netfilter() || load() && sysctl::has_bridge_netfilter();
-    if is_loaded { Ok(()) } else { Err(Error::NoBridgeNetfilter) }
 }
 
 /// Returns a minimal plan, used only to check that the kernel would accept the rules.

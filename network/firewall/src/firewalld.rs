@@ -1,6 +1,6 @@
 //! Makes firewalld accept the tunnel's traffic. The engine configures firewalld for the bridges.
 //!
-//! This module adds the tunnel's device to the zone `trusted`, and opens the tunnel's ports in the default zone. Both
+//! This module adds the tunnel's device to the zone `trusted`, and opens dunlin's ports in the default zone. Both
 //! are runtime changes, so firewalld's configuration files stay untouched.
 
 use crate::netlink::Socket;
@@ -15,10 +15,10 @@ pub(crate) fn open(config: &Config, socket: &mut Socket) -> Result<bool, Error> 
     if !present.has_device {
         command.run(&["--zone=trusted", &format!("--change-interface={}", config.tunnel_device)], "")?;
     }
-    if !present.has_port {
-        command.run(&[&format!("--add-port={}/udp", config.port_range('-'))], "")?;
+    for port in &present.closed_ports {
+        command.run(&[&format!("--add-port={port}/udp")], "")?;
     }
-    Ok(!present.has_device || !present.has_port)
+    Ok(!present.has_device || !present.closed_ports.is_empty())
 }
 
 /// Removes the tunnel's device and ports from firewalld.
@@ -27,15 +27,16 @@ pub(crate) fn close(config: &Config, socket: &mut Socket) -> Result<(), Error> {
     if present.has_device {
         command.run(&[&format!("--remove-interface={}", config.tunnel_device)], "")?;
     }
-    if present.has_port {
-        command.run(&[&format!("--remove-port={}/udp", config.port_range('-'))], "")?;
+    for port in &present.open_ports {
+        command.run(&[&format!("--remove-port={port}/udp")], "")?;
     }
     Ok(())
 }
 
 struct Openings {
     has_device: bool,
-    has_port: bool,
+    open_ports: Vec<String>,
+    closed_ports: Vec<String>,
 }
 
 /// Reads firewalld's table, which is much cheaper than running `firewall-cmd`. Returns none if firewalld is not in use.
@@ -44,6 +45,7 @@ fn inspect(config: &Config, socket: &mut Socket) -> Result<Option<(Program, Open
     let Some(command) = is_running.then(|| Program::find("firewall-cmd")).flatten() else { return Ok(None) };
     let rules = Program::nft()?.run(&["--terse", "list", "table", "inet", "firewalld"], "")?;
     let has_device = rules.contains(&format!("\"{}\"", config.tunnel_device));
-    let has_port = rules.contains(&format!("udp dport {} ", config.port_range('-')));
-    Ok(Some((command, Openings { has_device, has_port })))
+    let ports = config.open_ports('-').into_iter();
+    let (open_ports, closed_ports) = ports.partition(|port| rules.contains(&format!("udp dport {port} ")));
+    Ok(Some((command, Openings { has_device, open_ports, closed_ports })))
 }

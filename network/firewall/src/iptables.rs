@@ -18,13 +18,13 @@ const DOCKER_USER: &str = "DOCKER-USER";
 /// One of the four rule sets that iptables programs manage. A host may use several at once.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Backend {
-    pub(crate) is_ipv6: bool,
+    is_ipv6: bool,
     pub(crate) is_legacy: bool,
     /// The names of the programs that print and change rules, the most specific pair first.
     programs: &'static [(&'static str, &'static str)],
 }
 
-pub(crate) const BACKENDS: [Backend; 4] = [
+const BACKENDS: [Backend; 4] = [
     Backend {
         is_ipv6: false,
         is_legacy: false,
@@ -42,7 +42,7 @@ pub(crate) const BACKENDS: [Backend; 4] = [
 impl Backend {
     /// Finds this backend's save and restore programs. Returns `None` if they are missing, or if running them would
     /// create a table.
-    pub(crate) fn find_programs(self) -> Option<(Program, Program)> {
+    fn find_programs(self) -> Option<(Program, Program)> {
         if self.is_legacy && !self.has_legacy_table() {
             return None;
         }
@@ -83,7 +83,7 @@ impl Backend {
         let Config { tunnel_device: tunnel, bridge_prefix: bridges, .. } = config;
         let mut wanted = Vec::new();
         if may_drop("INPUT") {
-            wanted.push(("INPUT", format!("-p udp -m udp --dport {}", config.port_range(':'))));
+            wanted.extend(config.open_ports(':').iter().map(|port| ("INPUT", format!("-p udp -m udp --dport {port}"))));
         }
         if may_drop("INPUT") && !self.is_ipv6 {
             wanted.push(("INPUT", format!("-i {tunnel}")));
@@ -150,6 +150,12 @@ pub(crate) enum Mode {
 pub(crate) fn update(config: &Config, mode: Mode) -> Result<bool, Error> {
     let results = BACKENDS.map(|backend| backend.update(config, mode));
     results.into_iter().try_fold(false, |any, result| Ok(any | result?))
+}
+
+/// Prints all IPv4 tables of iptables-nft and of iptables-legacy. A backend that cannot be read is skipped.
+pub(crate) fn list_ipv4() -> impl Iterator<Item = (Backend, String)> {
+    let ipv4 = BACKENDS.into_iter().filter(|backend| !backend.is_ipv6);
+    ipv4.filter_map(|backend| Some((backend, backend.find_programs()?.0.run(&[], "").ok()?)))
 }
 
 /// The bytes of `struct ipt_getinfo`.

@@ -3,12 +3,15 @@
 //! `rules` turns the plan into an nftables table, and `table` loads that table. `ports` restricts each bridge port to
 //! its container's address. `flows` deletes stale tracked connections. `iptables` and `firewalld` make the host's other
 //! firewalls accept dunlin's traffic. [`Firewall`] drives these modules, and [`diagnose()`] reports what still blocks
-//! traffic.
+//! traffic. `bridges` sends the frames of dunlin's bridges through the rules, and `engine_rules` watches the engine's
+//! own rules.
 //!
 //! All calls block, and act in the network namespace of the calling thread. The rules outlive the process.
 
+mod bridges;
 mod config;
 mod diagnose;
+mod engine_rules;
 mod error;
 mod firewall;
 mod firewalld;
@@ -21,8 +24,10 @@ mod rules;
 mod sysctl;
 mod table;
 
+pub use bridges::{EngineNeed, filter_bridge, restore_bridge_defaults};
 pub use config::Config;
-pub use diagnose::{Culprit, Finding, Traffic, diagnose};
+pub use diagnose::{Culprit, Finding, Traffic, diagnose, diagnose_port};
+pub use engine_rules::EngineRules;
 pub use error::Error;
 pub use firewall::{Firewall, Repair, check_prerequisites, remove};
 pub use sysctl::Sysctl;

@@ -23,12 +23,21 @@ pub(crate) struct Ports {
     addresses: BTreeMap<u32, Ipv4Addr>,
     /// The names of this node's bridges.
     pub(crate) bridges: Vec<String>,
+    /// The names of this node's bridges whose frames bypass the firewall.
+    pub(crate) unfiltered: Vec<String>,
 }
 
 impl Ports {
     pub(crate) fn open() -> io::Result<Self> {
         let (requests, notifications) = (route::open()?, route::watch_links()?);
-        Ok(Self { requests, notifications, needs_scan: true, addresses: BTreeMap::new(), bridges: Vec::new() })
+        Ok(Self {
+            requests,
+            notifications,
+            needs_scan: true,
+            addresses: BTreeMap::new(),
+            bridges: Vec::new(),
+            unfiltered: Vec::new(),
+        })
     }
 
     /// Rescans the devices if any has changed, and turns on hairpin mode for new ports. Returns true if it rescanned.
@@ -52,6 +61,7 @@ impl Ports {
             addresses.extend(address.map(|address| (port.index, address)));
         }
         self.bridges = bridges().map(|bridge| bridge.name.clone()).collect();
+        self.unfiltered = bridges().filter(|bridge| !bridge.calls_netfilter).map(|it| it.name.clone()).collect();
         self.addresses = addresses;
         self.needs_scan = false;
         Ok(true)

@@ -19,6 +19,9 @@ pub(crate) const PERMITTED_MARK: u32 = 0x2000;
 /// The length of the IPv4 and TCP headers.
 const HEADERS_LENGTH: u16 = 40;
 const ADDRESS_SET: &str = "type ipv4_addr";
+/// The kernel forgets a half-closed connection after one or two minutes, and the server's late answer then misses its
+/// address translation. These timeouts equal the kernel's default for an open connection, five days.
+const HALF_CLOSED: &str = "protocol tcp; l3proto ip; policy = { fin_wait: 432000, close_wait: 432000 }";
 
 // These chains run just before the iptables chains, which have the priorities -100, 0 and 100.
 const NAT_PREROUTING: &str = "type nat hook prerouting priority -105";
@@ -46,8 +49,15 @@ impl NetworkNumbers {
     }
 }
 
-/// The contents of the `inet` table for a plan.
-pub(crate) fn build(config: &Config, plan: &HostPlan, numbers: &mut NetworkNumbers) -> Contents {
+/// A table with nothing but the timeouts of connections to stable addresses.
+pub(crate) fn timeouts() -> Contents {
+    let mut contents = Contents::default();
+    contents.add_timeouts("half_closed", HALF_CLOSED);
+    contents
+}
+
+/// The contents of the `inet` table for a plan. `has_timeouts` tells whether the kernel accepts [`timeouts`].
+pub(crate) fn build(config: &Config, plan: &HostPlan, numbers: &mut NetworkNumbers, has_timeouts: bool) -> Contents {
     numbers.numbers.retain(|name, _| plan.networks.contains_key(name));
     let mut subnets: Vec<String> = plan.subnets.iter().map(ToString::to_string).collect();
     if subnets.is_empty() {
@@ -59,7 +69,8 @@ pub(crate) fn build(config: &Config, plan: &HostPlan, numbers: &mut NetworkNumbe
         bridges: format!("\"{}*\"", config.bridge_prefix),
         tunnel: format!("\"{}\"", config.tunnel_device),
         subnets: format!("{{ {} }}", subnets.join(", ")),
-        contents: Contents::default(),
+        has_timeouts,
+        contents: if has_timeouts { timeouts() } else { Contents::default() },
     };
     builder.add_shared();
     builder.add_networks(numbers);
@@ -100,6 +111,7 @@ struct Builder<'a> {
     tunnel: String,
     /// The list of this host's subnets.
     subnets: String,
+    has_timeouts: bool,
     contents: Contents,
 }
 
@@ -153,7 +165,7 @@ impl Builder<'_> {
                     continue;
                 }
                 let chain = chain_name(&format!("fixed_{number}"), *address);
-                self.contents.add_chain(&chain, translate(backends));
+                self.contents.add_chain(&chain, translate(backends, self.has_timeouts));
                 add(&mut translated, format!("ip daddr {address} goto {chain}"));
             }
         }
@@ -183,7 +195,7 @@ impl Builder<'_> {
         let mut services = Vec::new();
         for (address, backends) in self.plan.virtual_addresses.iter().filter(|(_, b)| !b.addresses.is_empty()) {
             let chain = chain_name("service", *address);
-            self.contents.add_chain(&chain, translate(backends));
+            self.contents.add_chain(&chain, translate(backends, self.has_timeouts));
             services.push(format!("{address} : goto {chain}"));
         }
         self.contents.add_set("services", "type ipv4_addr : verdict", services);
@@ -320,7 +332,7 @@ fn chain_name(prefix: &str, address: Ipv4Addr) -> String {
 }
 
 /// Builds the rules that distribute new connections round-robin over the backends. `backends` must not be empty.
-fn translate(backends: &Backends) -> Vec<String> {
+fn translate(backends: &Backends, has_timeouts: bool) -> Vec<String> {
     let target = match backends.addresses.as_slice() {
         [only] => only.to_string(),
         all => {
@@ -331,5 +343,6 @@ fn translate(backends: &Backends) -> Vec<String> {
     let aliases = backends.port_aliases.iter().map(|alias| {
         format!("{} dport {} dnat ip to {target} : {}", alias.protocol.as_str(), alias.published, alias.target)
     });
-    aliases.chain([format!("dnat ip to {target}")]).collect()
+    let timeouts = has_timeouts.then(|| "meta l4proto tcp ct timeout set \"half_closed\"".to_owned());
+    timeouts.into_iter().chain(aliases).chain([format!("dnat ip to {target}")]).collect()
 }

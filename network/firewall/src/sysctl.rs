@@ -14,7 +14,7 @@ const DEFAULT_BRIDGE: &str = "docker0";
 pub enum Sysctl {
     /// The host forwards IPv4 packets.
     Forwarding,
-    /// Packets between neighbours on a bridge pass the firewall.
+    /// Packets between neighbours on this node's bridges pass the firewall. It is a switch of each bridge.
     BridgeNetfilter,
     /// The reverse path filter on this node's devices is not strict.
     LooseReversePath,
@@ -24,7 +24,7 @@ impl fmt::Display for Sysctl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Forwarding => "net.ipv4.ip_forward=1",
-            Self::BridgeNetfilter => "net.bridge.bridge-nf-call-iptables=1",
+            Self::BridgeNetfilter => "nf_call_iptables=1 on dunlin's bridges",
             Self::LooseReversePath => "net.ipv4.conf.<device>.rp_filter=2",
         })
     }
@@ -40,7 +40,7 @@ pub(crate) struct Correction {
 
 impl Correction {
     pub(crate) fn write(&self) -> io::Result<()> {
-        fs::write(Path::new(ROOT).join(&self.path), self.value.to_string())
+        write(&self.path, self.value)
     }
 }
 
@@ -48,7 +48,11 @@ const ROOT: &str = "/proc/sys/net";
 const FORWARDING: &str = "ipv4/ip_forward";
 const BRIDGE_NETFILTER: &str = "bridge/bridge-nf-call-iptables";
 
-fn read(path: &str) -> Option<u32> {
+pub(crate) fn write(path: &str, value: u32) -> io::Result<()> {
+    fs::write(Path::new(ROOT).join(path), value.to_string())
+}
+
+pub(crate) fn read(path: &str) -> Option<u32> {
     fs::read_to_string(Path::new(ROOT).join(path)).ok()?.trim().parse().ok()
 }
 
@@ -57,8 +61,8 @@ pub(crate) fn has_bridge_netfilter() -> bool {
     read(BRIDGE_NETFILTER).is_some()
 }
 
-/// True if packets between the ports of a bridge go through the firewall.
-pub(crate) fn filters_bridges() -> bool {
+/// True if packets between the ports of every bridge go through the firewall.
+pub(crate) fn filters_all_bridges() -> bool {
     read(BRIDGE_NETFILTER) == Some(1)
 }
 
@@ -81,10 +85,8 @@ pub(crate) fn find_corrections(config: &Config, bridges: &[String]) -> Vec<Corre
     if bridges.is_empty() {
         return corrections;
     }
-    for (sysctl, path) in [(Sysctl::Forwarding, FORWARDING), (Sysctl::BridgeNetfilter, BRIDGE_NETFILTER)] {
-        if read(path) != Some(1) {
-            corrections.push(Correction { sysctl, path: path.to_owned(), value: 1 });
-        }
+    if read(FORWARDING) != Some(1) {
+        corrections.push(Correction { sysctl: Sysctl::Forwarding, path: FORWARDING.to_owned(), value: 1 });
     }
     // The kernel uses the larger of the value for all devices and a device's own: 0 is off, 1 strict, 2 loose.
     let for_all = read("ipv4/conf/all/rp_filter").unwrap_or(0);

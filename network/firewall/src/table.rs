@@ -10,6 +10,8 @@ use crate::program::Program;
 /// The contents of a table, in the syntax of `nft`.
 #[derive(PartialEq, Eq, Debug, Default)]
 pub(crate) struct Contents {
+    /// The definitions of connection timeouts, by name. A table has the same ones for its whole life.
+    timeouts: BTreeMap<String, &'static str>,
     sets: BTreeMap<String, Set>,
     chains: BTreeMap<String, Chain>,
 }
@@ -41,6 +43,11 @@ impl Contents {
         self.sets.insert(name.to_owned(), Set { definition, elements });
     }
 
+    /// Adds timeouts that rules can give to a connection.
+    pub(crate) fn add_timeouts(&mut self, name: &str, definition: &'static str) {
+        self.timeouts.insert(name.to_owned(), definition);
+    }
+
     /// Adds a chain that other chains jump to.
     pub(crate) fn add_chain(&mut self, name: &str, rules: Vec<String>) {
         self.chains.insert(name.to_owned(), Chain { hook: None, rules });
@@ -59,6 +66,9 @@ impl Contents {
     /// deleted after their last.
     fn commands_from(&self, old: &Self, table: &str) -> Vec<String> {
         let mut commands = Vec::new();
+        for (name, definition) in missing_from(&old.timeouts, &self.timeouts) {
+            commands.push(format!("add ct timeout {table} {name} {{ {definition}; }}"));
+        }
         for (name, set) in missing_from(&old.sets, &self.sets) {
             commands.push(format!("add {} {table} {name} {{ {}; }}", set.keyword(), set.definition));
         }

@@ -10,10 +10,11 @@ use crate::netlink::{
     APPEND, Body, CREATE, DUMP, EXCLUSIVE, Netlink, array, family_of, find_attribute, parse_address, parse_text,
 };
 
-/// Sizes of `ifinfomsg`, `ifaddrmsg` and `rtmsg`.
+/// Sizes of `ifinfomsg`, `ifaddrmsg`, `rtmsg` and `ndmsg`.
 const LINK_HEADER: usize = 16;
 const ADDRESS_HEADER: usize = 8;
 const ROUTE_HEADER: usize = 12;
+const NEIGHBOUR_HEADER: usize = 12;
 /// `RTA_VIA`: a gateway of the other address family.
 const ROUTE_VIA: u16 = 18;
 
@@ -45,6 +46,62 @@ pub fn find_overlapping_routes(subnet: IpNet) -> io::Result<Vec<HostRoute>> {
         .map(|route| (route.destination, route.link.and_then(|index| names.get(&index).cloned())))
         .collect();
     Ok(found.into_iter().map(|(destination, device)| HostRoute { destination, device }).collect())
+}
+
+/// The way that the kernel chooses for packets to one address.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ChosenRoute {
+    /// The device through which they leave.
+    pub device: String,
+    /// The routing table that decides, unless that is the main table.
+    pub table: Option<u32>,
+    /// False if the address is on the device's own link.
+    pub has_gateway: bool,
+}
+
+/// Asks the kernel how it sends this host's packets to an address. Unlike a list of routes, the answer includes routing
+/// rules and default routes. Returns `None` if the kernel refuses to send them.
+///
+/// # Errors
+/// If the kernel does not answer.
+pub fn look_up_route(to: IpAddr) -> io::Result<Option<ChosenRoute>> {
+    let mut routing = Routing::open()?;
+    let header = [[family_of(to), IpNet::from(to).prefix_len(), 0, 0], [0; 4], libc::RTM_F_LOOKUP_TABLE.to_ne_bytes()];
+    let request = Body::new(header.as_flattened()).with_address(libc::RTA_DST, to);
+    let answer = match routing.0.request(libc::RTM_GETROUTE, 0, &request) {
+        // No route, and routes of the types `unreachable`, `prohibit` and `blackhole`.
+        Err(error)
+            if matches!(
+                error.raw_os_error(),
+                Some(libc::ENETUNREACH | libc::EHOSTUNREACH | libc::EACCES | libc::EINVAL)
+            ) =>
+        {
+            return Ok(None);
+        }
+        replies => replies?.into_iter().next().unwrap_or_default(),
+    };
+    let route = parse_route(&answer).ok_or(io::ErrorKind::InvalidData)?;
+    let links = routing.0.request(libc::RTM_GETLINK, 0, &link_header(route.link.unwrap_or_default(), 0))?;
+    let link = links.first().and_then(|body| parse_link(body)).ok_or(io::ErrorKind::InvalidData)?;
+    // The header has only the lowest byte of a table's number.
+    let table = find_attribute(&answer, ROUTE_HEADER, libc::RTA_TABLE).and_then(|value| array(value, 0));
+    let is_usual = |table: &u32| [libc::RT_TABLE_MAIN, libc::RT_TABLE_LOCAL].map(u32::from).contains(table);
+    let table = table.map(u32::from_ne_bytes).filter(|table| !is_usual(table));
+    Ok(Some(ChosenRoute { device: link.name, table, has_gateway: route.has_gateway }))
+}
+
+/// Lists the addresses on this host's links for which the kernel has asked by ARP or neighbour discovery, without an
+/// answer so far.
+///
+/// # Errors
+/// If the kernel does not list its neighbours.
+pub fn list_unanswered_neighbours() -> io::Result<BTreeSet<IpAddr>> {
+    let replies = Routing::open()?.0.request(libc::RTM_GETNEIGH, DUMP, &Body::new(&[0; NEIGHBOUR_HEADER]))?;
+    let unanswered = replies.iter().filter_map(|body| {
+        let is_unanswered = u16::from_ne_bytes(array(body, 8)?) & (libc::NUD_INCOMPLETE | libc::NUD_FAILED) != 0;
+        parse_address(find_attribute(body, NEIGHBOUR_HEADER, libc::NDA_DST)?).filter(|_| is_unanswered)
+    });
+    Ok(unanswered.collect())
 }
 
 /// A network device.

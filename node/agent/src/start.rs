@@ -208,6 +208,7 @@ async fn agent(
     let sweeper = tokio::spawn(crate::storage::work_dirs::sweep(handle.clone(), Arc::clone(&agent.drivers)));
     let releases = tokio::spawn(images::maintain(handle.clone(), Arc::clone(&agent.drivers)));
     let beacons = tokio::spawn(lan::announce(at.ip(), handle.clone(), agent.net.clone()));
+    let engine_watch = tokio::spawn(agent.network.watch_engine(Arc::clone(&agent.drivers), at.ip()));
     let seeds = tokio::spawn(seeds::search(settings.join.clone(), agent.me, handle, agent.net.clone(), seeds::resolve));
     let moves = addresses::watch(settings, Arc::clone(&agent.drivers), agent.net.local_addr(), at.ip());
     let (end, next) = tokio::select! {
@@ -218,7 +219,7 @@ async fn agent(
     if let End::DiskIsOld(_) = end {
         peer_addresses.update(agent.node.gossip().state());
     }
-    [seeds, beacons, prober, sweeper, releases].iter().for_each(|task| task.abort());
+    [seeds, beacons, engine_watch, prober, sweeper, releases].iter().for_each(|task| task.abort());
     api.stop();
     let ended = close(agent, end, settings, cluster, &elsewhere).await?;
     // A signal that arrived during the shutdown is not sent again, so it must prevent a restart.

@@ -15,17 +15,19 @@ fn doctor_names_blocking_rules_ports_routes_and_paths() {
     healthy_network_passes_every_check(first);
     path_that_loses_large_packets_is_named(first, second);
     closed_tunnel_port_is_named_at_both_ends(first, second);
+    default_route_of_a_vpn_is_named_and_the_remedy_works(first);
+    closed_port_of_the_agent_is_named(first);
     route_that_overlaps_a_pool_is_named(first);
 }
 
-/// Waits until a check has this verdict, and these words in what it has seen.
-fn expect_check(host: &Host, check: &str, verdict: &str, words: &str) {
+/// Waits until a check has this verdict, and these words in what it has seen. Returns its remedy.
+pub(super) fn expect_check(host: &Host, check: &str, verdict: &str, words: &str) -> String {
     until(words, TIMEOUT, || {
         let rows = host.json(&["doctor"])?;
         let mut candidates = rows.as_array().into_iter().flatten().filter(|row| row["check"] == check);
-        let is_there = candidates.any(|row| row["verdict"] == verdict && row["seen"].to_string().contains(words));
-        if is_there { Ok(()) } else { Err(rows.to_string()) }
-    });
+        let found = candidates.find(|row| row["verdict"] == verdict && row["seen"].to_string().contains(words));
+        found.and_then(|row| row["remedy"].as_str()).map(str::to_owned).ok_or_else(|| rows.to_string())
+    })
 }
 
 /// Gives a host a firewall of the operator's with this one rule for incoming packets.
@@ -58,6 +60,22 @@ fn closed_tunnel_port_is_named_at_both_ends(first: &Host, second: &Host) {
         set_input_rule(host, "accept");
     }
     expect_check(first, "tunnel", "ok", "1 of 1");
+}
+
+fn default_route_of_a_vpn_is_named_and_the_remedy_works(host: &Host) {
+    let vpn = "ip link add vpn0 up type veth peer name vpn1; ip route add default dev vpn0 table 52
+               ip route add throw 10.79.0.0/24 table 52; ip rule add pref 5270 lookup 52";
+    host.run("sh", &["-ec", vpn]).expect("a VPN");
+    let remedy = expect_check(host, "routes", "fail", "leave through vpn0, by routing table 52");
+    let (_, command) = remedy.split_once(": ").expect("a command");
+    host.run("sh", &["-ec", command]).expect("the remedy");
+    expect_check(host, "tunnel", "ok", "1 of 1");
+}
+
+fn closed_port_of_the_agent_is_named(host: &Host) {
+    set_input_rule(host, "ct state established accept; udp dport 7400 drop");
+    expect_check(host, "port", "fail", "`udp dport 7400 drop` of chain input (nft inet office) drops packets");
+    set_input_rule(host, "accept");
 }
 
 fn route_that_overlaps_a_pool_is_named(host: &Host) {

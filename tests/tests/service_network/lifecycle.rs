@@ -8,6 +8,7 @@ use dunlin_tests::hosts::{Container, Hosts, can_run};
 use dunlin_tests::wait::until;
 use nix::sys::signal::{Signal, kill};
 
+use super::doctor::expect_check;
 use super::support::*;
 
 const NOTHING: [String; 0] = [];
@@ -36,6 +37,7 @@ fn network_survives_restarts_and_leaves_nothing_when_removed() {
     connections_survive_the_agents(&mut hosts, &client);
     rules_return_after_a_flush(&hosts, &client);
     tunnel_returns_after_its_process_is_killed(&hosts, &client);
+    published_port_starts_without_the_engines_rules_which_are_reported(&hosts);
     network_returns_after_an_engine_restart_and_a_prune(&mut hosts, &client);
     second_agent_on_a_host_stays_off(&hosts);
     agent_does_not_lose_the_network_silently(&mut hosts);
@@ -101,6 +103,16 @@ fn tunnel_returns_after_its_process_is_killed(hosts: &Hosts, client: &Container)
     expect_page(client, "http://db/", "db");
 }
 
+fn published_port_starts_without_the_engines_rules_which_are_reported(hosts: &Hosts) {
+    let [first, second] = &hosts.all[..] else { unreachable!("there are two hosts") };
+    expect_check(first, "firewall", "fail", "Docker's firewall rules are gone");
+    expect_check(second, "paths", "warn", "h1 has lost Docker's firewall rules");
+    assert!(second.json(&["ps"]).expect("ps").to_string().contains("its ports may not work"));
+    hosts.deploy("blog", &format!("services:\n{}", server("web", "h1", "ports: ['8081:80']")));
+    expect_page(&container(second, "shop/db.1"), &format!("http://{}:8081/", first.address), "web");
+    assert!(first.dunlin(&["rm", "blog"]).status.success());
+}
+
 fn network_returns_after_an_engine_restart_and_a_prune(hosts: &mut Hosts, client: &Container) {
     let host = &mut hosts.all[1];
     let before = container(host, "shop/db.1");
@@ -117,6 +129,7 @@ fn network_returns_after_an_engine_restart_and_a_prune(hosts: &mut Hosts, client
     until("a new client that reaches the other host", TIMEOUT, || {
         hosts.all[0].container("shop/client.1")?.fetch("http://db/")
     });
+    expect_check(&hosts.all[0], "paths", "ok", "");
 }
 
 fn second_agent_on_a_host_stays_off(hosts: &Hosts) {

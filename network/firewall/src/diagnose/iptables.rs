@@ -3,15 +3,14 @@
 use std::collections::BTreeMap;
 
 use super::walk::{Action, Chain, Condition, Field, ForeignTable, Hook, Rule};
-use crate::iptables::BACKENDS;
+use crate::iptables::list_ipv4;
 
 /// Reads the IPv4 tables of iptables-nft and iptables-legacy. A backend that cannot be read is skipped.
 pub(super) fn read() -> Vec<ForeignTable> {
     let mut tables = Vec::new();
-    for backend in BACKENDS.into_iter().filter(|backend| !backend.is_ipv6) {
-        let listing = backend.find_programs().and_then(|(save, _)| save.run(&[], "").ok());
+    for (backend, listing) in list_ipv4() {
         let program = if backend.is_legacy { "iptables-legacy" } else { "iptables" };
-        tables.extend(parse(program, &listing.unwrap_or_default()));
+        tables.extend(parse(program, &listing));
     }
     tables
 }

@@ -12,7 +12,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use dunlin_network::{HostPlan, gateway};
 
-use self::walk::{Hook, Packet};
+use self::walk::{ForeignTable, Hook, Packet};
 use crate::firewall::open_socket;
 use crate::netlink::Socket;
 use crate::netlink::nftables::Family;
@@ -43,6 +43,11 @@ pub enum Finding {
     TrackingNearlyFull {
         /// The value of `nf_conntrack_max`.
         limit: u32,
+    },
+    /// The frames of all bridges pass the firewall, whose policy drops those of this bridge of another program.
+    GuestsCutOff {
+        /// The bridge's name.
+        bridge: String,
     },
     /// Another program's rule drops traffic of the service network.
     Blocked {
@@ -91,6 +96,9 @@ impl fmt::Display for Finding {
             Self::TrackingNearlyFull { limit } => {
                 write!(f, "the kernel tracks nearly its limit of {limit} connections")
             }
+            Self::GuestsCutOff { bridge } => {
+                write!(f, "the guests on {bridge} are cut off, because net.bridge.bridge-nf-call-iptables is 1")
+            }
             Self::Blocked { traffic, by } => write!(f, "{by} drops {traffic}"),
         }
     }
@@ -135,8 +143,10 @@ pub fn diagnose(config: &Config, plan: &HostPlan) -> Result<Vec<Finding>, Error>
         findings.push(Finding::PortsUnguarded);
     }
     let mut routes = route::open().map_err(Error::io("open a routing socket"))?;
-    let links = (0..5).find_map(|_| route::links(&mut routes).transpose()).transpose();
-    let links = links.map_err(Error::io("list the network devices"))?.unwrap_or_default();
+    let links = list_links(&mut routes)?;
+    if links.iter().any(|link| config.is_bridge(&link.name) && !link.calls_netfilter) {
+        findings.push(Finding::WrongSysctl(Sysctl::BridgeNetfilter));
+    }
     let bridges: Vec<String> = links.iter().map(|link| link.name.clone()).filter(|n| config.is_bridge(n)).collect();
     findings.extend(sysctl::find_corrections(config, &bridges).iter().map(|wrong| Finding::WrongSysctl(wrong.sysctl)));
     findings.dedup();
@@ -148,9 +158,11 @@ pub fn diagnose(config: &Config, plan: &HostPlan) -> Result<Vec<Finding>, Error>
     {
         findings.push(Finding::TrackingNearlyFull { limit });
     }
-    let mut tables = iptables::read();
-    tables.extend(nftables::read(config, &tables)?);
-    let mut probes = tunnel_probes(config, plan, &mut routes, &links);
+    let tables = read_tables(Some(&config.table))?;
+    findings.extend(find_cut_off_guests(config, &links, &tables));
+    let peers = plan.peers.iter().filter_map(|peer| Some(peer.endpoints.first()?.ip()));
+    let from_peers = packets_from(peers, config.tunnel_port, &mut routes, &links);
+    let mut probes: Vec<_> = from_peers.into_iter().map(|it| (Traffic::TunnelPort(config.tunnel_port), it)).collect();
     probes.extend(bridges.first().map(|bridge| container_probes(config, plan, bridge)).unwrap_or_default());
     for (traffic, packet) in probes {
         for by in tables.iter().filter_map(|table| table.find_culprit(&packet)) {
@@ -163,26 +175,62 @@ pub fn diagnose(config: &Config, plan: &HostPlan) -> Result<Vec<Finding>, Error>
     Ok(findings)
 }
 
-/// Builds one simulated WireGuard packet from each peer that has an IPv4 endpoint.
-fn tunnel_probes(config: &Config, plan: &HostPlan, routes: &mut Socket, links: &[Link]) -> Vec<(Traffic, Packet)> {
-    let mut probe = |source| {
+/// Finds a rule of another program that is certain to drop IPv4 packets to a UDP port of this host. The packets come
+/// from `peers`, or if there are none, from any address behind `device`. `own_table` is not read.
+///
+/// # Errors
+/// If the rules or the devices cannot be read.
+pub fn diagnose_port(
+    port: u16,
+    peers: &[IpAddr],
+    device: Option<&str>,
+    own_table: Option<&str>,
+) -> Result<Option<Culprit>, Error> {
+    let mut routes = route::open().map_err(Error::io("open a routing socket"))?;
+    let links = list_links(&mut routes)?;
+    let mut packets = packets_from(peers.iter().copied(), port, &mut routes, &links);
+    packets.extend(device.filter(|_| peers.is_empty()).map(|device| Packet::to_port(device, port)));
+    let tables = read_tables(own_table)?;
+    Ok(packets.iter().find_map(|packet| tables.iter().find_map(|table| table.find_culprit(packet))))
+}
+
+fn list_links(routes: &mut Socket) -> Result<Vec<Link>, Error> {
+    let links = (0..5).find_map(|_| route::links(routes).transpose()).transpose();
+    Ok(links.map_err(Error::io("list the network devices"))?.unwrap_or_default())
+}
+
+fn read_tables(own_table: Option<&str>) -> Result<Vec<ForeignTable>, Error> {
+    let mut tables = iptables::read();
+    tables.extend(nftables::read(own_table, &tables)?);
+    Ok(tables)
+}
+
+/// Finds other programs' bridges whose frames a drop policy hits. A rule that drops them does so on purpose.
+fn find_cut_off_guests(config: &Config, links: &[Link], tables: &[ForeignTable]) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    if !sysctl::filters_all_bridges() {
+        return findings;
+    }
+    for bridge in links.iter().filter(|link| link.is_bridge && !config.is_bridge(&link.name)) {
+        let has_guests = links.iter().filter(|link| link.bridge == Some(bridge.index)).count() > 1;
+        let output = bridge.name.clone();
+        let packet = Packet { hook: Hook::Forward, output, protocol: "tcp", ..Packet::to_port(&bridge.name, 22) };
+        if has_guests && tables.iter().filter_map(|table| table.find_culprit(&packet)).any(|by| by.rule.is_none()) {
+            findings.push(Finding::GuestsCutOff { bridge: bridge.name.clone() });
+        }
+    }
+    findings
+}
+
+/// Builds one simulated UDP packet from each of the peers that has an IPv4 address.
+fn packets_from(peers: impl Iterator<Item = IpAddr>, port: u16, routes: &mut Socket, links: &[Link]) -> Vec<Packet> {
+    let packets = peers.filter_map(|peer| {
+        let IpAddr::V4(source) = peer else { return None };
         let (index, destination) = route::route_to(routes, source)?;
-        Some(Packet {
-            hook: Hook::Input,
-            input: links.iter().find(|link| link.index == index)?.name.clone(),
-            output: String::new(),
-            source,
-            destination,
-            protocol: "udp",
-            port: config.tunnel_port,
-            mark: 0,
-        })
-    };
-    let sources = plan.peers.iter().filter_map(|peer| match peer.endpoints.first()?.ip() {
-        IpAddr::V4(address) => Some(address),
-        IpAddr::V6(_) => None,
+        let device = &links.iter().find(|link| link.index == index)?.name;
+        Some(Packet { source: Some(source), destination: Some(destination), ..Packet::to_port(device, port) })
     });
-    sources.filter_map(&mut probe).map(|packet| (Traffic::TunnelPort(config.tunnel_port), packet)).collect()
+    packets.collect()
 }
 
 /// Builds the simulated first packets of connections from and to a container on `bridge`.
@@ -195,7 +243,16 @@ fn container_probes(config: &Config, plan: &HostPlan, bridge: &str) -> Vec<(Traf
         let (hook, protocol, port) =
             if output.is_empty() { (Hook::Input, "udp", 53) } else { (Hook::Forward, "tcp", 5432) };
         let mark = if hook == Hook::Input && input == bridge { PERMITTED_MARK } else { 0 };
-        Packet { hook, input: input.to_owned(), output: output.to_owned(), source, destination, protocol, port, mark }
+        Packet {
+            hook,
+            input: input.to_owned(),
+            output: output.to_owned(),
+            source: Some(source),
+            destination: Some(destination),
+            protocol,
+            port,
+            mark,
+        }
     };
     let mut probes = vec![
         (Traffic::DnsFromContainers, packet((bridge, local), ("", host))),

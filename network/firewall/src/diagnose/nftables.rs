@@ -5,17 +5,17 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use super::walk::{Action, Chain, Condition, Field, ForeignTable, Hook, Rule};
+use crate::Error;
 use crate::program::Program;
-use crate::{Config, Error};
 
 /// Reads the tables that see IPv4 packets. Skips dunlin's own table, and the `known` tables that `iptables` has listed.
-pub(super) fn read(config: &Config, known: &[ForeignTable]) -> Result<Vec<ForeignTable>, Error> {
+pub(super) fn read(own_table: Option<&str>, known: &[ForeignTable]) -> Result<Vec<ForeignTable>, Error> {
     let nft = Program::nft()?;
     let mut tables = Vec::new();
     for line in nft.run(&["list", "tables"], "")?.lines() {
         let ["table", family @ ("ip" | "inet"), name] = line.split(' ').collect::<Vec<_>>()[..] else { continue };
         let is_known = family == "ip" && known.iter().any(|table| table.name == format!("iptables {name}"));
-        if is_known || name == config.table || !name.chars().all(|c| crate::config::is_plain(c) || c == '.') {
+        if is_known || Some(name) == own_table || !name.chars().all(|c| crate::config::is_plain(c) || c == '.') {
             continue;
         }
         // A table that was deleted in the meantime counts as empty.

@@ -36,12 +36,30 @@ pub(super) struct Packet {
     pub(super) input: String,
     /// The output device. Empty for a packet to the host itself.
     pub(super) output: String,
-    pub(super) source: Ipv4Addr,
-    pub(super) destination: Ipv4Addr,
+    /// The sender; none if it may be any address.
+    pub(super) source: Option<Ipv4Addr>,
+    /// The receiver; none if it may be any address.
+    pub(super) destination: Option<Ipv4Addr>,
     pub(super) protocol: &'static str,
     /// The destination port.
     pub(super) port: u16,
     pub(super) mark: u32,
+}
+
+impl Packet {
+    /// A UDP packet that arrives through a device for a port of the host, between any two addresses.
+    pub(super) fn to_port(device: &str, port: u16) -> Self {
+        Self {
+            hook: Hook::Input,
+            input: device.to_owned(),
+            output: String::new(),
+            source: None,
+            destination: None,
+            protocol: "udp",
+            port,
+            mark: 0,
+        }
+    }
 }
 
 /// A property of a packet that rules can match on.
@@ -178,8 +196,8 @@ impl Field {
         match self {
             Self::Input => Some(names(&packet.input)),
             Self::Output => Some(names(&packet.output)),
-            Self::Source => covers(packet.source),
-            Self::Destination => covers(packet.destination),
+            Self::Source => covers(packet.source?),
+            Self::Destination => covers(packet.destination?),
             Self::Family => Some(matches!(value, "ip" | "ipv4")),
             Self::Protocol => Some(value == packet.protocol),
             Self::Port => Some((first.parse::<u16>().ok()?..=last.parse().ok()?).contains(&packet.port)),

@@ -17,6 +17,7 @@ const TABLE_HANDLE: u16 = 4;
 /// The kind of packets that a table sees.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Family {
+    Ip,
     Inet,
     Bridge,
 }
@@ -24,6 +25,7 @@ pub(crate) enum Family {
 impl Family {
     pub(crate) const fn as_str(self) -> &'static str {
         match self {
+            Self::Ip => "ip",
             Self::Inet => "inet",
             Self::Bridge => "bridge",
         }
@@ -57,6 +59,7 @@ pub(crate) fn count_rules(socket: &mut Socket, family: Family, table: &str) -> i
 
 fn select(family: Family, table: &str) -> Vec<u8> {
     let family = match family {
+        Family::Ip => libc::NFPROTO_IPV4,
         Family::Inet => libc::NFPROTO_INET,
         Family::Bridge => libc::NFPROTO_BRIDGE,
     };

@@ -1,6 +1,6 @@
 //! Compares the findings of `diagnose` with real packets.
 
-use dunlin_firewall::{Culprit, Finding, Sysctl, Traffic};
+use dunlin_firewall::{Culprit, Finding, Sysctl, Traffic, diagnose_port};
 
 use crate::namespace::{SILENCE, exchange_udp, receive};
 
@@ -95,8 +95,8 @@ fn missing_table_and_wrong_kernel_settings_are_reported() {
     let mut lab = lab!();
     lab.apply();
     lab.one.net.run(
-        "nft flush ruleset; cd /proc/sys/net; echo 0 > bridge/bridge-nf-call-iptables
-         echo 900 > netfilter/nf_conntrack_tcp_timeout_established",
+        "nft flush ruleset; ip link set dlb0 type bridge nf_call_iptables 0
+         echo 900 > /proc/sys/net/netfilter/nf_conntrack_tcp_timeout_established",
     );
     let expected = [
         Finding::TableMissing,
@@ -104,4 +104,32 @@ fn missing_table_and_wrong_kernel_settings_are_reported() {
         Finding::ShortIdleTimeout { seconds: 900 },
     ];
     assert_eq!(lab.one.diagnose(), expected);
+}
+
+#[test]
+fn guests_that_the_setting_for_all_bridges_cuts_off_are_reported() {
+    let mut lab = lab!();
+    let [first, second] = lab.one.add_guests();
+    lab.one.add_engine_rules("iptables-nft");
+    lab.apply();
+    lab.one.net.run("echo 1 > /proc/sys/net/bridge/bridge-nf-call-iptables");
+    let _listener = second.listen(22);
+    assert!(first.is_dropped("10.9.0.3:22"));
+    assert_eq!(lab.one.diagnose(), [Finding::GuestsCutOff { bridge: "guests".into() }]);
+}
+
+#[test]
+fn policy_that_drops_the_agents_port_is_reported_with_and_without_peers() {
+    let lab = lab!();
+    let host = &lab.one.net;
+    let culprit = |peers: &[_]| host.enter(|| diagnose_port(7400, peers, Some("eth0"), None)).unwrap();
+    let policy = Some(Culprit { table: "iptables filter".into(), chain: "INPUT".into(), rule: None });
+    let (near, far) = ([192, 0, 2, 9].into(), [198, 51, 100, 9].into());
+    host.run("iptables-nft -P INPUT DROP");
+    assert_eq!(culprit(&[]), policy);
+    assert_eq!(culprit(&[near]), policy);
+    host.run("iptables-nft -A INPUT -s 192.0.2.0/24 -p udp --dport 7400 -j ACCEPT");
+    assert_eq!(culprit(&[]), None);
+    assert_eq!(culprit(&[near]), None);
+    assert_eq!(culprit(&[near, far]), policy);
 }

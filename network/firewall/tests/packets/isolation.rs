@@ -110,6 +110,16 @@ fn broadcast_does_not_reach_a_neighbour_of_another_network() {
 }
 
 #[test]
+fn guests_on_another_bridge_still_reach_each_other_under_the_engines_drop_policy() {
+    let mut lab = lab!();
+    let [first, second] = lab.one.add_guests();
+    lab.one.add_engine_rules("iptables-nft");
+    lab.apply();
+    first.open("10.9.0.3:22", &second.listen(22));
+    assert_eq!(lab.one.diagnose(), []);
+}
+
+#[test]
 fn network_names_cannot_change_the_rules() {
     let mut lab = lab!();
     let name = format!("a\" ; flush ruleset ;\n{{ $x ü{}", "y".repeat(300));

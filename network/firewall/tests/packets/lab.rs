@@ -30,7 +30,8 @@ impl Host {
     fn new(net: Namespace, number: u8) -> Self {
         let other = 3 - number;
         net.run(&format!(
-            "ip link add dlb0 address 02:00:00:00:00:0{number} type bridge; ip link set dlb0 up
+            "echo 0 > /proc/sys/net/bridge/bridge-nf-call-iptables
+             ip link add dlb0 address 02:00:00:00:00:0{number} type bridge; ip link set dlb0 up
              ip address add 10.200.{number}.1/24 dev dlb0
              ip link set dlt up; ip address add 10.200.{number}.1/32 dev dlt
              for pool in 10.200.0.0/16 10.201.0.0/16; do
@@ -58,7 +59,8 @@ impl Host {
             live: [].into(),
         };
         let [table, tunnel_device, bridge_prefix] = ["dunlin-1a2b", "dlt", "dlb"].map(str::to_owned);
-        let config = Config { table, tunnel_device, bridge_prefix, tunnel_port: 7401, mtu: 1280 };
+        let config =
+            Config { table, tunnel_device, bridge_prefix, tunnel_port: 7401, agent_port: Some(7400), mtu: 1280 };
         let firewall = net.enter(|| Firewall::new(config.clone())).expect("a firewall");
         Self { net, config, plan, firewall }
     }
@@ -118,8 +120,22 @@ impl Host {
 -A DOCKER-ISOLATION -i docker0 -o dlb0 -j DROP
 -A DOCKER-USER -j RETURN
 COMMIT
+*nat
+:DOCKER -
+-A PREROUTING -m addrtype --dst-type LOCAL -j DOCKER
+COMMIT
 END"
         ));
+    }
+
+    /// Puts two guests on a bridge of another program. The second has the address 10.9.0.3.
+    pub(crate) fn add_guests(&self) -> [Namespace; 2] {
+        self.net.run("ip link add guests up type bridge");
+        ["10.9.0.2", "10.9.0.3"].map(|address| {
+            let guest = Namespace::new().expect("a namespace");
+            self.attach(&guest, "guests", address);
+            guest
+        })
     }
 
     /// Publishes a container's port 80 as the engine does without its proxy. Needs the engine's rules.

@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 use std::time::Instant;
 
-use dunlin_firewall::{Repair, Sysctl};
+use dunlin_firewall::{EngineRules, Repair, Sysctl};
 use dunlin_gossip::model::NetworkName;
 use dunlin_network::Backends;
 
@@ -96,7 +96,7 @@ fn accept_rules_are_restored_after_engine_start_and_after_iptables_flush() {
 }
 
 #[test]
-fn closed_input_chain_opens_for_the_tunnel_dns_and_members_only() {
+fn closed_input_chain_opens_for_the_agent_the_tunnel_dns_and_members_only() {
     for iptables in IPTABLES {
         let mut lab = lab!();
         let (member, other) = (lab.container("10.200.1.2", &["a"]), lab.container("10.200.1.3", &["b"]));
@@ -107,7 +107,7 @@ fn closed_input_chain_opens_for_the_tunnel_dns_and_members_only() {
             .run(&format!("{iptables} -P INPUT DROP; {iptables} -A INPUT -m state --state ESTABLISHED -j ACCEPT"));
         lab.apply();
         let host = &lab.one.net;
-        for target in ["192.0.2.1:7401", "192.0.2.1:7402"] {
+        for target in ["192.0.2.1:7400", "192.0.2.1:7401", "192.0.2.1:7402"] {
             exchange_udp(&lab.lan.connect_udp(target), &host.bind_udp(target));
         }
         let dns = host.bind_udp("10.200.1.1:53");
@@ -138,11 +138,32 @@ fn changed_kernel_settings_are_restored() {
     let mut lab = lab!();
     let (stranger, server) = (lab.container("10.200.1.2", &["a"]), lab.container("10.200.1.3", &["b"]));
     lab.apply();
-    lab.one.net.run("cd /proc/sys/net; echo 0 > bridge/bridge-nf-call-iptables; echo 0 > ipv4/ip_forward");
+    lab.one.net.run("ip link set dlb0 type bridge nf_call_iptables 0; echo 0 > /proc/sys/net/ipv4/ip_forward");
     let listener = server.listen(80);
     stranger.open("10.200.1.3:80", &listener);
-    assert_eq!(lab.one.repair(), [Sysctl::Forwarding, Sysctl::BridgeNetfilter].map(Repair::Sysctl));
+    assert_eq!(lab.one.repair(), [Sysctl::BridgeNetfilter, Sysctl::Forwarding].map(Repair::Sysctl));
     assert!(stranger.is_refused("10.200.1.3:80"));
+}
+
+#[test]
+fn missing_rules_of_the_engine_are_noticed_and_empty_chains_do_not_hide_that() {
+    for (iptables, damage) in [("iptables-nft", "nft flush ruleset"), ("iptables-legacy", "iptables-legacy -F")] {
+        let lab = lab!();
+        let host = &lab.one.net;
+        let mut rules = host.enter(EngineRules::new).unwrap();
+        let mut are_missing = || host.enter(|| rules.are_missing()).unwrap();
+        lab.one.add_engine_rules(iptables);
+        assert!(!are_missing(), "{iptables}");
+        host.run(damage);
+        assert!(are_missing(), "{iptables}");
+        for _ in 0..2 {
+            host.enter(EngineRules::add_port_chains).unwrap();
+        }
+        host.run("iptables -A DOCKER -j ACCEPT; iptables -t nat -A DOCKER -j RETURN");
+        assert!(are_missing(), "{iptables}");
+        host.run("nft add table ip docker-bridges");
+        assert!(!are_missing(), "an engine that uses nftables has no rules in iptables");
+    }
 }
 
 #[test]

@@ -222,3 +222,22 @@ fn idle_connection_through_a_virtual_address_is_tracked_for_days() {
     lab.one.net.run("conntrack --flush");
     connection.exchange().expect("the next packet of the client makes a new entry");
 }
+
+#[test]
+fn half_closed_connection_through_a_stable_address_is_tracked_for_days() {
+    let mut lab = lab!();
+    let (client, server) = (lab.container("10.200.1.2", &["a"]), lab.container("10.200.2.2", &["a"]));
+    lab.serve(SERVICE, &["10.200.2.2"]);
+    fix(&mut lab, "a", "172.28.0.5", &["10.200.2.2"]);
+    lab.apply();
+    let listener = server.listen(80);
+    for address in [SERVICE, "172.28.0.5"] {
+        let connection = client.open(&format!("{address}:80"), &listener);
+        connection.client.shutdown(std::net::Shutdown::Write).expect("the client closes its half");
+        dunlin_test_host::wait::until("a long timeout", crate::namespace::PATIENCE, || {
+            let entry = lab.one.net.run(&format!("conntrack --dump --orig-dst {address}"));
+            let seconds: u32 = entry.split_whitespace().nth(2).and_then(|word| word.parse().ok()).expect("a timeout");
+            if entry.contains("CLOSE_WAIT") && seconds > 4 * 86_400 { Ok(()) } else { Err(entry) }
+        });
+    }
+}

@@ -53,6 +53,11 @@ pub(crate) fn for_header(settings: &Settings, at: IpAddr) -> HostAddresses {
 /// The line of `dunlin doctor` about the node's address. `now` is the address that a new agent would choose.
 pub(crate) fn check_address(settings: &Settings, at: IpAddr, now: IpAddr) -> CheckRow {
     let row = doctor::address(at, now);
+    if at.is_ipv6() && settings.bind.is_ipv4() {
+        let seen = format!("this node advertises {at}, but listens on IPv4 only");
+        let remedy = format!("restart the agent without --bind, or with --bind '[::]:{}'", settings.bind.port());
+        return CheckRow { verdict: Verdict::Fail, seen, remedy, ..row };
+    }
     if at != now || host::has_address(at) || listen_address(at, settings.bind.ip()) != at {
         return row;
     }
@@ -143,5 +148,13 @@ mod tests {
         assert_eq!(verdict("0.0.0.0:7400", "100.127.254.253"), Verdict::Fail);
         assert_eq!(verdict("127.0.0.1:7400", "100.127.254.253"), Verdict::Ok);
         assert_eq!(verdict("0.0.0.0:7400", "127.0.0.1"), Verdict::Ok);
+    }
+
+    #[test]
+    fn doctor_fails_for_an_ipv6_address_of_an_agent_that_listens_on_ipv4() {
+        let at = "::1".parse().unwrap();
+        let row = check_address(&Settings::of_test(Path::new("none")), at, at);
+        assert_eq!(row.verdict, Verdict::Fail);
+        assert_eq!(row.seen, "this node advertises ::1, but listens on IPv4 only");
     }
 }

@@ -199,17 +199,25 @@ fn first_source(towards: Option<SocketAddr>, source_of: impl Fn(SocketAddr) -> O
 }
 
 /// The wildcard address of the same IP family.
-fn wildcard_of(ip: IpAddr) -> IpAddr {
+pub(crate) fn wildcard_of(ip: IpAddr) -> IpAddr {
     match ip {
         IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
     }
 }
 
-/// The default listen address: the IPv4 wildcard, or the IPv6 wildcard on a host that has only IPv6.
+/// The default listen address. It is the IPv6 wildcard, which takes IPv4 too, if the node advertises an IPv6 address,
+/// a seed is one, or the host has only IPv6. Otherwise it is the IPv4 wildcard.
 #[must_use]
-pub fn default_bind() -> IpAddr {
-    wildcard_of(own_address(None))
+pub fn default_bind(advertise: Option<SocketAddr>, seeds: &[String]) -> IpAddr {
+    let seeds = seeds.iter().filter_map(|seed| seed.parse().ok());
+    let ipv6 = advertise.into_iter().chain(seeds).find(SocketAddr::is_ipv6);
+    wildcard_of(ipv6.map_or_else(|| own_address(None), |address| address.ip()))
+}
+
+/// The name of the interface that has this address.
+pub(crate) fn device_of(address: IpAddr) -> Option<String> {
+    interfaces().into_iter().find_map(|(name, own)| (own == address).then_some(name))
 }
 
 /// True if this host has the address `at`.
@@ -271,6 +279,13 @@ mod tests {
     #[test]
     fn source_address_towards_loopback_is_loopback() {
         assert_eq!(own_address(Some("127.0.0.1:9".parse().unwrap())), IpAddr::V4(Ipv4Addr::LOCALHOST));
+    }
+
+    #[test]
+    fn agent_listens_on_ipv6_if_it_advertises_or_joins_an_ipv6_address() {
+        let address = "[fd79::1]:7400";
+        assert_eq!(default_bind(address.parse().ok(), &[]), Ipv6Addr::UNSPECIFIED);
+        assert_eq!(default_bind(None, &["oslo:7400".to_owned(), address.to_owned()]), Ipv6Addr::UNSPECIFIED);
     }
 
     #[test]

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use dunlin_firewall::Finding;
 use dunlin_gossip::id::NodeId;
 use dunlin_network::{HostPlan, NetworkMap, gateway, overlapping_route};
-use dunlin_tunnel::{HostRoute, PeerStatus};
+use dunlin_tunnel::{ChosenRoute, HostRoute, PeerStatus};
 use ipnet::{IpNet, Ipv4Net};
 
 use super::footprint::Footprint;
@@ -36,8 +36,20 @@ pub(crate) struct Observations {
     /// The routes of other programs that overlap a pool, each with that pool.
     pub(crate) overlaps: std::io::Result<Vec<(HostRoute, Ipv4Net)>>,
     pub(crate) has_subnet: bool,
+    /// A route that takes packets of the service network elsewhere.
+    pub(crate) diversion: std::io::Result<Option<Diversion>>,
     /// The paths to some or all of the live peers.
     pub(crate) paths: std::io::Result<Vec<PeerPath>>,
+}
+
+/// An address of the pools for which the kernel chooses none of dunlin's devices.
+#[derive(Debug)]
+pub(crate) struct Diversion {
+    pub(crate) address: Ipv4Addr,
+    /// The route that the kernel chooses; none if it refuses to send.
+    pub(crate) route: Option<ChosenRoute>,
+    /// The cluster's whole range.
+    pub(crate) range: Ipv4Net,
 }
 
 /// The path through the tunnel to one live peer.
@@ -89,6 +101,7 @@ impl Checkup {
             findings: dunlin_firewall::diagnose(&self.footprint.firewall(), &plan),
             overlaps: self.find_overlaps(),
             has_subnet: plan.address.is_some(),
+            diversion: self.find_diversion(&plan),
             // A host without a subnet has no route into the tunnel.
             paths: if plan.address.is_some() { self.ping_peers(&plan) } else { Ok(Vec::new()) },
         }
@@ -104,6 +117,20 @@ impl Checkup {
             Some((route, pool))
         });
         Ok(overlaps.collect())
+    }
+
+    /// Asks the kernel for its route to each peer's subnets, to the services, and to this host's own containers.
+    fn find_diversion(&self, plan: &HostPlan) -> std::io::Result<Option<Diversion>> {
+        let peers = plan.peers.iter().flat_map(|peer| &peer.subnets).copied().map(gateway);
+        let own = plan.live.iter().filter(|address| plan.subnets.iter().any(|subnet| subnet.contains(*address)));
+        let addresses = peers.chain(plan.virtual_addresses.keys().chain(own).copied());
+        for address in addresses.filter(|_| plan.address.is_some()) {
+            let route = dunlin_tunnel::look_up_route(address.into())?;
+            if route.as_ref().is_none_or(|route| !self.footprint.owns(&route.device)) {
+                return Ok(Some(Diversion { address, route, range: plan.pools.range() }));
+            }
+        }
+        Ok(None)
     }
 
     fn ping_peers(&self, plan: &HostPlan) -> std::io::Result<Vec<PeerPath>> {

@@ -21,6 +21,9 @@ pub(crate) struct Footprint {
     tag: u16,
     /// The tunnel's port, which the host's firewall lets in.
     pub(super) port: u16,
+    /// The agent's port, which the host's firewall lets in too. Release 0.2.0 did not save it.
+    #[serde(default)]
+    pub(super) agent_port: Option<u16>,
 }
 
 impl Footprint {
@@ -29,7 +32,11 @@ impl Footprint {
         let path = std::path::absolute(data).unwrap_or_else(|_| data.to_owned());
         let bytes = path.components().flat_map(|part| part.as_os_str().as_encoded_bytes());
         // The tag appears in names that outlive the program, so it must not depend on a library's hash function.
-        Self { tag: bytes.fold(0, |tag: u16, byte| tag.wrapping_mul(251).wrapping_add(u16::from(*byte))), port }
+        Self {
+            tag: bytes.fold(0, |tag: u16, byte| tag.wrapping_mul(251).wrapping_add(u16::from(*byte))),
+            port,
+            agent_port: None,
+        }
     }
 
     /// Loads the saved footprint. Returns `None` if the service network is not set up for this node.
@@ -37,9 +44,9 @@ impl Footprint {
         serde_json::from_slice(&fs::read(file(data)).ok()?).ok()
     }
 
-    /// This footprint with another port.
-    pub(super) const fn with_port(self, port: u16) -> Self {
-        Self { port, ..self }
+    /// This footprint with other ports for the tunnel and the agent.
+    pub(super) const fn with_ports(self, port: u16, agent_port: u16) -> Self {
+        Self { port, agent_port: Some(agent_port), ..self }
     }
 
     /// Saves the footprint, which marks the service network as set up. The names then survive a move of the data
@@ -100,6 +107,7 @@ impl Footprint {
             tunnel_device: self.device(),
             bridge_prefix: self.bridge_prefix(),
             tunnel_port: self.port,
+            agent_port: self.agent_port,
             mtu: MTU,
         }
     }
@@ -156,6 +164,12 @@ mod tests {
         assert!(!own.owns(&footprint("/srv/n2").bridge(subnet)));
         assert!(Footprint::is_docker_network(&own.docker_network(subnet), subnet));
         assert!(!Footprint::is_docker_network("dunlin-shop_default", subnet));
+    }
+
+    #[test]
+    fn footprint_of_release_0_2_0_is_read() {
+        let read: Footprint = serde_json::from_str(r#"{"tag":7,"port":7401}"#).unwrap();
+        assert_eq!(read, Footprint { tag: 7, port: 7401, agent_port: None });
     }
 
     #[test]

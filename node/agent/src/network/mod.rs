@@ -6,6 +6,8 @@
 //! rules in place. The next agent changes nothing until its node knows the whole cluster.
 
 mod checkup;
+mod dockerd;
+mod engine_watch;
 mod footprint;
 mod ping;
 mod probe;
@@ -16,7 +18,9 @@ mod status;
 mod worker;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use dunlin_core::Node;
@@ -28,8 +32,10 @@ use dunlin_network::{NetworkMap, Reachability};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
-pub(crate) use checkup::{Checkup, Observations, PathState, PeerPath};
+pub(crate) use checkup::{Checkup, Diversion, Observations, PathState, PeerPath};
 pub use dunlin_tunnel::run as run_tunnel;
+pub(crate) use engine_watch::EngineSurvey;
+use engine_watch::EngineWatch;
 pub(crate) use footprint::{Footprint, forget_key};
 pub(crate) use removal::has_network;
 pub(crate) use removal::remove_for_good;
@@ -40,6 +46,7 @@ pub(crate) use status::{ServiceNetworkStatus, TunnelPeerStatus};
 pub(crate) use worker::Report;
 use worker::{Wanted, WorkerStatus};
 
+use crate::driver::Drivers;
 use crate::host::clock;
 
 /// The MTU of the tunnel and of the containers' interfaces. It fits every path, and a Docker network cannot change it.
@@ -65,6 +72,7 @@ pub(crate) struct Network {
     /// The last report that the core got, and when the next one may follow.
     reported: PathReport,
     report_at: Instant,
+    lacks_engine_rules: Arc<AtomicBool>,
 }
 
 /// The main loop's state and channels for a running worker.
@@ -81,6 +89,8 @@ struct Active {
     is_stale: bool,
     publish_at: Instant,
     check_peers_at: Instant,
+    /// True if an agent of release 0.2.0 has run the network since the host booted.
+    follows_0_2_0: bool,
     _lock: startup::HostLock,
 }
 
@@ -157,11 +167,34 @@ impl Network {
             return None;
         }
         self.report_at = now + CHECK_PERIOD;
-        let report = self.active.as_ref().map(Active::report).unwrap_or_default();
+        let mut report = self.active.as_ref().map(Active::report).unwrap_or_default();
+        report.faults.lacks_engine_rules = self.lacks_engine_rules();
         (report != self.reported).then(|| {
             self.reported.clone_from(&report);
             report
         })
+    }
+
+    /// The task that watches the engine of the node at address `own`. A node on a loopback address shares its machine,
+    /// and leaves that to others.
+    pub(crate) fn watch_engine(&self, drivers: Arc<Drivers>, own: IpAddr) -> impl Future<Output = ()> + use<> {
+        let active = self.active.as_ref().ok();
+        let reports = active.map(|active| active.reports.clone());
+        let applied = active.filter(|active| active.follows_0_2_0).map(|_| self.applied.clone());
+        let watch = EngineWatch { drivers, lacks_rules: Arc::clone(&self.lacks_engine_rules), reports };
+        async move {
+            if let Some(applied) = applied {
+                watch.restore_bridge_defaults(applied).await;
+            }
+            if watch.reports.is_some() || !own.is_loopback() {
+                watch.watch_rules().await;
+            }
+        }
+    }
+
+    /// True if another program has removed the engine's firewall rules.
+    pub(crate) fn lacks_engine_rules(&self) -> bool {
+        self.lacks_engine_rules.load(Ordering::Relaxed)
     }
 
     /// The ids of the down nodes whose hosts still answer.
@@ -205,7 +238,7 @@ impl Active {
             unreachable: self.reachability.unreachable().take(NetworkFaults::MAX_PEERS).collect(),
             relayed: relayed.map(|(node, _)| *node).take(NetworkFaults::MAX_PEERS).collect(),
             failure: status.lasting_failure.clone(),
-            lacks_engine_rules: false,
+            ..NetworkFaults::default()
         };
         PathReport { faults, without_agent: self.reachability.without_agent().collect() }
     }

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use dunlin_core::contract::{NodeEvent, PathReport};
 use dunlin_firewall::Firewall;
@@ -111,7 +112,8 @@ impl Network {
         let (reports, queue) = mpsc::channel(REPORT_QUEUE);
         let (publisher, applied) = watch::channel(None);
         let saved = Footprint::load(data);
-        let footprint = saved.map_or_else(|| Footprint::derive(data, port), |saved| saved.with_port(port));
+        let footprint = saved.unwrap_or_else(|| Footprint::derive(data, port)).with_ports(port, settings.bind.port());
+        let follows_0_2_0 = saved.is_some_and(|saved| saved.agent_port.is_none()) && has_device(footprint);
         let Opened { lock, tunnel, firewall, info } = match open(settings, footprint, saved, own, drivers).await {
             Ok(opened) => opened,
             Err(obstacle) => {
@@ -143,13 +145,20 @@ impl Network {
             is_stale: true,
             publish_at: clock::now(),
             check_peers_at: clock::now(),
+            follows_0_2_0,
             _lock: lock,
         };
         Ok((Self::new(Ok(active), applied), queue))
     }
 
     fn new(active: Result<Active, Obstacle>, applied: AppliedMap) -> Self {
-        Self { active, applied, reported: PathReport::default(), report_at: clock::now() }
+        Self {
+            active,
+            applied,
+            reported: PathReport::default(),
+            report_at: clock::now(),
+            lacks_engine_rules: Arc::default(),
+        }
     }
 }
 
@@ -181,7 +190,7 @@ async fn open(
         drivers.check_engine_for_network().await?;
     }
     let settings = settings.clone();
-    let opening = tokio::task::spawn_blocking(move || open_devices(&settings, footprint, saved != Some(footprint)));
+    let opening = tokio::task::spawn_blocking(move || open_devices(&settings, footprint, saved));
     opening.await.map_err(|error| Obstacle::System { action: "open the tunnel", source: io::Error::other(error) })?
 }
 
@@ -198,11 +207,17 @@ fn check_dns_port(settings: &Settings) -> Result<(), Obstacle> {
     }
 }
 
-fn open_devices(settings: &Settings, footprint: Footprint, is_new: bool) -> Result<Opened, Obstacle> {
+/// True if an agent has opened the tunnel since the host booted.
+fn has_device(footprint: Footprint) -> bool {
+    nix::net::if_::if_nametoindex(footprint.device().as_str()).is_ok()
+}
+
+fn open_devices(settings: &Settings, footprint: Footprint, saved: Option<Footprint>) -> Result<Opened, Obstacle> {
     let data = &settings.data_dir;
+    let is_new = saved.is_none_or(|saved| saved.port != footprint.port);
     // The check runs `nft`, which is slow, and peers wait only a second for a restart. If the device exists, the check
     // has passed before, so skip it.
-    if is_new || nix::net::if_::if_nametoindex(footprint.device().as_str()).is_err() {
+    if is_new || !has_device(footprint) {
         dunlin_firewall::check_prerequisites()?;
     }
     let lock = HostLock::take()?;
@@ -226,7 +241,11 @@ fn open_devices(settings: &Settings, footprint: Footprint, is_new: bool) -> Resu
         command: vec![settings.keeper.clone().into(), "tunnel".into()],
         force_user_space: settings.network.mode == NetworkMode::UserSpace,
     })?;
-    if is_new && let Err(source) = footprint.save(data) {
+    // A running network is not given up because a full disk cannot record the agent's port.
+    if saved != Some(footprint)
+        && let Err(source) = footprint.save(data)
+        && is_new
+    {
         dunlin_tunnel::remove(&footprint.device(), &footprint::tunnel_folder(data))?;
         return Err(Obstacle::System { action: "write network/footprint.json", source });
     }

@@ -98,6 +98,8 @@ pub(super) struct Worker {
     firewall: Firewall,
     wished_pool: Option<Ipv4Net>,
     pending: Option<Pending>,
+    /// Why the tunnel's last repair failed. That is the cause of any failure to apply a plan to it.
+    tunnel_error: Option<String>,
     /// The routes that were last reported to the main loop.
     routes: Option<Vec<Ipv4Net>>,
     ticks: u32,
@@ -133,6 +135,7 @@ impl Worker {
             firewall,
             wished_pool,
             pending,
+            tunnel_error: None,
             routes,
             ticks: 0,
             was_failing: false,
@@ -184,7 +187,10 @@ impl Worker {
         parts.retain(|part| {
             let outcome = match part {
                 Part::Firewall => self.firewall.apply(plan).map_err(|error| error.to_string()),
-                Part::Tunnel => self.configure_tunnel(plan, wanted).map_err(|error| error.to_string()),
+                Part::Tunnel => {
+                    let configured = self.configure_tunnel(plan, wanted).map_err(|error| error.to_string());
+                    self.tunnel_error.clone().map_or(configured, Err)
+                }
             };
             !self.record_outcome(*part, outcome)
         });
@@ -219,6 +225,7 @@ impl Worker {
         let firewall = self.firewall.repair();
         self.record_repairs(Part::Firewall, firewall);
         let tunnel = self.tunnel.tick();
+        self.tunnel_error = tunnel.as_ref().err().map(ToString::to_string);
         self.record_repairs(Part::Tunnel, tunnel);
         self.apply_pending();
         self.ticks = self.ticks.wrapping_add(1);

@@ -2,6 +2,7 @@
 //! wait, such as a DNS query, run outside the loop.
 
 mod network;
+mod port;
 mod space;
 mod zone;
 
@@ -21,7 +22,6 @@ use crate::network::Checkup;
 use crate::run::Agent;
 use crate::status::snapshot::StatusSnapshot;
 
-pub(crate) use network::check_network;
 pub(crate) use space::add_free_space;
 pub(crate) use zone::{Serves, ask_for_cluster, dns, resolved_conf, resolver};
 
@@ -42,6 +42,8 @@ const DIFFERS_MS: u64 = 60_000;
 const DAY_S: u64 = 86_400;
 /// The name of the check of the data directory's disk.
 const DISK: &str = "disk";
+/// The name of the check of the agent's port.
+const PORT: &str = "port";
 
 /// The results of the checks inside the loop, and the inputs for the checks outside it.
 #[derive(Debug)]
@@ -50,7 +52,21 @@ pub(crate) struct LoopChecks {
     pub(crate) dns: Vec<SocketAddr>,
     pub(crate) zone: String,
     pub(crate) cluster: String,
-    pub(crate) network: Option<Checkup>,
+    pub(crate) network: NetworkChecks,
+}
+
+/// The input of [`check_network`].
+#[derive(Debug)]
+pub(crate) struct NetworkChecks {
+    port: port::PortCheck,
+    service_network: Option<Checkup>,
+}
+
+/// Checks the agent's port and the service network. Both wait for programs and packets, so this runs outside the loop.
+pub(crate) async fn check_network(checks: NetworkChecks) -> Vec<CheckRow> {
+    let (mut rows, port) = tokio::join!(network::check_service_network(checks.service_network), checks.port.finish());
+    rows.push(port);
+    rows
 }
 
 fn check(check: &str, verdict: Verdict, seen: impl Into<String>, remedy: &str) -> CheckRow {
@@ -71,7 +87,6 @@ impl Agent {
             own_clock(snapshot.clock_offset_ms),
             peer_clocks(snapshot.clock_offset_ms.unwrap_or(0), &offsets),
             disk(&snapshot),
-            port(&snapshot, doubted(self.counters.renewed, clock::now())),
             certificate(snapshot.trust.certificate_until_ms, self.certs.lifetime),
         ];
         let lives = |row: &&NodeRow| matches!(row.state, Some(MemberState::Alive | MemberState::Suspect));
@@ -88,7 +103,17 @@ impl Agent {
         checks.extend([replicas(&query::allocations(&self.node)), writers(&snapshot), queues(&snapshot)]);
         checks.push(network::check_participation(&self.network));
         checks.push(network::check_hosts(&query::network_problems(&self.node)));
-        let network = self.network.checkup(self.me);
+        checks.extend(network::check_engine_rules(&self.network));
+        let bound = self.net.local_addr();
+        let header = self.node.view().nodes().get(&self.me).and_then(|own| own.stated());
+        let port = port::PortCheck {
+            row: port(&snapshot, doubted(self.counters.renewed, clock::now())),
+            members: self.list_members(),
+            own: header.map_or_else(|| bound.ip(), |header| header.service_address),
+            bound,
+            own_table: self.network.snapshot().device,
+        };
+        let network = NetworkChecks { port, service_network: self.network.checkup(self.me) };
         LoopChecks { checks, dns: listens.to_vec(), zone: zone.to_owned(), cluster, network }
     }
 }
@@ -149,9 +174,10 @@ fn port(snapshot: &StatusSnapshot, doubted: Option<u64>) -> CheckRow {
     let there = snapshot.peers.iter().filter(|peer| peer.state != MemberState::Left);
     let ages: Vec<Option<u64>> = there.map(|peer| peer.view_age_ms).collect();
     if snapshot.peers.is_empty() {
-        return check("port", Verdict::Ok, "there are no other members", "");
+        return check(PORT, Verdict::Ok, "there are no other members", "");
     }
-    let remedy = "allow UDP to this node's port on both hosts and in the network between them; see --advertise";
+    let remedy =
+        "check that the other agents run and that UDP reaches their port; if all have new addresses, see --join";
     let renewed =
         doubted.map_or_else(String::new, |ago| format!("; peers declared this node dead {} s ago", seconds(ago)));
     match newest {
@@ -164,15 +190,15 @@ fn port(snapshot: &StatusSnapshot, doubted: Option<u64>) -> CheckRow {
             };
             let (of, within, age) = (ages.len(), within / 1_000, seconds(age));
             let seen = format!("{heard} of {of} members were heard within {within} s, the last {age} s ago{renewed}");
-            check("port", verdict, seen, remedy)
+            check(PORT, verdict, seen, remedy)
         }
         Some(age) => {
-            check("port", Verdict::Fail, format!("no packet from any peer for {} s{renewed}", seconds(age)), remedy)
+            check(PORT, Verdict::Fail, format!("no packet from any peer for {} s{renewed}", seconds(age)), remedy)
         }
         None => {
             let last = snapshot.peers.iter().filter_map(|peer| peer.view_age_ms).min();
             let last = last.map_or_else(String::new, |age| format!("; the last packet came {} s ago", seconds(age)));
-            check("port", Verdict::Fail, format!("this node sees no other live member{last}"), remedy)
+            check(PORT, Verdict::Fail, format!("this node sees no other live member{last}"), remedy)
         }
     }
 }

@@ -28,7 +28,7 @@ pub(crate) struct Agent {
     /// Set this node's name [default: its current name, or the host name for a new node]
     #[arg(long, value_name = "NAME")]
     pub(crate) name: Option<String>,
-    /// Listen for other nodes on this UDP address [default: 0.0.0.0:7400, or `::` on a host without IPv4]
+    /// Listen for other nodes on this UDP address [default: 0.0.0.0:7400, or `::` with an IPv6 address or seed]
     #[arg(long, value_name = "ADDR:PORT")]
     pub(crate) bind: Option<SocketAddr>,
     /// Advertise this address to other nodes [default: the bind address, or the local address that routes to the first

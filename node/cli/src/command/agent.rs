@@ -165,19 +165,21 @@ pub(super) fn settings(args: &Agent, data_dir: &Path) -> Result<Settings, Failur
         ),
         None => None,
     };
-    let bind = args.bind.or(file.bind).unwrap_or_else(|| SocketAddr::new(host::default_bind(), PORT));
+    let advertise = args.advertise.or(file.advertise);
+    let join = first_filled(&args.join, file.join);
+    let bind = args.bind.or(file.bind).unwrap_or_else(|| SocketAddr::new(host::default_bind(advertise, &join), PORT));
     let found = host::capacity();
     let declared = devices(&first_filled(&args.device, file.device))?;
     let (devices, gpus) = gpus::merge_declared(declared, gpus::find(Path::new("/")));
     let keeper = std::env::current_exe().map_err(|e| Failure::failed(format!("cannot find this binary: {e}")))?;
     Ok(Settings {
         data_dir: data_dir.to_owned(),
-        join: first_filled(&args.join, file.join),
+        join,
         token: token(args, std::env::var("DUNLIN_TOKEN").ok(), file.token_file.as_deref())?,
         token_file: file.token_file,
         name,
         bind,
-        advertise: args.advertise.or(file.advertise),
+        advertise,
         dns: first_filled(&args.dns, file.dns),
         dns_allow: parse_all(&first_filled(&args.dns_allow, file.dns_allow), "--dns-allow 192.0.2.0/24")?,
         dns_rate: Some(args.dns_rate.or(file.dns_rate).unwrap_or(DNS_RATE)).filter(|rate| *rate > 0),

@@ -1,16 +1,35 @@
 //! Reads the engine's default network, which provides the host's address for containers and the engine's run id.
+//! Also asks what the engine needs of the host's bridges.
 
 use std::net::IpAddr;
 
 use bollard::Docker;
 use bollard::errors::Error;
-use bollard::query_parameters::InspectNetworkOptions;
+use bollard::models::LocalNodeState;
+use bollard::query_parameters::{InspectNetworkOptions, ListNetworksOptions};
 
 use super::engine::{call, status};
+use crate::driver::Drivers;
 use crate::host;
+use crate::network::EngineSurvey;
 
 /// The Docker option that names a network's interface.
 pub(super) const BRIDGE_OPTION: &str = "com.docker.network.bridge.name";
+/// The option that lets the containers of a network reach each other.
+const ICC_OPTION: &str = "com.docker.network.bridge.enable_icc";
+
+impl Drivers {
+    /// Returns `None` if the engine does not answer.
+    pub(crate) async fn survey_engine(&self) -> Option<EngineSurvey> {
+        let docker = self.shared.engine.client().ok()?;
+        let info = call(docker.info()).await.ok()?;
+        let networks = call(docker.list_networks(None::<ListNetworksOptions>)).await.ok()?;
+        let is_in_swarm = info.swarm.and_then(|swarm| swarm.local_node_state) == Some(LocalNodeState::ACTIVE);
+        let mut icc = networks.iter().filter_map(|network| network.options.as_ref()?.get(ICC_OPTION));
+        let filters_bridges = is_in_swarm || icc.any(|value| !["true", "1"].contains(&value.as_str()));
+        Some(EngineSurvey { version: info.server_version.unwrap_or_default(), filters_bridges })
+    }
+}
 
 /// Returns an id that changes when an engine restart stops all containers: the id of the default network. Docker
 /// recreates that network on such a restart, and keeps it if containers survive. Podman's containers always survive,

@@ -32,6 +32,7 @@ use super::bridge::BRIDGE_OPTION;
 use super::engine::{Engine, PING_TIMEOUT, call, describe_error, status};
 use super::volumes::sees_host;
 use crate::driver::Drivers;
+use crate::driver::process::runner::blocking;
 use crate::host;
 use crate::network::{AppliedMap, Footprint, MTU};
 
@@ -192,6 +193,10 @@ impl Engine {
                 .await
                 .map_err(refused)?;
         }
+        // Containers on a new bridge would not be isolated from each other until the firewall's next check.
+        let bridge = link.footprint.bridge(subnet);
+        let filter = move || dunlin_firewall::filter_bridge(&bridge).map_err(std::io::Error::other);
+        blocking(filter).await.map_err(|error| error.to_string())?;
         *checked = Some((subnet, Instant::now()));
         Ok(name)
     }

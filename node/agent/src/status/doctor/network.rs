@@ -6,8 +6,9 @@ use dunlin_core::query::ProblemRow;
 use dunlin_firewall::{Finding, Traffic};
 
 use super::check;
+use super::port::describe_route;
 use crate::api::types::{CheckRow, Verdict};
-use crate::network::{Checkup, MTU, Network, Observations, PathState, PeerPath};
+use crate::network::{Checkup, Diversion, MTU, Network, Observations, PathState, PeerPath};
 
 const NETWORK: &str = "network";
 const FIREWALL: &str = "firewall";
@@ -31,6 +32,13 @@ pub(super) fn check_participation(network: &Network) -> CheckRow {
     }
 }
 
+/// The line about an engine whose rules are gone.
+pub(super) fn check_engine_rules(network: &Network) -> Option<CheckRow> {
+    let seen = "Docker's firewall rules are gone, so published ports may not work and new networks fail";
+    let remedy = "restart Docker; `flush ruleset`, as in /etc/nftables.conf, deletes its rules at every reload";
+    network.lacks_engine_rules().then(|| check(FIREWALL, Verdict::Fail, seen, remedy))
+}
+
 /// Repeats the problems that any node reports about the paths between hosts, or about its own host's network.
 pub(super) fn check_hosts(problems: &[ProblemRow]) -> CheckRow {
     if problems.is_empty() {
@@ -41,9 +49,9 @@ pub(super) fn check_hosts(problems: &[ProblemRow]) -> CheckRow {
 }
 
 /// Checks the firewall, the routes and the tunnel. It waits for programs and pings, so it runs outside the loop.
-pub(crate) async fn check_network(checkup: Option<Checkup>) -> Vec<CheckRow> {
+pub(super) async fn check_service_network(checkup: Option<Checkup>) -> Vec<CheckRow> {
     let Some(checkup) = checkup else { return Vec::new() };
-    let Observations { findings, overlaps, has_subnet, paths } =
+    let Observations { findings, overlaps, has_subnet, diversion, paths } =
         match tokio::task::spawn_blocking(move || checkup.observe()).await {
             Ok(observations) => observations,
             Err(error) => return vec![unchecked(FIREWALL, error)],
@@ -55,7 +63,12 @@ pub(crate) async fn check_network(checkup: Option<Checkup>) -> Vec<CheckRow> {
         Ok(findings) => findings.iter().map(judge_finding).collect(),
         Err(error) => vec![unchecked(FIREWALL, error)],
     };
-    rows.push(match overlaps {
+    if let Ok(Some(diversion)) = &diversion {
+        // Pings take the same wrong way, so they say nothing about the tunnel.
+        rows.push(judge_diversion(diversion));
+        return rows;
+    }
+    rows.push(match diversion.and(overlaps) {
         Ok(overlaps) => {
             let texts = overlaps.iter().map(|(route, pool)| {
                 let device = route.device.as_ref().map(|device| format!(" on {device}")).unwrap_or_default();
@@ -87,11 +100,24 @@ fn judge_finding(finding: &Finding) -> CheckRow {
         Finding::Blocked { .. } => {
             (Verdict::Fail, "accept traffic from dunlin's tunnel and bridges there; dunlin filters it itself")
         }
+        Finding::GuestsCutOff { .. } => {
+            (Verdict::Warn, "dunlin does not need it; unless another program does, set it to 0 with `sysctl`")
+        }
         Finding::PortsUnguarded => (Verdict::Warn, "use a kernel that has the nftables family `bridge`"),
         Finding::ShortIdleTimeout { .. } => (Verdict::Warn, "raise net.netfilter.nf_conntrack_tcp_timeout_established"),
         Finding::TrackingNearlyFull { .. } => (Verdict::Warn, "raise net.netfilter.nf_conntrack_max"),
     };
     check(FIREWALL, verdict, finding.to_string(), remedy)
+}
+
+fn judge_diversion(Diversion { address, route, range }: &Diversion) -> CheckRow {
+    let way = route.as_ref().map_or_else(|| "have no route".to_owned(), describe_route);
+    let remedy = if route.as_ref().is_some_and(|route| route.table.is_some()) {
+        format!("exempt the range from that VPN or rule: ip rule add to {range} lookup main")
+    } else {
+        "remove that route, or choose another range with `dunlin network pool`".to_owned()
+    };
+    check(ROUTES, Verdict::Fail, format!("packets for {address} in the service network {way}"), &remedy)
 }
 
 fn judge_routes(overlaps: &[String], has_subnet: bool) -> CheckRow {
