@@ -417,7 +417,11 @@ fn volume_has_one_home_and_is_deleted_by_rm_volumes() {
         assert!(output.status.success(), "{args:?}: {}", text(&output.stderr));
     };
     run_ok(&["scale", "shop/db=0"]);
-    until("the volume to be deleted from the engine", TIMEOUT, || docker(&["volume", "rm", &volume]));
+    until("the volume to be deleted from the engine", TIMEOUT, || {
+        let holder = docker(&["ps", "--all", "--quiet", "--filter", &format!("label=dunlin.holds={volume}")])?;
+        let _none_yet = docker(&["rm", &holder]);
+        docker(&["volume", "rm", &volume])
+    });
     run_ok(&["scale", "shop/db=2"]);
     until("both to wait for their data", TIMEOUT, || {
         let rows = fixture.cluster.ps(0)?;

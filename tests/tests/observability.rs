@@ -92,7 +92,15 @@ fn status_metrics_doctor_and_events_show_peer_state() {
     let document: Value = serde_json::from_str(&document).expect("JSON");
     for (path, verbs) in document["paths"].as_object().expect("paths") {
         // These paths need query parameters or do not return JSON.
-        let others = ["/v1/logs", "/v1/explain", "/v1/dns", "/v1/dns/zone", "/v1/registries/digest", "/metrics"];
+        let others = [
+            "/v1/logs",
+            "/v1/explain",
+            "/v1/dns",
+            "/v1/dns/zone",
+            "/v1/registries/digest",
+            "/v1/unnamed-volumes",
+            "/metrics",
+        ];
         if verbs["get"].is_object() && path != "/v1/changes" && !others.contains(&path.as_str()) {
             let (status, body) = get(node, path);
             assert!(status.contains("200") && serde_json::from_str::<Value>(&body).is_ok(), "{path}: {status}");

@@ -107,10 +107,7 @@ fn folder_is_created_has_one_home_and_is_never_deleted() {
     assert!(text(&shop.run(&["volume", "rm", "./data"]).stderr).contains("in use by service"));
     shop.run_ok(&["rm", "shop"]);
     let printed = shop.run_ok(&["volume", "rm", "./data"]);
-    assert!(
-        printed.contains(&format!("the home of {} is forgotten; the folder stays on", data.display())),
-        "{printed}"
-    );
+    assert!(printed.contains(&format!("the home of {} is forgotten; it stays on", data.display())), "{printed}");
     assert_eq!(fs::read_to_string(data.join("rows")).expect("its data"), "kept\n");
     assert_eq!(shop.cluster.nodes[0].json(&["volume", "ls"]), Ok(serde_json::json!([])));
 }

@@ -64,7 +64,13 @@ fn with_folder_homes(mut project: Project, is_file: &dyn Fn(&str) -> bool) -> Pr
     let folders = project.paths.iter().filter(|(path, usage)| usage.is_beside && is_folder(path));
     let paths = folders.map(|(path, usage)| (path.clone(), LocalPath { usage: *usage, ..LocalPath::default() }));
     let cluster = Cluster::empty();
-    let deploy = Deploy::new(crate::operators::stack(), project.services.clone(), paths.collect(), [].into(), &cluster);
+    let deploy = Deploy::new(
+        crate::operators::stack(),
+        project.services.clone(),
+        paths.collect(),
+        &Default::default(),
+        &cluster,
+    );
     if let Ok(decided) = deploy.decide(&cluster, &Survey::new()) {
         project.services = decided.services;
     }

@@ -21,7 +21,7 @@ fn each_remedy_about_a_volume_leads_to_a_running_service() {
     }
     let site = Site::start(2);
     std::thread::scope(|scope| {
-        for case in [lost_volume, two_volumes, busy_restore, other_options, hidden_unnamed_volume] {
+        for case in [lost_volume, empty_restore, two_volumes, busy_restore, other_options, hidden_unnamed_volume] {
             scope.spawn({
                 let site = &site;
                 move || case(site)
@@ -40,6 +40,20 @@ fn lost_volume(site: &Site) {
     let said = until_shown(first, &["ps", "lost/db"], "its host has no volume lost_data");
     follow(site, &said, "dunlin volume rm", "");
     assert_eq!(inside(first, "lost/db", "ls /data"), "");
+}
+
+fn empty_restore(site: &Site) {
+    let first = &site.hosts[0];
+    first.deploy("empty", &with_volume("{}"));
+    let other = &site.hosts[1 - host_of(site, "empty/db")];
+    stop(site, "empty/db");
+    other.sh("docker volume create empty_data");
+    let said = run(first, "/root", &["volume", "home", "empty_data", &other.name]).unwrap();
+    assert!(said.contains("volume empty_data is empty on"), "{said}");
+    run(first, "/root", &["scale", "empty/db=1"]).unwrap();
+    let said = until_shown(first, &["ps", "empty/db"], "is empty: restore it");
+    follow(site, &said, "dunlin volume home", &other.name);
+    assert_eq!(inside(first, "empty/db", "ls /data"), "");
 }
 
 fn two_volumes(site: &Site) {
@@ -70,8 +84,7 @@ fn other_options(site: &Site) {
     first.deploy("options", &with_volume("{}"));
     let memory = with_volume("{driver_opts: {type: tmpfs, device: tmpfs}}");
     first.write("/root/options/compose.yaml", &memory);
-    run(first, "/root/options", &["deploy"]).unwrap();
-    let said = until_shown(first, &["ps", "options/db"], "was made with another driver");
+    let said = run(first, "/root/options", &["deploy"]).unwrap_err();
     follow(site, &said, "dunlin rm", "");
     until_shown(first, &remedy(&said, "dunlin volume rm")[1..], "removed");
     first.deploy("options", &memory);
@@ -85,6 +98,11 @@ fn hidden_unnamed_volume(site: &Site) {
     until_shown(first, &["volume", "ls"], "hidden/db.1:/data");
     first.write("/root/hidden/compose.yaml", with_volume("{}"));
     let said = run(first, "/root/hidden", &["deploy"]).unwrap_err();
-    first.deploy("hidden", &with_volume(&format!("{{{}}}", remedy(&said, "name:").join(" "))));
-    assert_eq!(inside(first, "hidden/db", "cat /data/rows"), "rows");
+    let named = with_volume(&format!("{{{}}}", remedy(&said, "name:").join(" ")));
+    first.deploy("hidden", &named);
+    assert_eq!(inside(first, "hidden/db", "mkdir /data/sub; touch /data/sub/upload; cat /data/rows"), "rows");
+
+    first.write("/root/hidden/compose.yaml", named.replace("'data:/data'", "'data:/data', /data/sub"));
+    let said = run(first, "/root/hidden", &["deploy"]).unwrap_err();
+    run(first, "/root/hidden", &[&["deploy"][..], &remedy(&said, "--switch-data")].concat()).unwrap();
 }

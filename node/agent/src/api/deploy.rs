@@ -90,7 +90,7 @@ async fn decide(
     // scale request may come in between.
     options.keep_counts(&mut services, |name| Some(cluster.in_force.get(name)?.mode));
     let changed = unnamed::select_changed(&cluster, &services);
-    let deploy = Deploy::new(stack.clone(), services, paths, options.switch_data.clone(), &cluster);
+    let deploy = Deploy::new(stack.clone(), services, paths, options, &cluster);
     let survey = async {
         let Some(inquiry) = deploy.inquiry(&cluster) else { return Survey::new() };
         let nodes = cluster.nodes.keys().copied().filter(|node| !cluster.down.contains(node)).collect();

@@ -56,15 +56,16 @@ pub(super) async fn moved(
     };
     let (volume, node) = (volume_name(name)?, context.handle.node(to.to_owned()).await?.known);
     // Survey before the write: afterwards the service starts at once and writes to the volume too.
+    let cluster = context.handle.storage(None).await?;
+    let had_data = cluster.homes.get(&volume).is_some_and(|home| !home.vacant);
     let inquiry = Inquiry {
-        occasion: Occasion::NewHome { is_complete: now },
+        occasion: Occasion::NewHome { is_complete: now, had_data },
         names: [volume.clone()].into(),
         images: BTreeSet::new(),
     };
-    let nodes =
-        if context.handle.storage(None).await?.down.contains(&node.node) { Vec::new() } else { vec![node.node] };
+    let nodes = if cluster.down.contains(&node.node) { Vec::new() } else { vec![node.node] };
     let survey = survey::ask(context.me, &context.net, &context.drivers, nodes, &inquiry).await;
-    let note = check_home(&volume, node.name, survey.get(&node.node));
+    let note = check_home(&volume, node.name, had_data && !now, survey.get(&node.node));
     let mut written = submit(context, by, set_home(volume, Some(node.node))).await?;
     written.warnings.extend(note.map(|note| note.to_string()));
     json(StatusCode::OK, &written)

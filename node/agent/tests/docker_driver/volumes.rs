@@ -125,8 +125,12 @@ async fn missing_volume_with_data_is_not_recreated() {
     let StartFailure::Other(why) = host.failure().await else { panic!("expected StartFailure::Other") };
     assert!(why.contains(&format!("`dunlin volume rm {} --forget`", gone.0)), "{why}");
     assert!(docker(&["volume", "inspect", &gone.0]).is_err(), "the volume was not created");
-    docker(&["volume", "create", &gone.0]).expect("the volume is restored");
-    for (attempt, volume) in [(2, &plain), (3, &elsewhere)] {
+    docker(&["volume", "create", &gone.0]).expect("a restore that fails");
+    host.start(spec(&host, 2, &plain));
+    let StartFailure::Other(why) = host.failure().await else { panic!("expected StartFailure::Other") };
+    assert!(why.contains("is empty: restore it"), "{why}");
+    docker(&["run", "--rm", "-v", &format!("{}:/own", gone.0), &image.name, "touch", "/own/rows"]).expect("a restore");
+    for (attempt, volume) in [(3, &plain), (4, &elsewhere)] {
         host.run(spec(&host, attempt, volume)).await;
         assert_eq!(host.exit(attempt).await, Exit::Code(0));
     }

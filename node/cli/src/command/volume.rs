@@ -85,7 +85,7 @@ fn home(client: &Client, name: &VolumeName) -> Result<String, Failure> {
 /// The message to print after a volume is removed or forgotten.
 fn outcome(name: &VolumeName, home: &str, forget: bool) -> String {
     match (name.is_folder(), forget) {
-        (true, _) => format!("the home of {name} is forgotten; the folder stays on {home}, where you may delete it"),
+        (true, _) => format!("the home of {name} is forgotten; it stays on {home}, where you may delete it"),
         (false, true) => {
             format!(
                 "the home of volume {name} is forgotten, its data stays on {home}; services start with an empty one"

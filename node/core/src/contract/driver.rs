@@ -174,8 +174,8 @@ pub struct WrittenData {
     pub origin: DataOrigin,
     /// The allocation that mounted it last, if known.
     pub alloc: Option<AllocId>,
-    /// Since when a container of version 0.2.0 has had it. That version reported no writes, so the data is older than
-    /// this report.
+    /// Set if no agent saw the first write, because the host was down or ran version 0.2.0. The data exists since this
+    /// time at the latest.
     pub since: Option<Wall>,
 }
 

@@ -19,6 +19,7 @@ use crate::requests::contradictions::find_contradictions;
 use crate::requests::merge::specification;
 use crate::requests::validate;
 use crate::snapshot::Batch;
+use crate::storage::implicit;
 
 impl Node {
     /// The batch that scales a service, and warnings for its author.
@@ -46,7 +47,7 @@ impl Node {
             manifest.rollouts.insert(key.service.clone(), stamp);
         }
         batch.push((RecordId::stack(&key.stack), Some(codec::encode(&manifest))));
-        Ok((batch, warning.into_iter().collect()))
+        Ok((batch, warning.into_iter().chain(implicit::warn_of_scaling(&self.view, key, replicas)).collect()))
     }
 
     /// Applies the current replica counts that a deploy keeps. Warns of each service that stays at 0 replicas.

@@ -7,7 +7,6 @@ use alloc::vec::Vec;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{DataOwner, Home, ImplicitData, ReplicaKey, ServiceKey, StackName, VolumeName};
 use dunlin_gossip::time::Wall;
-use dunlin_gossip::wire::RecordId;
 
 use crate::contract::{Problem, Reply, VolumeProblem};
 use crate::snapshot::{Batch, Snapshot};
@@ -32,6 +31,12 @@ pub(crate) fn home_of_unused(view: &View, volume: &VolumeName) -> Result<NodeId,
         Some(service) => Err(in_use(view, volume, service)),
         None => Ok(home.node),
     }
+}
+
+/// True for the implicit data that its owner uses.
+fn is_current(view: &View, volume: &VolumeName) -> bool {
+    let implicit = view.volumes().get(volume).and_then(|home| home.implicit.as_ref());
+    implicit.and_then(|implicit| view.current_data(&implicit.owner)).is_some_and(|(current, _)| current == volume)
 }
 
 /// The refusal for a volume that a running service mounts. A service without a number of replicas cannot be scaled.
@@ -95,11 +100,19 @@ pub(crate) fn set_home(
     if let Some(before) = before {
         check_idle(view, volume, before)?;
     }
-    let Some(node) = to else { return Ok(Vec::from([(RecordId::volume(volume), None)])) };
+    let implicit = before.and_then(|before| before.implicit.as_ref());
+    let others = implicit.into_iter().flat_map(|implicit| view.data_of(&implicit.owner));
+    let others = others.filter(|(other, _)| *other != volume);
+    let Some(node) = to else {
+        // Data that was set aside must not take the place of the data that is given up.
+        let unused =
+            others.filter(|(other, _)| view.implicit_users(other).next().is_none() && is_current(view, volume));
+        let mut homes: Vec<_> = unused.filter_map(|(other, home)| set_superseded(other, home, true)).collect();
+        homes.push((volume.clone(), None));
+        return Ok(batch_of(&homes));
+    };
     let admitted = cluster.require_member(node)?;
     let header = view.nodes().get(&node).and_then(|known| known.header.as_ref());
-    let implicit = before.and_then(|before| before.implicit.as_ref());
-    let owner = implicit.map(|implicit| &implicit.owner);
     let home = Home {
         name: Some(header.map_or(admitted.name, |header| header.name.clone())),
         seed: before.and_then(|before| before.seed),
@@ -107,7 +120,7 @@ pub(crate) fn set_home(
         ..Home::new(home_stamp(cluster, wall), node, before.map_or(stack, |before| before.stack.clone()))
     };
     let mut homes = Vec::from([(volume.clone(), Some(home))]);
-    for (other, home) in owner.into_iter().flat_map(|owner| view.data_of(owner)).filter(|(other, _)| *other != volume) {
+    for (other, home) in others {
         check_idle(view, other, home)?;
         homes.extend(set_superseded(other, home, true));
     }

@@ -19,6 +19,7 @@ use dunlin_gossip::wire::{self, Kind, Record, RecordId, codec, rehearsal};
 use super::turns;
 use crate::contract::{Reply, RolloutOrder, ServiceProblem};
 use crate::snapshot::{Batch, Snapshot};
+use crate::storage;
 use crate::view::{View, merged_rollout};
 
 /// The rollout records that a deploy writes in addition to its services.
@@ -324,6 +325,9 @@ impl<'a> RolloutEditor<'a> {
         }
         let mut payload = codec::encode(&mode);
         payload.extend_from_slice(specification);
+        if let Ok((earlier, _)) = codec::decode_known(&payload) {
+            storage::check_rollback(self.cluster.view, key, earlier)?;
+        }
         let target = self.target(key, &payload);
         let policy = self.latest_rollout(key).map(|rollout| rollout.policy).unwrap_or_default();
         let begun = self.begin_rollout(key, policy, target, stamp, true);

@@ -9,15 +9,17 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_gossip::model::{
-    ContainerOption, DataOwner, Home, Mount, MountSource, ReplicaKey, Service, ServiceKey, ServiceName, ServiceSpec,
-    Slot, StackName, VolumeName,
+    DataOwner, Home, Mount, MountSource, ReplicaKey, Service, ServiceKey, ServiceName, ServiceSpec, Slot, VolumeName,
 };
 
 use super::facts::{Cluster, Finding, Kind, Survey, is_within, lineage, normalize};
 use super::holders::holders;
 use super::last_deploy::LastDeploy;
+use super::layout::Stack;
 use super::mounts::{binds, is_cache, mount_at, mounts_implicitly, shipped_files};
 use super::{Deploy, Note, Obstacle};
+use crate::contract::{DeployOptions, Problem};
+use crate::view::View;
 
 impl Deploy {
     /// True if the user lets services switch from this volume or path to other data.
@@ -25,8 +27,7 @@ impl Deploy {
         lineage(name).any(|name| self.switch_data.contains(&VolumeName(name.to_string())))
     }
 
-    /// Redirects each relative path that replaces a path with the same last component. That happens when the same
-    /// Compose file is deployed from another folder.
+    /// Redirects each relative path that replaces the same relative path of another checkout.
     pub(super) fn keep_paths(&mut self, cluster: &Cluster) {
         let before = LastDeploy::of(cluster);
         let mounted_now: BTreeSet<String> =
@@ -41,8 +42,10 @@ impl Deploy {
                     continue;
                 };
                 let new = normalize(&host.path);
-                let is_other_checkout =
-                    is_beside(&new) && !is_beside(&old) && !mounted_now.contains(&new) && has_same_name(&new, &old);
+                let is_other_checkout = is_beside(&new)
+                    && !is_beside(&old)
+                    && !mounted_now.contains(&new)
+                    && self.is_same_relative_path(&new, &old);
                 let may_hold_data = !mount.read_only || before.has_home(&old) || self.has_changed_file(cluster, &old);
                 if is_other_checkout && may_hold_data && !self.is_replaced_on_purpose(cluster, &old, &new) {
                     redirects.insert(new, old);
@@ -56,6 +59,15 @@ impl Deploy {
                 let node = cluster.home_of(&old).map(|home| cluster.name(home.node));
                 self.notes.push(Note::FolderKept { written: new, kept: old, node });
             }
+        }
+    }
+
+    /// True if `old` is outside the project's folder, and ends as `new` does below that folder. Without a known folder,
+    /// the last components are compared.
+    fn is_same_relative_path(&self, new: &str, old: &str) -> bool {
+        match self.folder.as_deref().filter(|folder| is_within(new, folder) && new != *folder && *folder != "/") {
+            Some(folder) => !is_within(old, folder) && new.strip_prefix(folder).is_some_and(|rest| old.ends_with(rest)),
+            None => has_same_name(new, old),
         }
     }
 
@@ -87,14 +99,25 @@ impl Deploy {
     }
 }
 
+/// The driver and the options of the volume that dunlin creates for a target.
+fn driver_at<'a>(spec: &'a ServiceSpec, target: &str) -> Option<(&'a str, &'a BTreeMap<String, String>)> {
+    match &mount_at(spec, target)?.source {
+        MountSource::Volume(volume) if !volume.external => {
+            Some((volume.driver.as_deref().unwrap_or("local"), &volume.options))
+        }
+        MountSource::Volume(_) | MountSource::Host(_) | MountSource::Memory { .. } => None,
+    }
+}
+
 fn has_same_name(a: &str, b: &str) -> bool {
     a.rsplit('/').next() == b.rsplit('/').next()
 }
 
-/// A writable mount of a running service, at whose target a deploy puts something else.
+/// A writable path of a running service, at which a deploy puts something else.
 struct Replaced<'a> {
     service: &'a ServiceName,
-    mount: &'a Mount,
+    /// The path in the container.
+    target: String,
     /// The volume or path that the service has now.
     old: VolumeName,
     /// The volume or path that it would get. `None` if nothing, or nothing with a name, is mounted there.
@@ -121,13 +144,13 @@ impl<'a> Continuity<'a> {
     /// The paths that the deploy would leave behind. The nodes must report whether they hold anything.
     pub(super) fn open_paths(&self) -> impl Iterator<Item = VolumeName> {
         let replaced = self.replaced_mounts().into_iter().map(|replaced| replaced.old);
-        replaced.chain(self.other_checkouts().into_iter().map(|(_, old)| old)).filter(VolumeName::is_folder)
+        replaced.chain(self.other_checkouts().into_iter().map(|(_, old)| old)).filter(|name| name.0.contains('/'))
     }
 
     /// Finds the data that the deploy would take from its services. `services` have their shipments.
     pub(super) fn check(&self, services: &BTreeMap<ServiceName, Service>) -> Verdict {
         let mut verdict = Verdict::default();
-        for Replaced { service, mount, old, new } in self.replaced_mounts() {
+        for Replaced { service, target, old, new } in self.replaced_mounts() {
             if !self.has_data(&old, new.is_some()) {
                 continue;
             }
@@ -136,7 +159,7 @@ impl<'a> Continuity<'a> {
             } else {
                 let service = self.key(service);
                 let node = self.node_of(&old);
-                verdict.obstacles.push(Obstacle::Replaces { service, target: mount.target.clone(), old, node });
+                verdict.obstacles.push(Obstacle::Replaces { service, target, old, node });
             }
         }
         for (path, old) in self.other_checkouts() {
@@ -153,7 +176,22 @@ impl<'a> Continuity<'a> {
                 DataOwner::File { source, .. } => self.check_file(source, volume, services, &mut verdict),
             }
         }
+        for (name, service) in services {
+            self.check_kept(name, service, &mut verdict);
+        }
         verdict.notes.dedup();
+        let is_left = |name: &VolumeName| {
+            verdict
+                .notes
+                .iter()
+                .any(|note| matches!(note, Note::DataUnused { volume, .. } if is_within(&volume.0, &name.0)))
+        };
+        let is_mounted = |name: &VolumeName| {
+            services.values().any(|service| service.spec.data(&self.deploy.stack).any(|other| other == *name))
+        };
+        let idle: Vec<VolumeName> =
+            self.deploy.switch_data.iter().filter(|name| is_mounted(name) && !is_left(name)).cloned().collect();
+        verdict.notes.extend(idle.into_iter().map(|volume| Note::NotSwitched { volume }));
         verdict
     }
 
@@ -171,7 +209,11 @@ impl<'a> Continuity<'a> {
             verdict.notes.extend(running.map(|_| self.note_of_unused(volume)));
             return;
         };
-        let new = source_at(&service.spec, &self.deploy.stack, target);
+        let new = self
+            .next_stack()
+            .layout_of(&replica.service.service)
+            .find(target)
+            .filter(|_| !mounts_implicitly(&service.spec, owner));
         // If the service was removed, a home of the new source shows that it had switched before.
         let was_mounted = match running {
             Some(running) => mounts_implicitly(&running.spec, owner),
@@ -244,27 +286,63 @@ impl<'a> Continuity<'a> {
         }
     }
 
-    /// The writable volumes and host paths that a service has now, and would not find at the same place afterwards.
+    /// The paths at which a service can write to a volume or host path now, and would find something else afterwards.
     fn replaced_mounts(&self) -> Vec<Replaced<'a>> {
-        let stack = &self.deploy.stack;
+        let running = self.cluster.in_force.iter().map(|(name, service)| (name, &service.spec));
+        let before = Stack { name: &self.deploy.stack, specs: running.collect(), cluster: self.cluster };
+        let after = self.next_stack();
         let mut found = Vec::new();
-        for (service, running) in &self.cluster.in_force {
-            let Some(next) = self.deploy.services.get(service) else { continue };
-            for mount in running.spec.workload.mounts().iter().filter(|mount| !mount.read_only) {
-                let Some(old) = name_of(mount, stack) else { continue };
-                let is_copy =
-                    running.spec.workload.shipments().iter().any(|s| s.source == old.0 && s.tree.as_file().is_some());
-                // A volume that should have a home and has none was never used.
-                let is_unused = !running.mode.is_global()
-                    && running.spec.data(stack).any(|volume| volume == old)
-                    && !self.cluster.homes.contains_key(&old);
-                let new = source_at(&next.spec, stack, &mount.target);
-                if !is_copy && !is_unused && new != source_at(&running.spec, stack, &mount.target) {
-                    found.push(Replaced { service, mount, old, new });
+        for service in self.cluster.in_force.keys().filter(|name| self.deploy.services.contains_key(*name)) {
+            let now = before.layout_of(service);
+            let next = after.layout_of(service);
+            let targets: BTreeSet<&String> = now.0.keys().chain(next.0.keys()).collect();
+            for target in targets {
+                let Some((mounted_at, source)) = now.mount_of(target) else { continue };
+                let Some(old) = now.find(target).filter(|_| source.is_writable) else { continue };
+                // `check_volume` and `check_file` cover implicit data as a whole.
+                let is_implicit = source.is_implicit && mounted_at == target;
+                let new = next.find(target);
+                if !is_implicit && new.as_ref() != Some(&old) {
+                    found.push(Replaced { service, target: target.clone(), old: VolumeName(old), new });
                 }
             }
         }
         found
+    }
+
+    fn next_stack(&self) -> Stack<'a> {
+        let specs = self.deploy.services.iter().map(|(name, service)| (name, &service.spec)).collect();
+        Stack { name: &self.deploy.stack, specs, cluster: self.cluster }
+    }
+
+    /// Checks the named volumes and folders that a service keeps mounting. It must stay on their node, and the engine
+    /// must still accept them.
+    fn check_kept(&self, name: &ServiceName, service: &Service, verdict: &mut Verdict) {
+        let Some(running) = self.cluster.in_force.get(name) else { return };
+        let stack = &self.deploy.stack;
+        let layout = self.next_stack().layout_of(name);
+        for volume in running.spec.data(stack) {
+            let is_shipped = service.spec.workload.shipments().iter().any(|shipment| shipment.source == volume.0);
+            let mount = layout.0.iter().find(|(_, source)| source.name.as_ref() == Some(&volume.0));
+            let has_home = self.cluster.homes.get(&volume).is_some_and(|home| !home.vacant);
+            let Some((target, _)) = mount.filter(|_| has_home && !is_shipped) else { continue };
+            let is_direct = mount_at(&service.spec, target).is_some();
+            let is_tied = service.mode.is_global() || service.spec.data(stack).any(|other| other == volume);
+            let node = self.node_of(&volume);
+            if is_direct && !is_tied && !self.deploy.is_switched(&volume.0) {
+                verdict.obstacles.push(Obstacle::Replaces {
+                    service: self.key(name),
+                    target: target.clone(),
+                    old: volume,
+                    node,
+                });
+            } else if driver_at(&running.spec, target)
+                .zip(driver_at(&service.spec, target))
+                .is_some_and(|(a, b)| a != b)
+            {
+                verdict.obstacles.push(Obstacle::OtherDriver { service: self.key(name), volume });
+            }
+        }
     }
 
     /// Pairs each relative path of an added service with data of the stack that has the same last component, and that no service mounts.
@@ -310,7 +388,11 @@ impl<'a> Continuity<'a> {
     fn has_data(&self, name: &VolumeName, is_replaced: bool) -> bool {
         let Some(home) = self.cluster.home_of(&name.0) else {
             let mut found = holders(name, self.cluster, self.survey).into_iter();
-            return is_replaced && (!name.is_folder() || found.any(|(_, found)| found.kind == Kind::Folder));
+            // A volume that should have a home and has none was never used.
+            let mut tied = self.cluster.in_force.values().filter(|service| !service.mode.is_global());
+            let is_unused = tied.any(|service| service.spec.data(&self.deploy.stack).any(|volume| volume == *name));
+            let may_be_used = !name.0.contains('/') && !is_unused;
+            return is_replaced && (may_be_used || found.any(|(_, found)| found.kind == Kind::Folder));
         };
         let reported = self.survey.get(&home.node).and_then(|report| report.findings.get(name));
         !home.vacant && reported.is_none_or(|found| found.as_ref().is_some_and(Finding::has_content))
@@ -329,24 +411,23 @@ impl<'a> Continuity<'a> {
     }
 }
 
-/// The named volume or the host path of a mount.
-fn name_of(mount: &Mount, stack: &StackName) -> Option<VolumeName> {
-    match &mount.source {
-        MountSource::Host(host) => Some(VolumeName(normalize(&host.path))),
-        MountSource::Volume(volume) => volume.name.as_ref().map(|name| VolumeName::resolve(name, stack)),
-        MountSource::Memory { .. } => None,
+/// Refuses to roll a service back to a specification that mounts other data in place of the data that it has now.
+pub(crate) fn check_rollback(view: &View, key: &ServiceKey, earlier: Service) -> Result<(), Problem> {
+    let cluster = Cluster::of(view, Some(&key.stack));
+    let mut services: BTreeMap<ServiceName, Service> =
+        cluster.in_force.iter().map(|(name, service)| (name.clone(), Service::clone(service))).collect();
+    services.insert(key.service.clone(), earlier);
+    let deploy = Deploy::new(key.stack.clone(), services, BTreeMap::new(), &DeployOptions::default(), &cluster);
+    let continuity = Continuity { deploy: &deploy, cluster: &cluster, survey: &Survey::new() };
+    // A rollback may drop a mount that the failed version added.
+    let is_swap = |replaced: &Replaced<'_>| {
+        let has_old_data = cluster.homes.get(&replaced.old).is_some_and(|home| !home.vacant);
+        has_old_data && replaced.new.as_ref().is_some_and(|new| *new != replaced.old.0)
+    };
+    match continuity.replaced_mounts().into_iter().find(is_swap) {
+        Some(Replaced { service, target, old, .. }) => {
+            Err(Problem::from(&Obstacle::RollsBackData { service: continuity.key(service), target, old }))
+        }
+        None => Ok(()),
     }
-}
-
-/// What a container finds at a path: a named volume or a host path, followed by the path inside it.
-fn source_at(spec: &ServiceSpec, stack: &StackName, target: &str) -> Option<String> {
-    let target = normalize(target);
-    let above = spec.workload.mounts().iter().filter(|mount| is_within(&target, &normalize(&mount.target)));
-    let mount = above.max_by_key(|mount| normalize(&mount.target).len())?;
-    let subpath = spec.workload.options().iter().find_map(|option| match option {
-        ContainerOption::Subpaths(subpaths) => subpaths.get(&mount.target).map(|subpath| normalize(subpath)),
-        _ => None,
-    });
-    let inside = target.strip_prefix(&normalize(&mount.target))?;
-    Some(format!("{}{}{inside}", name_of(mount, stack)?, subpath.unwrap_or_default()))
 }

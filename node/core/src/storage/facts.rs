@@ -159,7 +159,7 @@ pub enum Kind {
 pub struct Inquiry {
     /// The reason for the query.
     pub occasion: Occasion,
-    /// Paths and named volumes to look for.
+    /// Paths and named volumes to look for. `VOLUME/PATH` is a path inside a volume.
     pub names: BTreeSet<VolumeName>,
     /// Images whose `VOLUME` paths to look up.
     #[serde(default)]
@@ -177,6 +177,9 @@ pub enum Occasion {
         /// True if the operator asserts that the data is complete. If false, no replica starts while something writes
         /// to the data.
         is_complete: bool,
+        /// True if they had a home before, so that an empty copy is probably a failed restore.
+        #[serde(default)]
+        had_data: bool,
     },
 }
 
@@ -238,9 +241,9 @@ pub fn is_within(path: &str, folder: &str) -> bool {
     path.strip_prefix(folder).is_some_and(|rest| rest.is_empty() || rest.starts_with('/') || folder == "/")
 }
 
-/// A path and the folders above it, outermost first, without the root.
+/// A path and the folders above it, outermost first, without the root. The path may begin with a volume's name.
 pub(super) fn lineage(path: &str) -> impl Iterator<Item = &str> {
-    path.match_indices('/').skip(1).filter_map(|(end, _)| path.get(..end)).chain([path])
+    path.match_indices('/').filter(|(end, _)| *end > 0).filter_map(|(end, _)| path.get(..end)).chain([path])
 }
 
 /// A volume or folder that already exists on a node, which becomes its home.

@@ -4,20 +4,22 @@
 //! that its owner no longer uses is marked as superseded, and is never deleted.
 
 use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::model::{
-    AllocId, Allocation, DataOwner, Home, ImplicitData, Phase, ReplicaKey, Service, ServiceName, StackName, VolumeName,
+    AllocId, Allocation, DataOwner, Home, ImplicitData, Phase, ReplicaKey, Service, ServiceKey, ServiceName, StackName,
+    VolumeName,
 };
 use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::RecordId;
 
 use super::facts::copy_name;
 use super::homes::{HomeUpdate, home_stamp};
-use super::mounts::shipped_files;
+use super::mounts::{is_provided, shipped_files};
 use crate::contract::{DataOrigin, ImplicitMounts, WrittenData};
 use crate::snapshot::Snapshot;
 use crate::view::View;
@@ -33,7 +35,9 @@ pub(crate) fn plan_first_write(cluster: Snapshot<'_>, written: &WrittenData, wal
     let is_job =
         |replica: &ReplicaKey| cluster.view.wanted(replica).is_some_and(|force| force.service.mode.job().is_some());
     let is_of_job = matches!(&owner, DataOwner::Volume { replica, .. } if is_job(replica));
-    let is_superseded = is_of_job || has_continued_without(cluster, written);
+    // The file may have put another mount in its place before the container wrote to it.
+    let is_unmounted = is_covered(cluster.view, &owner);
+    let is_superseded = is_of_job || is_unmounted || has_continued_without(cluster, written);
     let mut homes = Vec::new();
     if !is_superseded {
         let earlier = cluster.view.data_of(&owner).filter(|(_, home)| home.node == cluster.me);
@@ -62,6 +66,12 @@ fn find_owner(view: &View, written: &WrittenData) -> Option<DataOwner> {
     }
 }
 
+/// True for the unnamed volume of a service that now mounts something else at its path.
+fn is_covered(view: &View, owner: &DataOwner) -> bool {
+    let DataOwner::Volume { replica, target } = owner else { return false };
+    view.services().get(&replica.service).is_some_and(|force| is_provided(&force.service.spec.workload, target))
+}
+
 fn find_writer(cluster: Snapshot<'_>, written: &WrittenData) -> Option<ServiceName> {
     match &written.origin {
         DataOrigin::Owner(_) => Some(cluster.owned.map.get(&written.alloc?)?.record.replica.service.service.clone()),
@@ -78,7 +88,7 @@ fn has_continued_without(cluster: Snapshot<'_>, written: &WrittenData) -> bool {
         return false;
     }
     let replica = match (&written.origin, writer) {
-        // Another node has taken the replica over while this one was being upgraded.
+        // Another node has taken the replica over while this one was down or being upgraded.
         (DataOrigin::Owner(_), _) if written.since.is_some() => return false,
         (DataOrigin::Owner(DataOwner::Volume { replica, .. }), _) => replica,
         (DataOrigin::Owner(DataOwner::File { .. }), Some(writer)) => &writer.replica,
@@ -147,6 +157,13 @@ pub(crate) fn has_other_writer(cluster: Snapshot<'_>, id: AllocId) -> bool {
     let replica = &own.record.replica;
     own.spec().is_some_and(|spec| !cluster.view.owners_of(replica, spec).is_empty())
         && cluster.owned.map.iter().any(|(other, run)| *other != id && run.is_of(replica) && run.may_run())
+}
+
+/// The warning for scaling up a service that is tied to an unnamed volume.
+pub(crate) fn warn_of_scaling(view: &View, service: &ServiceKey, replicas: u32) -> Option<String> {
+    let spec = &view.services().get(service)?.service.spec;
+    let volume = view.implicit_ties(service, spec).into_iter().find(|volume| !volume.is_folder() && replicas > 1)?;
+    Some(format!("with several replicas, {service} no longer waits for the host that has volume {volume}"))
 }
 
 /// Tells the driver which implicit data a replica has on this node.

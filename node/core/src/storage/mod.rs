@@ -6,7 +6,7 @@
 //!
 //! A folder with a home is a volume whose name is its path, so [`crate::placement`] treats both alike.
 //!
-//! Reading order: `facts` and `mounts` (the input), `last_deploy` (the previous decisions), `continuity` (services keep
+//! Reading order: `facts`, `mounts` and `layout` (the input), `last_deploy` (the previous decisions), `continuity` (services keep
 //! their data), `paths` (the rule for one path), `holders` (which node has the data), `apply` (the changed
 //! specifications), `notes`, `unnamed` and `obstacles` (the messages). `homes` and `implicit` maintain the homes once
 //! replicas run.
@@ -18,6 +18,7 @@ mod holders;
 pub(crate) mod homes;
 pub(crate) mod implicit;
 mod last_deploy;
+mod layout;
 pub(crate) mod mounts;
 mod notes;
 mod obstacles;
@@ -35,6 +36,8 @@ use dunlin_gossip::limits::MAX_SPEC;
 use dunlin_gossip::model::{Service, ServiceName, StackName, VolumeName, Workload};
 use dunlin_gossip::wire::codec;
 
+use crate::contract::DeployOptions;
+pub(crate) use continuity::check_rollback;
 use continuity::{Continuity, Verdict};
 pub use facts::{
     Cluster, Container, Finding, FoundHome, Inquiry, Kind, LocalPath, Occasion, PathUse, Report, Survey, copy_name,
@@ -56,6 +59,8 @@ pub struct Deploy {
     /// The deploying host's content at each mounted path, by [`normalize`]d path. A path that is not listed is mounted
     /// unchanged, unless it has a home.
     paths: BTreeMap<String, LocalPath>,
+    /// The project's folder, if the command line named it.
+    folder: Option<String>,
     /// The volumes and paths whose services may get other data.
     switch_data: BTreeSet<VolumeName>,
     /// Notes on the paths that were redirected to existing data.
@@ -94,10 +99,13 @@ impl Deploy {
         stack: StackName,
         services: BTreeMap<ServiceName, Service>,
         paths: BTreeMap<String, LocalPath>,
-        switch_data: BTreeSet<VolumeName>,
+        options: &DeployOptions,
         cluster: &Cluster,
     ) -> Self {
-        let mut deploy = Self { stack, services, paths, switch_data, notes: Vec::new() };
+        // Over SSH, the folder is written as `HOST:/PATH`.
+        let folder = options.folder.as_ref().and_then(|folder| folder.get(folder.find('/')?..)).map(normalize);
+        let switch_data = options.switch_data.clone();
+        let mut deploy = Self { stack, services, paths, folder, switch_data, notes: Vec::new() };
         deploy.keep_paths(cluster);
         deploy
     }

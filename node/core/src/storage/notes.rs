@@ -30,6 +30,8 @@ pub enum Note {
     NotAsked { volume: VolumeName, nodes: Vec<String> },
     /// An operator declared a node as the home of a volume or folder, but the node does not have it.
     NotThere { volume: VolumeName, node: String },
+    /// An operator moved the home of a volume or folder to a node where it is empty.
+    IsEmpty { volume: VolumeName, node: String },
     /// An operator declared a node as the home of a volume or folder, but the node did not report whether it has the
     /// data.
     NotChecked { volume: VolumeName, node: String },
@@ -57,6 +59,8 @@ pub enum Note {
     SwitchesAtRestart { path: String, stack: StackName },
     /// The Compose file is deployed from another folder, and its services keep their existing data.
     FolderKept { written: String, kept: String, node: Option<String> },
+    /// `--switch-data` names data that the services keep using.
+    NotSwitched { volume: VolumeName },
     /// No service uses this data after the deploy.
     DataUnused { volume: VolumeName, node: Option<String> },
     /// Docker Compose still runs containers of a project with the stack's name.
@@ -251,15 +255,19 @@ pub(super) fn about_compose(
 }
 
 /// Checks a node's report when an operator declares it the home of a volume or folder. Returns a warning, if any.
+/// With `needs_data`, an empty one gets a warning too.
 #[must_use]
-pub fn check_home(volume: &VolumeName, node: String, report: Option<&Report>) -> Option<Note> {
+pub fn check_home(volume: &VolumeName, node: String, needs_data: bool, report: Option<&Report>) -> Option<Note> {
     let volume = volume.clone();
     let Some((report, found)) = report.and_then(|report| Some((report, report.findings.get(&volume)?))) else {
         return Some(Note::NotChecked { volume, node });
     };
     let Some(found) = found else { return Some(Note::NotThere { volume, node }) };
     let containers = writers(report, &volume, false);
-    (found.is_changing || !containers.is_empty()).then_some(Note::BeingWritten { volume, node, containers })
+    if found.is_changing || !containers.is_empty() {
+        return Some(Note::BeingWritten { volume, node, containers });
+    }
+    (needs_data && found.kind == Kind::EmptyFolder).then_some(Note::IsEmpty { volume, node })
 }
 
 /// Names the node that has some data, or says that each node has its own.
@@ -344,8 +352,10 @@ impl fmt::Display for Note {
             }
             Self::NotCopied { path, node } => write!(
                 f,
-                "{path} is data on {} and is not copied from here; mount it :ro to have deploys replace it",
-                place(node)
+                "{path} is data on {} and is not copied from here; mount it :ro to have deploys replace it, \
+                 with `--switch-data {}` if it has changed there",
+                place(node),
+                quoted(path)
             ),
             Self::InsideData { path, node } => {
                 write!(f, "{path} lies in a folder with data on {}, and is not copied from here", place(node))
@@ -359,6 +369,12 @@ impl fmt::Display for Note {
                 place(node),
                 quoted(kept)
             ),
+            Self::NotSwitched { volume } => {
+                write!(f, "--switch-data has no effect: the file still mounts {}", volume.describe())
+            }
+            Self::IsEmpty { volume, node } => {
+                write!(f, "{} is empty on {node}; its services wait until it is restored", volume.describe())
+            }
             Self::DataUnused { volume, node } => {
                 write!(f, "{} is no longer used, and stays on {}", volume.describe(), place(node))
             }

@@ -31,6 +31,10 @@ pub enum Obstacle {
     Replaces { service: ServiceKey, target: String, old: VolumeName, node: Option<String> },
     /// A new mount or mode would take an unnamed volume with data from a service.
     Hides { service: ServiceKey, target: String, old: VolumeName, node: Option<String> },
+    /// The revision to roll back to mounts other data at this path of the container.
+    RollsBackData { service: ServiceKey, target: String, old: VolumeName },
+    /// The deploy changes the driver or the options of an existing volume, which engines cannot do.
+    OtherDriver { service: ServiceKey, volume: VolumeName },
     /// The stack has left data under the path `kept`, and the deploy mounts a new path of the same name.
     OtherCheckout { path: String, kept: String, old: VolumeName, node: Option<String> },
 }
@@ -75,6 +79,14 @@ impl Obstacle {
             Self::Hides { service, target, old, node } => (
                 format!("{service} has data in {target} on {}, which it would no longer find", place(node)),
                 format!("mount a volume with `name: {old}` to keep it, or continue without it: `--switch-data {old}`"),
+            ),
+            Self::RollsBackData { service, target, old } => (
+                format!("that revision would give {service} other data in {target} than {}", old.describe()),
+                format!("deploy its file instead, with `--switch-data {}` if that is intended", quoted(&old.0)),
+            ),
+            Self::OtherDriver { service, volume } => (
+                format!("volume {volume} exists with another driver or driver_opts, which cannot be changed"),
+                format!("keep those, or delete its data with `dunlin rm {service}` and `dunlin volume rm {volume}`"),
             ),
             Self::OtherCheckout { path, kept, old, node } => (
                 format!("the stack has data from {kept} on {}, but this deploy mounts {path}", place(node)),

@@ -60,7 +60,7 @@ impl World {
     fn new() -> Self {
         let nodes = (1..=3).map(|n| (node(n), format!("n{n}"))).collect();
         Self {
-            deploy: Deploy::new(shop(), BTreeMap::new(), BTreeMap::new(), BTreeSet::new(), &Cluster::empty()),
+            deploy: Deploy::new(shop(), BTreeMap::new(), BTreeMap::new(), &DeployOptions::default(), &Cluster::empty()),
             cluster: Cluster { me: node(1), nodes, ..Cluster::empty() },
             survey: (1..=3).map(|n| (node(n), Report::default())).collect(),
         }
@@ -430,13 +430,14 @@ fn running_compose_project_gets_a_note_or_blocks_the_deploy_if_it_writes_to_the_
 fn new_home_is_checked_for_presence_and_writers() {
     let check = |found: Option<Finding>| {
         let report = Report { findings: [(volume("v"), found)].into(), ..Report::default() };
-        check_home(&volume("v"), "n2".into(), Some(&report))
+        check_home(&volume("v"), "n2".into(), true, Some(&report))
     };
     let quiet = finding(2, Kind::Folder, b"rows");
     assert_eq!(check(Some(quiet.clone())), None);
+    assert!(matches!(check(Some(finding(2, Kind::EmptyFolder, b""))), Some(Note::IsEmpty { .. })));
     assert!(matches!(check(None), Some(Note::NotThere { .. })));
     assert!(matches!(check(Some(Finding { is_changing: true, ..quiet })), Some(Note::BeingWritten { .. })));
-    assert!(matches!(check_home(&volume("v"), "n2".into(), None), Some(Note::NotChecked { .. })));
+    assert!(matches!(check_home(&volume("v"), "n2".into(), true, None), Some(Note::NotChecked { .. })));
 }
 
 #[test]

@@ -47,7 +47,7 @@ impl View {
     }
 
     /// The owners of a service's unnamed volumes, from a slot on, ordered by slot.
-    fn volume_owners<'a>(
+    pub(crate) fn volume_owners<'a>(
         &'a self,
         service: &'a ServiceKey,
         from: Slot,

@@ -3,12 +3,12 @@
 use super::*;
 
 use dunlin_core::Node;
-use dunlin_core::contract::{DataOrigin, DriverEvent, StartSpec, WrittenData};
+use dunlin_core::contract::{DataOrigin, DriverEvent, RolloutOrder, StartSpec, WrittenData};
 use dunlin_core::query;
 use dunlin_core::storage::copy_name;
 use dunlin_gossip::model::{
     ContainerOption, DataOwner, DriverKind, EntryKind, FileBytes, FileTree, HostPath, Image, Mount, MountSource,
-    Purpose, RolloutPolicy, Service, Shipment, TreeEntry, UpdateOrder, UpdatePolicy, VolumeName, Workload,
+    Purpose, RolloutPolicy, Service, Shipment, TreeEntry, UpdateOrder, UpdatePolicy, Volume, VolumeName, Workload,
 };
 
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -432,4 +432,69 @@ fn successor_that_restarts_does_not_share_the_volume_of_its_running_predecessor(
     cluster.exit(0, old.alloc, Exit::Code(0));
     cluster.until("the successor starts", 30, |f| f.hosts[0].starts.len() == 3);
     assert_eq!(mounted(&cluster.hosts[0].starts[2]), ["rows"]);
+}
+
+fn with_named(name: &str) -> Service {
+    let source = MountSource::Volume(Volume { name: Some(name.into()), ..Volume::default() });
+    let mount = Mount { target: "/data".into(), read_only: false, source };
+    let mut service = container(1, vec![ContainerOption::Mounts(vec![mount])]);
+    service.spec.constraints.push(Constraint::on_volume(name));
+    service
+}
+
+#[test]
+fn rollback_may_drop_a_new_mount_but_not_swap_data() {
+    let mut cluster = with_engines(1);
+    let undo = || {
+        let order = RolloutOrder::Undo { to: None };
+        Request::Rollout { service: key("db"), order, ack: Ack::Default, timeout: TIMEOUT }
+    };
+    for service in [db(1), with_named("one")] {
+        start(&mut cluster, service);
+        cluster.run(Duration::from_secs(10));
+    }
+    written(&call(&mut cluster, undo()));
+    for service in [with_named("one"), with_named("two")] {
+        start(&mut cluster, service);
+        cluster.run(Duration::from_secs(10));
+    }
+    let (_, refusal) = refused(&call(&mut cluster, undo()));
+    assert!(refusal.contains("with `--switch-data two`"), "{refusal}");
+}
+
+#[test]
+fn giving_data_up_does_not_return_to_data_that_was_set_aside() {
+    let mut cluster = with_engines(2);
+    start(&mut cluster, db(1));
+    let (n, spec) = running(&cluster, "db.1");
+    write(&mut cluster, "db.1", "used");
+    let since = Some(cluster.wall());
+    report(&mut cluster, 1 - n, WrittenData { since, ..volume_of(&spec, "aside") });
+    start(&mut cluster, db(0));
+    cluster.run(Duration::from_secs(5));
+    written(&set_home(&mut cluster, "used", None));
+    start(&mut cluster, db(1));
+    assert_eq!(mounted(&running(&cluster, "db.1").1), [""; 0]);
+}
+
+#[test]
+fn last_write_to_a_volume_that_a_deploy_has_covered_is_a_problem() {
+    let mut cluster = with_engines(1);
+    start(&mut cluster, db(1));
+    let (_, old) = running(&cluster, "db.1");
+    cluster.hosts[0].ignores_stops = true;
+    cluster.deploy(0, &[("db", with_named("named"))]);
+    report(&mut cluster, 0, volume_of(&old, "dump"));
+    cluster.run(Duration::from_secs(1));
+    assert!(problems(&cluster, 0).iter().any(|problem| problem.starts_with("does not use its data in volume dump")));
+}
+
+#[test]
+fn scaling_up_a_service_with_unnamed_data_gets_a_warning() {
+    let mut cluster = with_engines(1);
+    start(&mut cluster, db(1));
+    write(&mut cluster, "db.1", "rows");
+    let reply =
+        call(&mut cluster, Request::Scale { service: key("db"), replicas: 2, ack: Ack::Default, timeout: TIMEOUT });
+    assert!(written(&reply).warnings[0].ends_with("no longer waits for the host that has volume rows"));
 }

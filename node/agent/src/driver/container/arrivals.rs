@@ -16,42 +16,58 @@ use tokio::fs;
 use super::engine::Engine;
 use super::report::{self, Activity};
 
+/// The end of the marker for [`Arrival::Restore`].
+const RESTORE: &str = "\nrestore";
+
+/// Why data is arriving.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(in crate::driver) enum Arrival {
+    /// It gets its first home, and may well be empty.
+    New,
+    /// It has been in use, so an empty copy means that the restore has failed.
+    Restore,
+}
+
 impl Engine {
     fn arrival(&self, name: &VolumeName) -> PathBuf {
         self.dirs.arriving().join(format!("{:016x}", hash64(name.0.as_bytes())))
     }
 
-    /// Records whether a volume or folder is arriving.
-    pub(in crate::driver) async fn set_arriving(&self, name: &VolumeName, is_arriving: bool) {
-        let noted: io::Result<()> = match is_arriving {
-            true => fs::create_dir_all(self.dirs.arriving()).await.and(fs::write(self.arrival(name), &name.0).await),
-            false => fs::remove_file(self.arrival(name)).await,
+    /// Records whether a volume or folder is arriving, and in what way.
+    pub(in crate::driver) async fn set_arriving(&self, name: &VolumeName, arrival: Option<Arrival>) {
+        let noted: io::Result<()> = match arrival {
+            Some(arrival) => {
+                let text = format!("{name}{}", if arrival == Arrival::Restore { RESTORE } else { "" });
+                fs::create_dir_all(self.dirs.arriving()).await.and(fs::write(self.arrival(name), text).await)
+            }
+            None => fs::remove_file(self.arrival(name)).await,
         };
         if let Some(error) = noted.err().filter(|error| error.kind() != ErrorKind::NotFound) {
             tracing::warn!(%name, %error, "cannot note whether data is arriving");
         }
     }
 
-    /// Refuses a start while something else writes to data that is arriving.
+    /// Refuses a start while something else writes to data that is arriving, or while restored data is empty.
     pub(in crate::driver) async fn await_arrivals(
         &self,
         docker: &Docker,
         spec: &StartSpec,
     ) -> Result<(), StartFailure> {
         for name in &spec.data {
-            if !fs::try_exists(self.arrival(name)).await.unwrap_or_default() {
-                continue;
-            }
-            let by = match report::activity(docker, name).await {
-                Activity::AtRest | Activity::UsedByReplica => {
-                    self.set_arriving(name, false).await;
+            let Ok(marker) = fs::read_to_string(self.arrival(name)).await else { continue };
+            let state = match report::activity(docker, name).await {
+                Activity::Empty if marker.ends_with(RESTORE) => "empty: restore it".to_owned(),
+                Activity::Empty | Activity::AtRest | Activity::UsedByReplica => {
+                    self.set_arriving(name, None).await;
                     continue;
                 }
-                Activity::Container(container) => format!(" by container {container}"),
-                Activity::Changing => String::new(),
+                Activity::Container(container) => {
+                    format!("still being written to by container {container}: wait for that")
+                }
+                Activity::Changing => "still being written to: wait for that".to_owned(),
             };
             return Err(StartFailure::Other(format!(
-                "{} is still being written to{by}: wait for that, or run `dunlin volume home {name} NODE --now`",
+                "{} is {state}, or run `dunlin volume home {name} NODE --now`",
                 name.describe()
             )));
         }

@@ -5,11 +5,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bollard::Docker;
-use bollard::models::{ContainerSummary, MountPoint, SystemInfo};
+use bollard::models::{ContainerSummary, MountPoint, SystemInfo, Volume};
 use bollard::query_parameters::{ListContainersOptions, ListVolumesOptions};
 use dunlin_core::storage::{Container, Finding, Inquiry, Kind, Occasion, Report, is_within};
 use dunlin_gossip::model::VolumeName;
 
+use super::arrivals::Arrival;
 use super::engine::call;
 use super::volumes::sees_host;
 use crate::driver::Drivers;
@@ -28,6 +29,8 @@ type Findings = BTreeMap<VolumeName, Option<Finding>>;
 #[derive(Debug)]
 pub(in crate::driver) enum Activity {
     AtRest,
+    /// It has no content.
+    Empty,
     /// A replica mounts it for writing.
     UsedByReplica,
     /// This container, which dunlin did not start, mounts it for writing.
@@ -42,15 +45,16 @@ impl Drivers {
         let engine = Arc::clone(&self.shared.engine);
         let stack = match &inquiry.occasion {
             Occasion::Deploy(stack) => Some(stack.clone()),
-            Occasion::NewHome { is_complete } => {
+            Occasion::NewHome { is_complete, had_data } => {
+                let arrival = if *had_data { Arrival::Restore } else { Arrival::New };
                 for name in &inquiry.names {
-                    engine.set_arriving(name, !is_complete).await;
+                    engine.set_arriving(name, (!is_complete).then_some(arrival)).await;
                 }
                 None
             }
         };
         let Ok(docker) = engine.client() else { return Report::default() };
-        let watch = inquiry.occasion == Occasion::NewHome { is_complete: false };
+        let watch = matches!(inquiry.occasion, Occasion::NewHome { is_complete: false, .. });
         let (findings, running) = tokio::join!(findings(&docker, &inquiry.names, watch), running(&docker));
         let project = stack.as_ref().map(|stack| stack.as_str());
         let mut containers: Vec<Container> =
@@ -75,7 +79,20 @@ pub(in crate::driver) async fn activity(docker: &Docker, name: &VolumeName) -> A
         return Activity::Container(container_name(writer));
     }
     let found = findings(docker, &BTreeSet::from([name.clone()]), true).await;
-    if found.into_values().flatten().any(|found| found.is_changing) { Activity::Changing } else { Activity::AtRest }
+    match found.into_values().flatten().next() {
+        Some(found) if found.is_changing => Activity::Changing,
+        Some(found) if found.kind == Kind::EmptyFolder && !is_elsewhere(docker, name).await => Activity::Empty,
+        Some(_) | None => Activity::AtRest,
+    }
+}
+
+/// True for a volume whose data a plugin or a device keeps outside the engine's folder.
+async fn is_elsewhere(docker: &Docker, name: &VolumeName) -> bool {
+    !name.is_folder() && !call(docker.inspect_volume(&name.0)).await.is_ok_and(|volume| is_local(&volume))
+}
+
+fn is_local(volume: &Volume) -> bool {
+    volume.driver == "local" && !volume.options.contains_key("device")
 }
 
 /// Looks up each volume or folder on this node. With `watch`, also checks whether it is changing.
@@ -110,12 +127,16 @@ async fn volumes(docker: &Docker, info: &SystemInfo, names: Vec<VolumeName>, wat
     // Cloned machines have the same engine id, and engines in containers the same boot id.
     let engine = format!("{}:{}", record::boot_id().unwrap_or_default(), info.id.as_deref().unwrap_or_default());
     let look = move || {
-        for volume in listed.volumes.unwrap_or_default() {
-            let Some(finding) = findings.get_mut(&VolumeName(volume.name)) else { continue };
-            let folder = PathBuf::from(&volume.mountpoint);
+        let listed = listed.volumes.unwrap_or_default();
+        for (name, finding) in &mut findings {
+            let (wanted, inside) = name.0.split_once('/').unwrap_or((&name.0, ""));
+            let Some(volume) = listed.iter().find(|volume| volume.name == wanted) else { continue };
+            let folder = PathBuf::from(&volume.mountpoint).join(inside);
+            if !inside.is_empty() && !folder.try_exists().is_ok_and(|exists| exists) {
+                continue;
+            }
             // A plugin or a device keeps the data elsewhere, so that the volume says nothing about this node.
-            let is_local = volume.driver == "local" && !volume.options.contains_key("device");
-            let kind = if is_local && !disk::is_empty(&folder) { Kind::Folder } else { Kind::EmptyFolder };
+            let kind = if is_local(volume) && !disk::is_empty(&folder) { Kind::Folder } else { Kind::EmptyFolder };
             let identity = format!("{engine}:{}", volume.mountpoint);
             *finding = Some(Finding { kind, identity, digest: None, is_changing: watch && disk::is_changing(&folder) });
         }

@@ -15,6 +15,7 @@ use dunlin_gossip::model::{
     AllocId, ContainerOption, HostPath, Mount, MountSource, StackName, Volume, VolumeName, Workload,
 };
 
+use super::arrivals::Arrival;
 use super::engine::{Engine, call, describe_error, status, with_default_tag};
 
 /// The engine's built-in volume driver, which is the default.
@@ -212,7 +213,7 @@ impl Engine {
 
     /// Marks missing data as arriving, so that starts wait for a restore. Returns the failure message.
     async fn mark_missing(&self, name: &VolumeName) -> String {
-        self.set_arriving(name, true).await;
+        self.set_arriving(name, Some(Arrival::Restore)).await;
         format!("its host has no {}; restore it, or give it up: `dunlin volume rm {name} --forget`", name.describe())
     }
 

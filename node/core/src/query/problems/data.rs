@@ -2,13 +2,15 @@
 
 use alloc::format;
 use alloc::string::{String, ToString};
+use alloc::vec::Vec;
 
-use dunlin_gossip::model::{DataOwner, Home, ServiceKey};
+use dunlin_gossip::model::{DataOwner, Home, ServiceKey, Slot};
 
 use super::ProblemRow;
 use crate::contract::Fault;
 use crate::forecast::misses::home_name;
-use crate::view::implicit::may_tie;
+use crate::storage::is_provided;
+use crate::view::implicit::{is_superseded, may_tie};
 use crate::view::{InForce, View};
 
 pub(super) fn problems(view: &View, key: &ServiceKey, force: &InForce) -> impl Iterator<Item = ProblemRow> {
@@ -17,16 +19,32 @@ pub(super) fn problems(view: &View, key: &ServiceKey, force: &InForce) -> impl I
 
 /// The problem of a service that has written data which no service uses.
 fn of_unused_data(view: &View, key: &ServiceKey, force: &InForce) -> Option<ProblemRow> {
-    let spec = &force.service.spec;
-    let owners = view.owners_in(key, spec).filter(|owner| may_tie(owner, force.service.mode));
-    let mut all = owners.filter(|owner| is_single(view, key, force, owner)).flat_map(|owner| view.data_of(owner));
-    let (volume, home) = all.find(|(volume, _)| view.implicit_users(volume).next().is_none())?;
+    let owners = view.owners_in(key, &force.service.spec).filter(|owner| may_tie(owner, force.service.mode));
+    let all = owners.filter(|owner| is_single(view, key, force, owner)).flat_map(|owner| view.data_of(owner));
+    let unused: Vec<_> = all.filter(|(volume, _)| view.implicit_users(volume).next().is_none()).collect();
+    let Some((volume, home)) = unused.first() else { return of_covered_data(view, key, force) };
     let node = home_name(view, home.node);
+    let undrain = if view.is_drained(home.node) { ", once that node is undrained" } else { "" };
     let text = format!(
-        "does not use its data in {} on {node}; `dunlin volume rm {volume}` discards it, and `dunlin volume home \
-         {volume} {node}` returns to it",
+        "does not use its data in {} on {node}; `dunlin volume rm {volume}` gives it up, and `dunlin volume home \
+         {volume} {node}` returns to it{undrain}",
         volume.describe()
     );
+    Some(ProblemRow { count: unused.len(), ..row(view, &Fault::DataSetAside, key, home, text) })
+}
+
+/// The problem of a service whose last container wrote to an unnamed volume after a deploy had replaced that mount.
+fn of_covered_data(view: &View, key: &ServiceKey, force: &InForce) -> Option<ProblemRow> {
+    let owners = view.volume_owners(key, Slot::Number(0)).map(|(_, owner)| owner);
+    let covered = owners.filter(|owner| {
+        matches!(owner, DataOwner::Volume { target, .. } if is_provided(&force.service.spec.workload, target))
+            && may_tie(owner, force.service.mode)
+    });
+    let (volume, home) = covered
+        .flat_map(|owner| view.data_of(owner))
+        .find(|(volume, home)| is_superseded(home) && view.services_mounting(volume).next().is_none())?;
+    let node = home_name(view, home.node);
+    let text = format!("does not use its data in volume {volume} on {node}; `dunlin volume rm {volume}` gives it up");
     Some(row(view, &Fault::DataSetAside, key, home, text))
 }
 

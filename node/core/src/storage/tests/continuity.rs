@@ -1,6 +1,6 @@
 //! Tests that a deploy keeps services on their data, and that each remedy in its messages works.
 
-use dunlin_gossip::model::{DataOwner, ImplicitData, ReplicaKey, ServiceKey, Slot, Volume};
+use dunlin_gossip::model::{DataOwner, ImplicitData, Peer, ReplicaKey, ServiceKey, Slot, Volume, VolumesFrom};
 
 use super::*;
 
@@ -328,4 +328,65 @@ fn external_volume_with_a_newer_home_does_not_replace_data_without_the_flag() {
     let mut world = redeploy("/p/data").named("db", "external");
     world.cluster.homes.insert(volume("external"), Home::new(Hlc(2), node(2), None));
     assert!(world.refusal().contains("--switch-data /p/data"));
+}
+
+fn adding(world: World, service: &str, option: ContainerOption) -> World {
+    world.with(service, |service| {
+        let Workload::Docker(image) = &mut service.spec.workload else { unreachable!() };
+        image.options.push(option);
+    })
+}
+
+#[test]
+fn new_mount_below_existing_data_is_refused_only_if_it_hides_something() {
+    let below =
+        || adding(redeploy("/p/data"), "db", ContainerOption::Tmpfs([("/data/sub".into(), String::new())].into()));
+    assert!(below().try_decide().is_ok());
+    let hiding = below().on(2, "/p/data/sub", Kind::Folder, b"uploads");
+    let refusal = hiding.refusal();
+    assert!(refusal.starts_with("shop/db would no longer find its data in /data/sub"), "{refusal}");
+    assert!(hiding.follow(&refusal).try_decide().is_ok());
+}
+
+#[test]
+fn other_peer_in_volumes_from_is_refused() {
+    let from = |peer: &str| {
+        let world = data().mount("other", "/q/data", ABSOLUTE).mount("app", "/x:ro", ABSOLUTE);
+        let option =
+            ContainerOption::VolumesFrom(vec![VolumesFrom { peer: Peer::Service(name(peer)), read_only: false }]);
+        adding(world, "app", option).home("/p/data", 2).on(2, "/p/data", Kind::Folder, b"rows")
+    };
+    let running = from("db").decide().services;
+    assert!(from("db").after(&running).try_decide().is_ok());
+    assert!(from("other").after(&running).refusal().starts_with("shop/app would no longer find its data in /data"));
+}
+
+#[test]
+fn volume_with_a_home_cannot_become_shared_or_change_its_driver_unnoticed() {
+    let running = data().named("db", "_data").decide().services;
+    let same = || data().named("db", "_data").home("shop_data", 2).after(&running);
+    let shared = same().with("db", |db| db.spec.constraints.clear());
+    let refusal = shared.refusal();
+    assert!(shared.follow(&refusal).try_decide().is_ok());
+    let plugin = Volume { name: Some("_data".into()), driver: Some("sshfs".into()), ..Volume::default() };
+    assert!(same().source("db", MountSource::Volume(plugin)).refusal().contains("exists with another driver"));
+}
+
+#[test]
+fn edited_relative_path_is_not_taken_for_another_checkout() {
+    let running = World::new().mount("db", "/p/pg14/data", BESIDE).decide().services;
+    let from = |folder: &str, path: &str| {
+        let mut world = World::new().mount("db", path, BESIDE).home("/p/pg14/data", 2).after(&running);
+        world.deploy.folder = Some(folder.into());
+        world.on(2, "/p/pg14/data", Kind::Folder, b"rows").try_decide()
+    };
+    assert_eq!(from("/q", "/q/pg14/data").unwrap().services, running);
+    assert!(from("/p", "/p/pg15/data").is_err());
+    assert!(from("/q", "/q/pg15/data").is_err());
+}
+
+#[test]
+fn flag_for_data_that_stays_mounted_gets_a_warning() {
+    let decided = redeploy("/p/data").follow("`--switch-data /p/data`").decide();
+    assert_eq!(decided.notes, [Note::NotSwitched { volume: volume("/p/data") }]);
 }

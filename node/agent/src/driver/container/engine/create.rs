@@ -47,7 +47,7 @@ impl Engine {
         self.save_options(spec).await.map_err(CreateError::Failed)?;
         match self.create_with_dns(&docker, &name, spec, body).await {
             Ok(made) => {
-                if let Err(error) = self.watch_volumes(&docker, spec.alloc, unnamed).await {
+                if let Err(error) = self.watch_volumes(&docker, spec, &made.id, unnamed).await {
                     self.remove(&made.id).await;
                     return Err(error);
                 }

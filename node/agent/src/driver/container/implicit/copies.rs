@@ -31,9 +31,14 @@ pub(in crate::driver) fn provide_copy(
 ) -> io::Result<PathBuf> {
     let service = &spec.replica.service;
     let owner = DataOwner::File { stack: service.stack.clone(), source: file.source.clone() };
-    // The start has failed before this if a missing file is part of `spec.data`.
-    if let Some(recorded) = spec.implicit.recorded.get(&owner).filter(|path| Path::new(&path.0).is_file()) {
-        return Ok(PathBuf::from(&recorded.0));
+    if let Some(recorded) = spec.implicit.recorded.get(&owner) {
+        if Path::new(&recorded.0).is_file() {
+            return Ok(PathBuf::from(&recorded.0));
+        }
+        // A service that is not tied to the file continues without it.
+        if spec.data.contains(recorded) {
+            return Err(io::Error::other(format!("{recorded} must be a file")));
+        }
     }
     let _lock = lock_writes();
     let origin = DataOrigin::Owner(owner);

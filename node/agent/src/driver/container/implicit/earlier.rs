@@ -6,7 +6,7 @@ use std::path::Path;
 
 use bollard::Docker;
 use bollard::errors::Error;
-use bollard::models::{ContainerSummary, ContainerSummaryStateEnum};
+use bollard::models::{ContainerSummary, ContainerSummaryStateEnum, MountPoint};
 use dunlin_core::contract::DataOrigin;
 use dunlin_core::storage::normalize;
 use dunlin_gossip::id::NodeId;
@@ -60,7 +60,7 @@ impl Engine {
         let mut taken = BTreeSet::new();
         for earlier in all {
             let borrowed = self.find_volumes_of(docker, &earlier.sources).await?;
-            for (volume, target) in anonymous_volumes(earlier.container) {
+            for (volume, target) in anonymous_volumes(earlier.container.mounts.as_deref()) {
                 if !borrowed.contains(&volume.0) && taken.insert(volume.clone()) {
                     self.watch_earlier(docker, &earlier, volume, target).await?;
                 }
@@ -133,14 +133,15 @@ fn find_earlier(node: NodeId, containers: &[ContainerSummary]) -> Vec<Earlier<'_
             latest.insert(replica.clone(), Earlier { replica, alloc, container, sources: Vec::new() });
         }
     }
-    let is_earlier =
-        |container| label(container, NAMES_VOLUMES).is_none() && anonymous_volumes(container).next().is_some();
+    let is_earlier = |container: &ContainerSummary| {
+        label(container, NAMES_VOLUMES).is_none() && anonymous_volumes(container.mounts.as_deref()).next().is_some()
+    };
     latest.into_values().filter(|found| is_earlier(found.container)).collect()
 }
 
 /// A container's anonymous volumes, each with its target.
-fn anonymous_volumes(container: &ContainerSummary) -> impl Iterator<Item = (VolumeName, String)> {
-    container.mounts.iter().flatten().filter_map(|mount| {
+pub(super) fn anonymous_volumes(mounts: Option<&[MountPoint]>) -> impl Iterator<Item = (VolumeName, String)> {
+    mounts.into_iter().flatten().filter_map(|mount| {
         let name = mount.name.as_ref()?;
         let is_anonymous = name.len() == ANONYMOUS_NAME && name.bytes().all(|b| b.is_ascii_hexdigit());
         let target = normalize(mount.destination.as_ref()?);

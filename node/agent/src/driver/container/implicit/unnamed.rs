@@ -12,9 +12,9 @@ use bollard::models::{ContainerCreateBody, Mount, MountType};
 use dunlin_core::contract::{DataOrigin, StartFailure, StartSpec};
 use dunlin_core::storage::{is_cache, is_provided, normalize, unnamed_targets};
 use dunlin_gossip::hash::hash64;
-use dunlin_gossip::model::{AllocId, DataOwner, ServiceKey, Slot, Volume, VolumeName};
+use dunlin_gossip::model::{AllocId, DataOwner, ReplicaKey, ServiceKey, Slot, Volume, VolumeName};
 
-use super::earlier::NAMES_VOLUMES;
+use super::earlier::{NAMES_VOLUMES, anonymous_volumes};
 use super::watchlist::{Content, EMPTY, Entry, fingerprint};
 use crate::driver::container::engine::{CreateError, Engine, State, call, describe_error, status};
 use crate::driver::process::runner::blocking;
@@ -24,11 +24,19 @@ const MAX_STEM: usize = 24;
 
 /// An unnamed volume without a home, which a container is about to mount.
 #[derive(Debug)]
-pub(in crate::driver) struct UnwatchedVolume {
+struct UnwatchedVolume {
     volume: VolumeName,
     origin: Option<DataOrigin>,
     /// True if the engine creates the volume with the container, and copies the image's files into it.
     is_new: bool,
+}
+
+/// The unnamed volumes of a container that is being created.
+#[derive(Debug)]
+pub(in crate::driver) struct UnnamedMounts {
+    unwatched: Vec<UnwatchedVolume>,
+    /// The paths that dunlin or `volumes_from` has provided.
+    covered: BTreeSet<String>,
 }
 
 impl Engine {
@@ -39,11 +47,13 @@ impl Engine {
         docker: &Docker,
         spec: &StartSpec,
         body: &mut ContainerCreateBody,
-    ) -> Result<Vec<UnwatchedVolume>, CreateError> {
+    ) -> Result<UnnamedMounts, CreateError> {
         self.import_earlier_volumes(docker).await.map_err(|error| failed(describe_error(&error)))?;
         body.labels.get_or_insert_default().insert(NAMES_VOLUMES.to_owned(), "true".to_owned());
         let mut unwatched = Vec::new();
-        for target in self.find_targets(docker, spec, body).await? {
+        let mut covered = self.find_borrowed(docker, body).await?;
+        for target in self.find_targets(docker, spec, body, &covered).await? {
+            covered.insert(target.clone());
             let owner = DataOwner::Volume { replica: spec.replica.clone(), target: target.clone() };
             let volume = if let Some(recorded) = spec.implicit.recorded.get(&owner) {
                 if let Some(why) = self.check_volume(docker, recorded.clone(), &Volume::default(), spec).await {
@@ -51,8 +61,7 @@ impl Engine {
                 }
                 recorded.clone()
             } else {
-                let may_be_lost = spec.implicit.is_job || is_cache(&spec.implicit.caches, &target);
-                let origin = (!may_be_lost).then_some(DataOrigin::Owner(owner));
+                let origin = origin_at(spec, &target);
                 let watched = self.find_watched(spec.alloc, origin.clone()).await?;
                 let volume = watched.unwrap_or_else(|| new_name(spec, &target));
                 let is_new = match call(docker.inspect_volume(&volume.0)).await {
@@ -65,7 +74,22 @@ impl Engine {
             };
             set_source(body, target, volume, self.own_labels());
         }
-        Ok(unwatched)
+        Ok(UnnamedMounts { unwatched, covered })
+    }
+
+    /// The paths that a container gets through `volumes_from`.
+    async fn find_borrowed(
+        &self,
+        docker: &Docker,
+        body: &ContainerCreateBody,
+    ) -> Result<BTreeSet<String>, CreateError> {
+        let mut targets = BTreeSet::new();
+        for source in body.host_config.iter().flat_map(|host| host.volumes_from.iter().flatten()) {
+            let peer = call(self.inspect(docker, source.trim_end_matches(":ro"))).await;
+            let mounts = peer.map_err(|error| failed(describe_error(&error)))?.mounts.into_iter().flatten();
+            targets.extend(mounts.filter_map(|mount| mount.destination).map(|target| normalize(&target)));
+        }
+        Ok(targets)
     }
 
     /// The paths at which a container gets an unnamed volume.
@@ -74,18 +98,20 @@ impl Engine {
         docker: &Docker,
         spec: &StartSpec,
         body: &ContainerCreateBody,
+        borrowed: &BTreeSet<String>,
     ) -> Result<BTreeSet<String>, CreateError> {
         let declared = self.declared_volumes(docker, body.image.as_deref().unwrap_or_default()).await;
         let declared = declared.map_err(|error| failed(describe_error(&error)))?.ok_or(CreateError::NoImage)?;
         let mut targets: BTreeSet<String> = declared.iter().map(|path| normalize(path)).collect();
-        targets.retain(|target| !is_provided(&spec.workload, target));
-        // `volumes_from` provides a path in place of the image's `VOLUME`.
-        for source in body.host_config.iter().flat_map(|host| host.volumes_from.iter().flatten()) {
-            let peer = call(self.inspect(docker, source.trim_end_matches(":ro"))).await;
-            for mount in peer.map_err(|error| failed(describe_error(&error)))?.mounts.into_iter().flatten() {
-                targets.remove(&normalize(&mount.destination.unwrap_or_default()));
-            }
-        }
+        // A volume with data stays mounted even if the image no longer declares it.
+        let replica = spec.replica.clone();
+        let written = self.on_watchlist(move |list| {
+            let of_replica = list.select(|entry| target_in(&replica, entry).is_some())?;
+            let written = of_replica.iter().filter(|entry| entry.check() != Content::Unwritten);
+            Ok(written.filter_map(|entry| target_in(&replica, entry)).collect::<Vec<_>>())
+        });
+        targets.extend(written.await.map_err(cannot_watch)?);
+        targets.retain(|target| !is_provided(&spec.workload, target) && !borrowed.contains(target));
         targets.extend(unnamed_targets(&spec.workload));
         targets.extend(spec.implicit.recorded.keys().filter_map(|owner| match owner {
             DataOwner::Volume { target, .. } => Some(target.clone()),
@@ -123,10 +149,20 @@ impl Engine {
     pub(in crate::driver) async fn watch_volumes(
         &self,
         docker: &Docker,
-        alloc: AllocId,
-        volumes: Vec<UnwatchedVolume>,
+        spec: &StartSpec,
+        container: &str,
+        mounts: UnnamedMounts,
     ) -> Result<(), CreateError> {
-        for UnwatchedVolume { volume, origin, is_new } in volumes {
+        let UnnamedMounts { mut unwatched, covered } = mounts;
+        // An engine can describe an image without its configuration. It has then created anonymous volumes.
+        let created = call(self.inspect(docker, container)).await.map_err(|error| failed(describe_error(&error)))?;
+        for (volume, target) in anonymous_volumes(created.mounts.as_deref()) {
+            if !covered.contains(&target) && !is_provided(&spec.workload, &target) {
+                unwatched.push(UnwatchedVolume { volume, origin: origin_at(spec, &target), is_new: true });
+            }
+        }
+        let alloc = spec.alloc;
+        for UnwatchedVolume { volume, origin, is_new } in unwatched {
             let path = find_content(docker, &volume).await.map_err(|error| failed(describe_error(&error)))?;
             let saved = self.on_watchlist(move |list| {
                 let before = list.select(|entry| entry.volume == volume)?.pop();
@@ -142,6 +178,21 @@ impl Engine {
             saved.await.map_err(cannot_watch)?;
         }
         Ok(())
+    }
+}
+
+/// The origin of the unnamed volume at a path. `None` if its content may be lost.
+fn origin_at(spec: &StartSpec, target: &str) -> Option<DataOrigin> {
+    let may_be_lost = spec.implicit.is_job || is_cache(&spec.implicit.caches, target);
+    let owner = DataOwner::Volume { replica: spec.replica.clone(), target: target.to_owned() };
+    (!may_be_lost).then_some(DataOrigin::Owner(owner))
+}
+
+/// The target of a watched volume, if it belongs to this replica.
+fn target_in(wanted: &ReplicaKey, entry: &Entry) -> Option<String> {
+    match &entry.origin {
+        Some(DataOrigin::Owner(DataOwner::Volume { replica, target })) if replica == wanted => Some(target.clone()),
+        _ => None,
     }
 }
 

@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use super::copies;
 use crate::driver::files::{AllocDirs, make_private};
+use crate::host::clock;
 use crate::keeper::record;
 use crate::storage::disk::read_at_most;
 
@@ -45,7 +46,7 @@ pub(super) struct Entry {
     pub(super) path: Option<PathBuf>,
     /// The fingerprints with which it counts as unwritten.
     pub(super) unwritten: Vec<u64>,
-    /// Since when a container of version 0.2.0 has had it.
+    /// As in [`WrittenData::since`].
     pub(super) since: Option<Wall>,
 }
 
@@ -118,7 +119,7 @@ impl Watchlist {
         };
         for path in files.iter().map(fs::DirEntry::path).filter(|path| path.extension().is_some_and(|e| e == "json")) {
             match serde_json::from_slice(&fs::read(&path)?) {
-                Ok(entry) => entries.push(entry),
+                Ok(entry) => entries.push(note_unseen_write(entry)),
                 Err(error) => tracing::warn!(path = %path.display(), %error, "skipping an unreadable file"),
             }
         }
@@ -212,6 +213,12 @@ impl Watchlist {
         let unneeded = unused.filter(|entry| entry.origin.is_none() || entry.check() == Content::Unwritten);
         Ok(unneeded.map(|entry| entry.volume).collect())
     }
+}
+
+/// Marks an entry that is already written when the agent starts.
+fn note_unseen_write(entry: Entry) -> Entry {
+    let is_unseen = entry.since.is_none() && entry.origin.is_some() && entry.check() == Content::Written;
+    if is_unseen { Entry { since: Some(clock::wall()), ..entry } } else { entry }
 }
 
 fn file_name(volume: &VolumeName) -> String {
