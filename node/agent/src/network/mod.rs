@@ -229,11 +229,9 @@ impl Active {
     fn report(&self) -> PathReport {
         let status = self.status.borrow();
         let wanted = self.wanted.borrow();
-        // Between routers a relay is the normal way through two NATs, and no fault.
-        let detours = status.peers.iter().filter(|peer| peer.relay.is_some() && peer.is_answering && !peer.is_remote);
-        let keys: BTreeSet<[u8; 32]> = detours.map(|peer| peer.public_key.0).collect();
         let hosts = wanted.iter().flat_map(|wanted| &wanted.map.hosts).filter(|(_, host)| !host.is_silent);
-        let relayed = hosts.filter(|(_, host)| host.tunnel.is_some_and(|tunnel| keys.contains(&tunnel.public_key)));
+        let relayed =
+            hosts.filter(|(_, host)| host.tunnel.is_some_and(|tunnel| status.relayed.contains(&tunnel.public_key)));
         let faults = NetworkFaults {
             unreachable: self.reachability.unreachable().take(NetworkFaults::MAX_PEERS).collect(),
             relayed: relayed.map(|(node, _)| *node).take(NetworkFaults::MAX_PEERS).collect(),

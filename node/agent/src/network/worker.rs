@@ -1,6 +1,6 @@
 //! Applies maps to the tunnel and the firewall, and repairs both. Every step runs on a thread that may block.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -75,6 +75,9 @@ pub(super) struct WorkerStatus {
     pub(super) lasting_failure: Option<String>,
     pub(super) repairs: BTreeMap<Part, u64>,
     pub(super) peers: Vec<PeerStatus>,
+    /// The keys of the peers on this LAN that one of the last two surveys found behind a relay. Two surveys count,
+    /// because a peer's trial of a path that works in one direction moves this host off the relay for a moment.
+    pub(super) relayed: BTreeSet<[u8; 32]>,
 }
 
 impl WorkerStatus {
@@ -126,6 +129,7 @@ impl Worker {
             lasting_failure: None,
             repairs: BTreeMap::new(),
             peers: Vec::new(),
+            relayed: BTreeSet::new(),
         });
         let (pending, routes) = (None, None);
         let mut worker = Self {
@@ -242,6 +246,10 @@ impl Worker {
         let was_failing = std::mem::replace(&mut self.was_failing, failure.is_some());
         self.status.send_modify(|status| {
             status.kind = self.tunnel.kind();
+            // Between routers a relay is the normal way through two NATs, and no fault.
+            let both = status.peers.iter().chain(&peers);
+            let relayed = both.filter(|peer| peer.relay.is_some() && peer.is_answering && !peer.is_remote);
+            status.relayed = relayed.map(|peer| peer.public_key.0).collect();
             status.peers = peers;
             // Keep the first text. Every change of it would be sent to all nodes.
             let earlier = status.lasting_failure.take();
