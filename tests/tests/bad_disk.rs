@@ -1,7 +1,7 @@
 //! An unusable data directory causes one clear error that names the place and the remedy. Nothing is half applied.
 
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output, Stdio};
+use std::process::{Child, Command, Output, Stdio};
 
 use dunlin_gossip::wire::Record;
 use dunlin_tests::cluster::{Cluster, TIMEOUT, text};
@@ -150,43 +150,63 @@ fn read_only_directory_is_rejected() {
 }
 
 #[test]
-fn full_disk_is_reported_at_start_and_while_running() {
+fn agent_starts_and_runs_on_a_full_disk_and_recovers() {
     if !is_root() {
-        skip_test("full_disk_is_reported_at_start_and_while_running", "mounting needs root");
+        skip_test("agent_starts_and_runs_on_a_full_disk_and_recovers", "mounting needs root");
         return;
     }
     let volume = Volume::new("8m");
+    let data = volume.data();
     volume.fill();
-    assert_refused(&run(&volume.data(), &["init"]), 1, &["data", "No space left", "--data-dir"]);
+    assert_refused(&run(&data, &["init"]), 1, &["data", "No space left", "free space"]);
     std::fs::remove_file(volume.filler()).expect("room");
-    init(&volume.data());
-    volume.fill();
-    assert_refused(&agent(&volume.data(), &[]), 1, &["state.redb", "No space left", "make room"]);
-    std::fs::remove_file(volume.filler()).expect("room");
+    init(&data);
+    let start = || {
+        let mut command = Command::new(dunlin());
+        command.arg("--data-dir").arg(&data).args(["agent", "--bind", "127.0.0.1:0", "--dns", "127.0.0.1:0"]);
+        Running(command.stdin(Stdio::null()).stderr(Stdio::null()).spawn().expect("an agent"))
+    };
+    // The file has some free space inside, so a write fails only sooner or later.
+    let expect_write = |outcome: &str| {
+        until(outcome, TIMEOUT, || {
+            let created = run(&data, &["token", "create"]);
+            let said = if created.status.success() { "stored".to_owned() } else { text(&created.stderr) };
+            if said.contains(outcome) { Ok(()) } else { Err(said) }
+        });
+    };
+    let count_tokens = || text(&run(&data, &["token", "ls"]).stdout).lines().count();
 
-    let log = std::fs::File::create(volume.0.path().join("log")).expect("a log");
-    let mut command = Command::new(dunlin());
-    command.arg("--data-dir").arg(volume.data()).args(["agent", "--bind", "127.0.0.1:0", "--dns", "127.0.0.1:0"]);
-    let mut running = command.stdin(Stdio::null()).stderr(log).spawn().expect("an agent");
-    until("the agent", TIMEOUT, || {
-        let asked = run(&volume.data(), &["status"]);
-        if asked.status.success() { Ok(()) } else { Err(text(&asked.stderr)) }
-    });
+    let first = start();
+    expect_write("stored");
     volume.fill();
-    let doctor = run(&volume.data(), &["doctor"]);
-    let is_reported =
-        text(&doctor.stdout).lines().any(|line| line.starts_with("fail  disk") && line.contains("0 of 8 MiB"));
-    // If the agent had to write meanwhile, it has already exited.
-    assert!(is_reported || doctor.stdout.is_empty(), "{}", text(&doctor.stdout));
-    // The file has some free space inside. A write fails sooner or later; then the agent logs the reason and exits.
-    let ended = until("the agent to exit", TIMEOUT, || {
-        let _refused_at_last = run(&volume.data(), &["token", "create"]);
-        running.try_wait().map_err(|e| e.to_string())?.ok_or_else(|| "it still runs".to_owned())
-    });
-    assert_eq!(ended.code(), Some(1));
+    expect_write("this node's disk is full");
+    let tokens = count_tokens();
+    let doctor = text(&run(&data, &["doctor"]).stdout);
+    assert!(doctor.lines().any(|line| line.starts_with("fail  disk") && line.contains("0 of 8 MiB")), "{doctor}");
+    assert!(text(&run(&data, &["nodes"]).stdout).contains("disk-full"));
+    drop(first);
+
+    volume.fill();
+    let second = start();
+    expect_write("this node's disk is full");
+    assert_eq!(count_tokens(), tokens);
     std::fs::remove_file(volume.filler()).expect("room");
-    let logged = std::fs::read_to_string(volume.0.path().join("log")).expect("the log");
-    assert!(logged.contains("error: the agent stops") && logged.contains("make room"), "{logged}");
+    expect_write("stored");
+    let tokens = count_tokens();
+    drop(second);
+
+    let _third = start();
+    expect_write("stored");
+    assert_eq!(count_tokens(), tokens + 1);
+}
+
+/// An agent that is killed when it is dropped.
+struct Running(Child);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        let _best_effort = self.0.kill().and_then(|()| self.0.wait());
+    }
 }
 
 #[test]

@@ -9,6 +9,8 @@ mod application;
 mod doctor;
 #[path = "service_network/faults.rs"]
 mod faults;
+#[path = "service_network/half_dead.rs"]
+mod half_dead;
 #[path = "service_network/lifecycle.rs"]
 mod lifecycle;
 #[path = "service_network/nightly_applications.rs"]

@@ -14,10 +14,7 @@ const MAX_FILE: usize = 500;
 const MAX_FUNCTION: usize = 90;
 
 /// Exceptions, each with its reason: (file, what, lines allowed).
-const LONGER: &[(&str, &str, usize)] = &[
-    // This is one struct literal with a line for each field of the engine.
-    ("gossip/core/src/engine.rs", "new", 80),
-];
+const LONGER: &[(&str, &str, usize)] = &[];
 
 /// Packages that may do no I/O, by folder.
 const PURE: [&str; 5] = ["gossip/core", "dns/names", "network/core", "node/core", "node/compose"];

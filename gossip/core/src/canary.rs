@@ -167,6 +167,8 @@ bugs! {
     DrainedAtOnce = "drained-at-once",
     /// A drained node's claim beats a competing claim as if there were no drain, so no replica leaves the node.
     DrainedStays = "drained-stays",
+    /// A host whose engine is down or whose disk is full keeps its replicas.
+    FaultedHostKeeps = "faulted-host-keeps",
     /// A replica that fits nowhere waits and preempts nothing, whatever its priority (P3).
     PreemptionForgotten = "preemption-forgotten",
     /// Replicas preempt others of equal priority, so they keep preempting each other (P3, P5).

@@ -107,6 +107,8 @@ pub enum GossipInput {
     Deadline,
     /// Everything up to and including this request is on disk.
     Persisted(PersistSeq),
+    /// The disk has no room. The shell keeps all requests and retries them until it can reply `Persisted`.
+    DiskFull,
     /// The disk failed. The node must stop accepting writes and claiming replicas, report the error and exit.
     PersistFailed(String),
 }
@@ -260,8 +262,19 @@ pub enum GossipEvent {
         /// The newest generation of this node that a peer knows.
         newest: Generation,
     },
+    /// The disk has stopped taking writes, or takes them again.
+    DiskStall(Option<DiskStall>),
     /// The agent must exit at once with this message (failed disk, duplicate node, or no SWIM identity left).
     Fatal(String),
+}
+
+/// Why a disk takes no writes. It may recover.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum DiskStall {
+    /// It has no room.
+    Full,
+    /// It does not answer.
+    Hung,
 }
 
 /// A change to the shell's table of peers.

@@ -1,8 +1,9 @@
 //! The gossip engine: membership, replicated state and record spreading behind one `handle`.
 //!
 //! This file dispatches inputs. `packet` wraps SWIM packets, `frames` handles links, `walks` runs anti-entropy,
-//! `writes` makes records durable before they are visible, `roster` applies roster changes, and `upkeep` dials, syncs
-//! and collects garbage. Each call does bounded work: the rest waits in an inbox for an immediate deadline.
+//! `writes` makes records durable before they are visible, `stall` covers a full or hung disk, `roster` applies roster
+//! changes, and `upkeep` dials, syncs and collects garbage. Each call does bounded work: the rest waits in an inbox for
+//! an immediate deadline.
 //!
 //! **Order within a call**: the input itself, the inbox, membership's packets and events, one persist request for all
 //! merged records, then frames as credit allows.
@@ -18,6 +19,7 @@ mod full_copy;
 mod packet;
 mod roster;
 mod spread;
+mod stall;
 mod stats;
 #[cfg(test)]
 mod tests;
@@ -36,6 +38,8 @@ pub use config::{GossipConfig, Timing};
 use frames::Incoming;
 use full_copy::CopyProgress;
 pub use full_copy::copy_marker;
+use stall::DiskWatch;
+pub use stall::is_status;
 pub use stats::QueueDepths;
 use upkeep::{AckLinks, FIRST_HOURS, Unheard};
 use versions::WireStats;
@@ -46,7 +50,7 @@ use writes::{AfterPersist, WallClock};
 pub use crate::spread::rate_limit::ThrottleStats;
 
 use crate::contract::{
-    Boot, GossipEvent, GossipInput, GossipOutput, GossipOutputs, LinkId, MemberState, Notice, NoticeLevel, PersistOp,
+    Boot, DiskStall, GossipEvent, GossipInput, GossipOutputs, LinkId, MemberState, Notice, NoticeLevel, PersistOp,
     PersistSeq,
 };
 use crate::id::{Generation, NodeId};
@@ -169,6 +173,7 @@ pub struct Gossip {
     proofs: BTreeMap<NodeId, Record>,
     /// The progress of the current full copy.
     copied: CopyProgress,
+    disk: DiskWatch,
     disk_failed: bool,
     leaving: bool,
     /// The disk was stale and has been wiped. The engine accepts no records until the next boot.
@@ -241,6 +246,7 @@ impl Gossip {
             downtime: Downtime::new(downtime, now),
             proofs: BTreeMap::new(),
             copied: CopyProgress::default(),
+            disk: DiskWatch::new(now),
             disk_failed: false,
             leaving: roster.is_removed(me),
             disk_wiped: false,
@@ -278,6 +284,7 @@ impl Gossip {
             GossipInput::Facts(facts) => self.on_facts(wall, facts, out),
             GossipInput::Deadline => {}
             GossipInput::Persisted(seq) => self.on_persisted(wall, seq, out),
+            GossipInput::DiskFull => self.set_stall(Some(DiskStall::Full), out),
             GossipInput::PersistFailed(why) => self.on_persist_failed(&why, out),
         }
         self.finish(wall, out);
@@ -300,6 +307,7 @@ impl Gossip {
             self.upkeep(wall, out);
             self.emit_member_events(out);
         }
+        self.show_status_if_stalled(wall, out);
         if self.spread_due <= self.now {
             self.push_spread();
         }
@@ -442,21 +450,6 @@ impl Gossip {
         passed.is_ok()
     }
 
-    /// True if a pending write of this node targets the same slot as `op`.
-    fn is_slot_pending(&self, op: &PersistOp) -> bool {
-        let (PersistOp::Put { slot, .. } | PersistOp::Delete { slot }) = op;
-        self.pending_own_records().any(|own| own.slot() == *slot)
-    }
-
-    /// This node's records that are being persisted.
-    fn pending_own_records(&self) -> impl Iterator<Item = &Record> {
-        let own = self.waiting.iter().filter_map(|(_, waiting)| match waiting {
-            AfterPersist::Own(records, _) => Some(records),
-            AfterPersist::Stored(..) | AfterPersist::Dropped(_) => None,
-        });
-        own.flatten()
-    }
-
     /// Finishes this boot's full copy or first sync. `with` is `None` if no peer was available.
     fn finish_catch_up(&mut self, with: Option<NodeId>, out: &mut GossipOutputs) {
         if self.catch_up == CatchUp::Done {
@@ -482,18 +475,5 @@ impl Gossip {
 
     fn notice(level: NoticeLevel, text: String, out: &mut GossipOutputs) {
         out.event(GossipEvent::Notice(Notice { level, text }));
-    }
-
-    fn persist_soon(&mut self, ops: Vec<PersistOp>, due: Instant) {
-        if !ops.is_empty() && !self.disk_failed {
-            self.ops.extend(ops);
-            self.ops_due = self.ops_due.min(due);
-        }
-    }
-
-    fn persist(&mut self, ops: Vec<PersistOp>, out: &mut GossipOutputs) -> PersistSeq {
-        self.persist_seq.0 += 1;
-        out.push(GossipOutput::Persist { seq: self.persist_seq, ops });
-        self.persist_seq
     }
 }

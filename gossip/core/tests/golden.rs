@@ -651,6 +651,14 @@ fn network_faults_of_a_node_keep_their_bytes() {
 }
 
 #[test]
+fn host_faults_keep_their_bytes() {
+    use dunlin_gossip::model::HostFault::{DiskFull, DiskHung, EngineDiskFull, EngineDown};
+    let faults = [(EngineDown, Wall(5)), (DiskFull, Wall(6)), (DiskHung, Wall(7)), (EngineDiskFull, Wall(8))];
+    extends(&header(), &[|h| h.flaps.count = 1], |h| h.faults = faults.into(), "eeeeef010309040005010602070308");
+    extends(&claim(), &[|a| a.learnt.cpu_milli = 1], |a| a.must_move = true, "eeeeef01020101");
+}
+
+#[test]
 fn address_of_an_allocation_keeps_its_bytes() {
     let tails: [fn(&mut Allocation); 3] = [
         |a| a.held = ExtraReservation { further: ExtraResources { pids: 1, disk_bytes: 0 }, devices: vec![] }.boxed(),

@@ -2,7 +2,7 @@
 //!
 //! Confirmed writes survive `kill -9` at any point: each commit is one redb transaction with an fsync, and the next
 //! open rolls back a torn commit. Each value has its own checksum, so corruption costs one record, which is reported by
-//! name and which peers send again. The core's loop never waits for an fsync.
+//! name and which peers send again. The core's loop never waits for the disk, even if it is full or hangs.
 
 mod header;
 mod writer;
@@ -13,7 +13,7 @@ use std::fs::OpenOptions;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, mpsc};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -24,17 +24,16 @@ use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::{ClusterId, Generation, hex};
 use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{Record, RecordId};
-use redb::{Database, ReadableDatabase as _, ReadableTable as _, TableDefinition};
+use redb::backends::InMemoryBackend;
+use redb::{Database, ReadableDatabase as _, ReadableTable as _, StorageBackend as _, TableDefinition};
 use tokio::sync::watch;
 
-use self::writer::{Job, commit, commit_all};
+use self::writer::{Changes, Queue, Store, commit, commit_all};
 
 const FILE: &str = "state.redb";
 const FORMAT: u64 = 1;
 /// Size of redb's cache. It can be small, because the core holds everything in memory.
 const CACHE_BYTES: usize = 2 << 20;
-/// Maximum queued requests. Beyond it the loop blocks, because a node whose disk hangs should not look healthy.
-const QUEUE: usize = 16_384;
 
 const RECORDS: TableDefinition<'static, &[u8], &[u8]> = TableDefinition::new("records");
 const META: TableDefinition<'static, &str, &[u8]> = TableDefinition::new("meta");
@@ -48,6 +47,8 @@ pub struct Progress {
     pub persisted: PersistSeq,
     /// The disk failed, with this message; nothing after `persisted` will become durable.
     pub failed: Option<String>,
+    /// The last attempt to commit found no room. The thread retries.
+    pub is_full: bool,
     /// The number of commits so far.
     pub commits: u64,
     /// The total duration of all commits.
@@ -93,6 +94,14 @@ pub enum DiskError {
         /// The kind of damage.
         detail: String,
     },
+    /// The file system has no room.
+    #[error("cannot write {}: {detail}; make room on that file system", .path.display())]
+    Full {
+        /// The file.
+        path: PathBuf,
+        /// The system's error message.
+        detail: String,
+    },
     /// The operating system refused a write.
     #[error("cannot write {}: {detail}; {remedy}", .path.display())]
     Refused {
@@ -115,6 +124,9 @@ impl DiskError {
             redb::Error::Io(io) if io.kind() == std::io::ErrorKind::UnexpectedEof => {
                 Self::Damaged { path, detail: "it is truncated".into() }
             }
+            redb::Error::Io(io) if matches!(io.raw_os_error(), Some(libc::ENOSPC | libc::EDQUOT)) => {
+                Self::Full { path, detail: io.to_string() }
+            }
             redb::Error::Io(io) => Self::Refused { path, detail: io.to_string(), remedy: remedy(io) },
             redb::Error::DatabaseAlreadyOpen => Self::Refused {
                 path,
@@ -132,7 +144,6 @@ impl DiskError {
 
 fn remedy(error: &std::io::Error) -> &'static str {
     match error.raw_os_error() {
-        Some(libc::ENOSPC | libc::EDQUOT) => "make room on that file system",
         Some(libc::EROFS) => "mount it writable, or choose another --data-dir",
         Some(libc::EACCES | libc::EPERM) => "make it writable for this user, or choose another --data-dir",
         _ => "check the disk",
@@ -144,7 +155,7 @@ fn remedy(error: &std::io::Error) -> &'static str {
 pub struct Loaded {
     /// Every readable record.
     pub records: Vec<Record>,
-    /// The generation of this boot, already durable.
+    /// The generation of this boot. It becomes durable no later than the first commit.
     pub generation: Generation,
     /// True if the file has no generation from an earlier boot.
     pub first: bool,
@@ -156,11 +167,11 @@ pub struct Loaded {
     pub damaged: BTreeMap<RecordId, Hlc>,
 }
 
-/// The open disk. Dropping it commits what is queued.
+/// The open disk. Dropping it commits what is queued, if there is room.
 pub struct Disk {
-    jobs: Option<mpsc::SyncSender<Job>>,
+    queue: Arc<Queue>,
     progress: watch::Receiver<Progress>,
-    thread: Option<JoinHandle<Database>>,
+    thread: Option<JoinHandle<Store>>,
     /// The previous boot did not shut down cleanly. This boot reports that to peers.
     crashed: bool,
 }
@@ -172,36 +183,40 @@ impl fmt::Debug for Disk {
 }
 
 impl Disk {
-    /// Opens or creates the state file, makes the next generation durable, and reads everything.
+    /// Opens or creates the state file, makes the next generation durable, and reads everything. On a full disk it only
+    /// reads, and the thread writes the generation once there is room.
     ///
     /// # Errors
     /// [`DiskError`]; nothing was changed then.
     pub fn open(data: &Path, cluster: ClusterId, wall: Wall, chance: u64) -> Result<(Self, Loaded), DiskError> {
         let path = data.join(FILE);
-        let (database, loaded) = catch_damage(&path, || open(&path, cluster, wall, chance))?;
+        let loaded = read_file(&path, |database| load(database, &path, cluster, wall, chance))?;
         let crashed = loaded.crashed;
-        let (jobs, queue) = mpsc::sync_channel(QUEUE);
+        let mut store = Store::new(path.clone(), cluster, loaded.generation);
+        match catch_damage(&path, || store.open().map(drop).map_err(|error| DiskError::from_redb(&path, &error))) {
+            Ok(()) | Err(DiskError::Full { .. }) => {}
+            Err(error) => return Err(error),
+        }
+        let queue = Arc::new(Queue::default());
         let (report, progress) = watch::channel(Progress::default());
+        let requests = Arc::clone(&queue);
         let thread = std::thread::Builder::new()
             .name("disk".into())
             .spawn(move || {
-                commit_all(&path, &queue, &report, |group| commit(&database, group));
-                database
+                commit_all(&path, &requests, &report, |changes| store.commit(changes));
+                store
             })
             .map_err(|e| DiskError::Refused {
                 path: data.join(FILE),
                 detail: e.to_string(),
                 remedy: "raise the limit on threads",
             })?;
-        Ok((Self { jobs: Some(jobs), progress, thread: Some(thread), crashed }, loaded))
+        Ok((Self { queue, progress, thread: Some(thread), crashed }, loaded))
     }
 
     /// Queues changes. They become durable in order, and `progress` reports when.
     pub fn persist(&self, seq: PersistSeq, ops: Vec<PersistOp>) {
-        if let Some(jobs) = &self.jobs {
-            // If the thread has exited, it has reported the reason in `progress`.
-            let _gone = jobs.send(Job { seq, ops });
-        }
+        self.queue.push(seq, ops);
     }
 
     /// Returns a receiver for the disk thread's progress.
@@ -213,14 +228,14 @@ impl Disk {
 
 impl Drop for Disk {
     fn drop(&mut self) {
-        self.jobs = None;
+        self.queue.close();
         let ended = self.thread.take().and_then(|thread| thread.join().ok());
         let Progress { failed, commits, .. } = self.progress.borrow().clone();
         // A failed start commits nothing, so it has not reported the previous crash to any peer.
         let is_reported = !self.crashed || commits > 0;
         let is_clean = is_reported && failed.is_none() && !std::thread::panicking();
         let close = move || {
-            if let Some(database) = ended.filter(|_| is_clean) {
+            if let Some(database) = ended.and_then(Store::into_database).filter(|_| is_clean) {
                 // If this fails, the next boot assumes a crash and takes no new work for a minute.
                 let _best_effort = set_running(&database, false);
             }
@@ -244,11 +259,9 @@ pub(crate) fn is_empty(data: &Path, cluster: ClusterId) -> Result<bool, DiskErro
     if !path.exists() {
         return Ok(true);
     }
-    catch_damage(&path, || {
-        let fail = |error: redb::Error| DiskError::from_redb(&path, &error);
-        let database = database(&path).map_err(fail)?;
-        check_owner(&database, &path, cluster)?;
-        has_no_records(&database).map_err(fail)
+    read_file(&path, |database| {
+        check_owner(database, &path, cluster)?;
+        has_no_records(database).map_err(|error| DiskError::from_redb(&path, &error))
     })
 }
 
@@ -261,8 +274,9 @@ pub(crate) fn read_all(data: &Path) -> Result<Vec<Record>, DiskError> {
     if !path.exists() {
         return Ok(Vec::new());
     }
-    let read = || Ok(read_records(&database(&path)?)?.records);
-    catch_damage(&path, || read().map_err(|error| DiskError::from_redb(&path, &error)))
+    read_file(&path, |database| {
+        Ok(read_records(database).map_err(|error| DiskError::from_redb(&path, &error))?.records)
+    })
 }
 
 /// Creates the state of a new cluster's first node, with the records that this generation writes.
@@ -304,9 +318,8 @@ fn fill(data: &Path, cluster: ClusterId, generation: Option<Generation>, records
     let fail = |error: redb::Error| DiskError::from_redb(&path, &error);
     let database = database(&path).map_err(fail)?;
     write_meta(&database, cluster, generation).map_err(fail)?;
-    let put = |record: &Record| PersistOp::Put { slot: record.slot(), bytes: Arc::clone(record.bytes()) };
-    let job = Job { seq: PersistSeq(0), ops: records.iter().map(put).collect() };
-    commit(&database, &[job]).map_err(fail)
+    let changes: Changes = records.iter().map(|record| (record.slot(), Some(Arc::clone(record.bytes())))).collect();
+    commit(&database, &changes).map_err(fail)
 }
 
 /// Opens or creates the file, readable only by its owner: the environments in specifications may hold secrets.
@@ -317,17 +330,32 @@ fn database(path: &Path) -> Result<Database, redb::Error> {
     Ok(Database::builder().set_cache_size(CACHE_BYTES).create(path)?)
 }
 
-fn open(path: &Path, cluster: ClusterId, wall: Wall, chance: u64) -> Result<(Database, Loaded), DiskError> {
+/// Opens or creates the file, and reads from it. Opening may need room, so on a full disk this reads a copy in memory.
+fn read_file<T>(path: &Path, read: impl FnOnce(&Database) -> Result<T, DiskError>) -> Result<T, DiskError> {
     let fail = |error: redb::Error| DiskError::from_redb(path, &error);
-    let database = database(path).map_err(fail)?;
-    check_owner(&database, path, cluster)?;
-    let stored = read_generation(&database).map_err(fail)?;
+    let has_content = path.metadata().is_ok_and(|file| file.len() > 0);
+    catch_damage(path, || match database(path).map_err(fail) {
+        Err(DiskError::Full { .. }) if has_content => read(&copy_in_memory(path).map_err(fail)?),
+        opened => read(&opened?),
+    })
+}
+
+fn copy_in_memory(path: &Path) -> Result<Database, redb::Error> {
+    let bytes = std::fs::read(path)?;
+    let memory = InMemoryBackend::new();
+    memory.set_len(bytes.len() as u64)?;
+    memory.write(0, &bytes)?;
+    Ok(Database::builder().set_cache_size(CACHE_BYTES).create_with_backend(memory)?)
+}
+
+fn load(database: &Database, path: &Path, cluster: ClusterId, wall: Wall, chance: u64) -> Result<Loaded, DiskError> {
+    let fail = |error: redb::Error| DiskError::from_redb(path, &error);
+    check_owner(database, path, cluster)?;
+    let stored = read_generation(database).map_err(fail)?;
     let generation = Generation::next(stored, wall.0, chance);
-    write_meta(&database, cluster, Some(generation)).map_err(fail)?;
-    let crashed = read_meta(&database, RUNNING).map_err(fail)?.is_some();
-    set_running(&database, true).map_err(fail)?;
-    let Entries { records, skipped, damaged } = read_records(&database).map_err(fail)?;
-    Ok((database, Loaded { records, generation, first: stored.is_none(), crashed, skipped, damaged }))
+    let crashed = read_meta(database, RUNNING).map_err(fail)?.is_some();
+    let Entries { records, skipped, damaged } = read_records(database).map_err(fail)?;
+    Ok(Loaded { records, generation, first: stored.is_none(), crashed, skipped, damaged })
 }
 
 fn number(bytes: &[u8]) -> Option<u64> {
@@ -416,7 +444,10 @@ struct Entries {
 fn read_records(database: &Database) -> Result<Entries, redb::Error> {
     let mut loaded = Entries::default();
     let transaction = database.begin_read()?;
-    let table = transaction.open_table(RECORDS)?;
+    let table = match transaction.open_table(RECORDS) {
+        Err(redb::TableError::TableDoesNotExist(_)) => return Ok(loaded),
+        opened => opened?,
+    };
     for entry in table.iter()? {
         let (slot, value) = entry?;
         match unwrap(slot.value(), value.value()) {

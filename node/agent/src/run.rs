@@ -301,6 +301,9 @@ impl Agent {
             self.persisted = progress.persisted;
             self.handle(Input::Gossip(GossipInput::Persisted(progress.persisted)));
         }
+        if progress.is_full {
+            self.handle(Input::Gossip(GossipInput::DiskFull));
+        }
         if let Some(why) = progress.failed {
             self.handle(Input::Gossip(GossipInput::PersistFailed(why.clone())));
             self.end = Some(End::Fatal(why));
@@ -455,6 +458,7 @@ impl Agent {
                 | GossipEvent::Member { .. }
                 | GossipEvent::Durable { .. }
                 | GossipEvent::Stored { .. }
+                | GossipEvent::DiskStall(_)
                 | GossipEvent::Direct { .. }
                 | GossipEvent::Synced { .. }
                 | GossipEvent::Notice(_),

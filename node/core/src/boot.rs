@@ -382,10 +382,11 @@ impl Node {
     /// Applies a changed header to the view at once, and publishes it if adoption has finished.
     pub(crate) fn republish_header(&mut self) {
         self.journal.touch_node(self.me);
-        self.view.set_header(self.me, Some(Arc::new(self.config.header.clone())));
+        let has_changed = self.view.set_header(self.me, Some(Arc::new(self.config.header.clone())));
         self.release_dependents(None);
-        if self.startup.is_adopted() {
-            self.stage_header();
+        // The published header is no guide here: a different one may still be on its way to the disk.
+        if has_changed && self.startup.is_adopted() {
+            self.owned.staged.insert(RecordId::header(self.me), Some(codec::encode(&self.config.header)));
         }
     }
 

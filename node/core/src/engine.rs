@@ -39,6 +39,7 @@ use crate::jobs::cron::Crons;
 use crate::journal::Journal;
 use crate::lease::LeaseState;
 use crate::network::Network;
+use crate::nodes::health::HostHealth;
 use crate::nodes::leave::Leaving;
 use crate::nodes::tokens::Tokens;
 use crate::requests::ack::Acks;
@@ -92,6 +93,7 @@ pub struct Node {
     pub(crate) majority: LeaseState,
     pub(crate) merges: Merges,
     pub(crate) network: Network,
+    pub(crate) health: HostHealth,
     /// The next deadline, not counting gossip and own allocations.
     pub(crate) wake: Option<Instant>,
     /// The next deadline of an own allocation.
@@ -164,6 +166,7 @@ impl Node {
         let startup = Startup::new(&gossip, me, now);
         let majority = LeaseState::new(gossip.state(), me, now);
         let merges = Merges::load(gossip.state(), me);
+        let health = HostHealth::new(&gossip, me);
         Self {
             config,
             me,
@@ -195,6 +198,7 @@ impl Node {
             majority,
             merges,
             network,
+            health,
             wake: Some(now),
             own_wake: None,
         }
@@ -350,6 +354,11 @@ impl Node {
                 self.on_claims_durable(seq, now, out);
             }
             GossipEvent::Stored { hlc, by } => self.acks.stored(by, hlc),
+            GossipEvent::DiskStall(stall) => {
+                for (id, reply) in stall.map(|stall| self.acks.give_up_stalled(stall)).unwrap_or_default() {
+                    out.push(Output::Reply(id, reply));
+                }
+            }
             GossipEvent::Direct { from, bytes } => self.on_lease_packet(from, &bytes, now, wall, out),
             GossipEvent::Synced { .. } => self.on_synced(now),
             GossipEvent::Peer(change) => {

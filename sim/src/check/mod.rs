@@ -19,6 +19,7 @@ pub(crate) mod p2_versions;
 pub(crate) mod p3_crons;
 mod p3_dependencies;
 pub(crate) mod p3_drain;
+pub(crate) mod p3_host_faults;
 mod p3_orders;
 pub(crate) mod p3_progress;
 pub(crate) mod p4_overcommit;
@@ -195,6 +196,7 @@ impl World {
     /// Checks all eventual invariants.
     pub(crate) fn settled(&self) -> Result<(), Broken> {
         p1_convergence::check(self)?;
+        p3_host_faults::check(self)?;
         p3_progress::check(self)?;
         p3_crons::check(self)?;
         p3_drain::check(self)?;

@@ -1,7 +1,8 @@
 //! P2, ordering: a node's own record enters its state only after it is on disk, and a workload starts only after its
-//! claim is on disk.
+//! claim is on disk. A node with a stalled disk shows its status at once, but starts no new workload either.
 
 use dunlin_gossip::contract::PersistOp;
+use dunlin_gossip::engine::is_status;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::AllocId;
 use dunlin_gossip::wire::{Record, RecordId, codec};
@@ -32,8 +33,9 @@ pub(crate) fn check_persist(world: &mut World, no: HostNo, ops: &[PersistOp]) {
         }
         let record = Record::read(bytes).ok()?;
         let own = record.author().is_some_and(|author| author.node == *id && author.generation == boot);
+        let is_exempt = node.gossip().disk_stall().is_some() && is_status(&record);
         // A record that shares its disk slot with one from an earlier boot may have to be written twice.
-        let early = own && asked.insert(record.hash()) && state.siblings(record.id()).contains(&record);
+        let early = own && asked.insert(record.hash()) && !is_exempt && state.siblings(record.id()).contains(&record);
         early.then(|| format!("host {no} has its own {:?} in its state before it is on disk", record.id()))
     };
     if let Some(detail) = ops.iter().filter_map(&mut is_early).last() {

@@ -4,7 +4,7 @@
 
 use dunlin_gossip::model::ReplicaKey;
 
-use super::{Broken, p3_progress, p5_rollouts, p6_at_most_one};
+use super::{Broken, p3_host_faults, p3_progress, p5_rollouts, p6_at_most_one};
 use crate::check::node_view;
 use crate::check::subjects::Subjects;
 use crate::check::truth::Run;
@@ -13,10 +13,11 @@ use crate::world::host::Host;
 use crate::world::net::HostNo;
 use crate::world::workload::Behaviour;
 
-/// True if a host is neither cordoned nor drained. Any node's view will do, since P1 makes them equal.
+/// True if a host is not half dead, cordoned or drained. Any node's view will do, since P1 makes them equal.
 pub(crate) fn takes_work(world: &World, host: &Host) -> bool {
     let node = world.checked_hosts().find_map(|host| host.node.as_ref());
-    node.is_none_or(|node| !node_view::is_cordoned(node, host.id) && !node_view::is_drained(node, host.id))
+    !host.is_half_dead()
+        && node.is_none_or(|node| !node_view::is_cordoned(node, host.id) && !node_view::is_drained(node, host.id))
 }
 
 /// True if a host is drained, in the view of any node.
@@ -25,17 +26,20 @@ pub(super) fn is_drained(world: &World, no: HostNo) -> bool {
     node.is_some_and(|node| node_view::is_drained(node, world.hosts[no as usize].id))
 }
 
-/// Checks that drained hosts are empty, as far as there is room elsewhere.
+/// Checks that drained hosts are empty, and that half-dead hosts have only replicas that are bound to them, as far as
+/// there is room elsewhere.
 pub(super) fn check(world: &World) -> Result<(), Broken> {
     let Some(node) = world.checked_hosts().find_map(|host| host.node.as_ref()) else { return Ok(()) };
-    if !node_view::has_drained(node) {
+    if !node_view::has_drained(node) && !world.hosts.iter().any(Host::is_half_dead) {
         return Ok(());
     }
     let (wanted, blocked_rollouts) = (p3_progress::wanted(world), p5_rollouts::blocked_rollouts(world));
     for (replica, runs) in &world.truth.runs {
+        let service = wanted.iter().find(|(key, _)| *key == replica.service);
+        let is_bound = || service.is_some_and(|(_, it)| it.mode.is_global() || p3_host_faults::has_data(it));
         let on_drained = |run: &&Run| {
             let host = &world.hosts[run.host as usize];
-            world.is_managed(run.host) && node_view::is_drained(node, host.id)
+            world.is_managed(run.host) && (node_view::is_drained(node, host.id) || (host.is_half_dead() && !is_bound()))
         };
         let Some(run) = runs.iter().find(on_drained) else { continue };
         let host = &world.hosts[run.host as usize];
@@ -44,7 +48,6 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
             let detail = format!("{replica} runs on host {} beyond the deadline of its drain; {events}", run.host);
             return Err(Broken { invariant: "p3-drain", about: Subjects::of_replica(replica, [run.host]), detail });
         }
-        let service = wanted.iter().find(|(key, _)| *key == replica.service);
         // Jobs are allowed to finish.
         if service.is_some_and(|(_, service)| service.mode.job().is_some()) {
             continue;
@@ -70,7 +73,7 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
             let events = world.truth.last_events(replica);
             let view = other.node.as_ref().map(|node| node_view::describe_replica(node, replica)).unwrap_or_default();
             let detail = format!(
-                "{replica} runs on drained host {}, though host {} has room and sees: {view}; {events}",
+                "{replica} runs on drained or half-dead host {}, though host {} has room and sees: {view}; {events}",
                 run.host, other.no
             );
             return Err(Broken {

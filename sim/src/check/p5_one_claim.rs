@@ -36,7 +36,7 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
         let version = service.map(|(_, version)| *version);
         let is_job = service.is_some_and(|(service, _)| service.mode.job().is_some());
         let waits = || !is_job && version.is_some_and(|version| waits_for_lower(world, replica, version));
-        let leaves = |run: &Run| p3_drain::is_drained(world, run.host);
+        let leaves = |run: &Run| p3_drain::is_drained(world, run.host) || world.hosts[run.host as usize].is_half_dead();
         let starts_first = || p5_rollouts::starts_first(world, &replica.service);
         // A cron run that an earlier deploy started may finish.
         let is_run = service.is_some_and(|(service, _)| p3_crons::is_cron(service.mode));

@@ -1,5 +1,5 @@
 //! P6, fencing: `DUNLIN_EPOCH` of a replica with `partition: majority` never decreases from one process to the next.
-//! Only a restart of the same allocation may keep it.
+//! Only a restart of the same allocation may keep it. The promise begins anew when a disk is lost or rolled back.
 
 use std::collections::BTreeMap;
 
@@ -9,6 +9,7 @@ use dunlin_gossip::model::{AllocId, ReplicaKey};
 use crate::check::subjects::Subjects;
 use crate::world::World;
 use crate::world::net::HostNo;
+use crate::world::queue::Nanos;
 
 /// The epochs that leased processes have got.
 #[derive(Debug, Default)]
@@ -24,6 +25,7 @@ struct Start {
     epoch: u64,
     alloc: AllocId,
     host: HostNo,
+    at: Nanos,
 }
 
 impl Epochs {
@@ -41,8 +43,9 @@ pub(crate) fn check(world: &mut World, host: HostNo, replica: &ReplicaKey, alloc
     let epochs = &mut world.checks.epochs;
     let Some(epoch) = epochs.starting.remove(&(alloc, attempt)) else { return };
     let is_ahead = |before: &&Start| before.epoch > epoch || (before.epoch == epoch && before.alloc != alloc);
-    let Some(before) = epochs.highest.get(replica).filter(is_ahead).copied() else {
-        epochs.highest.insert(replica.clone(), Start { epoch, alloc, host });
+    let is_remembered = |before: &&Start| world.hosts.iter().all(|host| host.disk_replaced < before.at);
+    let Some(before) = epochs.highest.get(replica).filter(is_ahead).filter(is_remembered).copied() else {
+        epochs.highest.insert(replica.clone(), Start { epoch, alloc, host, at: world.now });
         return;
     };
     // A host that was suspended in the middle of a start is the case for which the epoch fences.

@@ -192,10 +192,13 @@ impl World {
                 self.suspend(*no, self.now);
             }
             let host = &mut self.hosts[*no as usize];
+            let was_half_dead = host.is_half_dead();
             host.recover(self.now);
             if !host.is_up() {
                 host.is_on = true;
                 self.queue.push(self.now + MS, Event::AgentStarts { host: *no, power: host.power });
+            } else if was_half_dead {
+                self.report_health(*no);
             }
         }
         self.faults.core = Some(core);

@@ -1,4 +1,4 @@
-//! Faults of a single host's disk, clock, CPU and drivers.
+//! Faults of a single host's disk, clock, CPU, engine and drivers.
 
 use crate::scenario::Spoil;
 use crate::trace::failover::Loss;
@@ -19,9 +19,17 @@ impl World {
             }
             // Disk faults count as effective at the next write to the disk.
             Spoil::FailSync => host.disk.fails = true,
-            Spoil::FillDisk => host.disk.full = true,
             Spoil::SlowDisk(by) => host.disk.slower = by,
-            Spoil::FreeDisk => host.disk.full = false,
+            Spoil::FillDisk | Spoil::FreeDisk => {
+                host.disk.full = how == Spoil::FillDisk;
+                self.report_health(no);
+            }
+            Spoil::StopEngine | Spoil::StartEngine if host.network.has_engine => {
+                host.is_engine_stopped = how == Spoil::StopEngine;
+                self.faults.count_effect(word);
+                self.report_health(no);
+            }
+            Spoil::StopEngine | Spoil::StartEngine => {}
             // A pause counts as effective when it delays an event.
             Spoil::Pause(time) | Spoil::Suspend(time) => {
                 host.pause(now, time);

@@ -97,7 +97,7 @@ const fn kind(action: &Action) -> Kind {
         Action::WriteLoop { .. } | Action::Poison { .. } | Action::Order { .. } => Kind::Write,
         Action::Crash { .. } | Action::Spoil { how: Spoil::Pause(_) | Spoil::Suspend(_), .. } => Kind::Death,
         Action::Cut { .. } | Action::Network(_) => Kind::Cut,
-        Action::Spoil { how: Spoil::FreeDisk | Spoil::SaveDisk, .. }
+        Action::Spoil { how: Spoil::FreeDisk | Spoil::StartEngine | Spoil::SaveDisk, .. }
         | Action::Restart { .. }
         | Action::Heal(_)
         | Action::Calm { .. } => Kind::Relief,
@@ -124,7 +124,8 @@ fn undoes(next: &Action, action: &Action) -> bool {
         (Action::Crash { what: Crash::Agents | Crash::Hosts, hosts }, Action::Restart { hosts: Some(back), .. }) => {
             share_a_host(hosts, back)
         }
-        (Action::Spoil { how: Spoil::FillDisk, hosts }, Action::Spoil { how: Spoil::FreeDisk, hosts: freed }) => {
+        (Action::Spoil { how: Spoil::FillDisk, hosts }, Action::Spoil { how: Spoil::FreeDisk, hosts: freed })
+        | (Action::Spoil { how: Spoil::StopEngine, hosts }, Action::Spoil { how: Spoil::StartEngine, hosts: freed }) => {
             share_a_host(hosts, freed)
         }
         (Action::Network(_), Action::Network(_)) => true,

@@ -284,6 +284,10 @@ pub enum Spoil {
     FillDisk,
     /// Frees a full disk.
     FreeDisk,
+    /// The container engine stops. Its containers keep running.
+    StopEngine,
+    /// The container engine answers again.
+    StartEngine,
     /// Each fsync takes this much longer.
     SlowDisk(Nanos),
     /// The wall clock jumps by this many milliseconds.
@@ -392,6 +396,8 @@ impl Spoil {
             Self::FailSync => "fail-syncs",
             Self::FillDisk => "fill-disks",
             Self::FreeDisk => "free-disks",
+            Self::StopEngine => "stop-engines",
+            Self::StartEngine => "start-engines",
             Self::SlowDisk(_) => "slow-disks",
             Self::JumpClock(_) => "jump-clocks",
             Self::DriftClock(_) => "drift-clocks",

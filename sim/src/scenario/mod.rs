@@ -116,6 +116,8 @@ const BUILT_IN: &[(&str, &str)] = &[
     ("rolling-upgrade", include_str!("../../scenarios/rolling-upgrade.yaml")),
     ("clock-skew", include_str!("../../scenarios/clock-skew.yaml")),
     ("bad-disks", include_str!("../../scenarios/bad-disks.yaml")),
+    ("dead-engine", include_str!("../../scenarios/dead-engine.yaml")),
+    ("full-disk", include_str!("../../scenarios/full-disk.yaml")),
     ("slow-hosts", include_str!("../../scenarios/slow-hosts.yaml")),
     ("year-off", include_str!("../../scenarios/year-off.yaml")),
     ("long-away", include_str!("../../scenarios/long-away.yaml")),

@@ -14,7 +14,8 @@ use crate::world::queue::{MS, Nanos};
 const ACTIONS: &str = "deploy, conflict, double-deploy, scale, rollout, remove, drain, undrain, cordon, uncordon, remove-nodes, no-schedule, no-execute, untaint, label, write-loop, poison, crash-agents, roll, crash-hosts, kill-processes, \
                        hang-processes, restart, partition, mute, deafen, clog, refuse, lossy, flip-flop, swizzle, sever, half-sever, \
                        heal, network, save-disks, fail-syncs, fill-disks, free-disks, slow-disks, jump-clocks, \
-                       drift-clocks, pause, suspend, slow, hang-drivers, lose-commands, calm";
+                       drift-clocks, pause, suspend, slow, hang-drivers, lose-commands, stop-engines, \
+                       start-engines, calm";
 
 /// The node operations whose only argument is the target.
 const ORDERS: [Order; 7] = [
@@ -104,6 +105,8 @@ fn action(word: &str, value: Value<'_>, network: &Conditions) -> Result<Action, 
         "fail-syncs" => spoil(&value, Spoil::FailSync),
         "fill-disks" => spoil(&value, Spoil::FillDisk),
         "free-disks" => spoil(&value, Spoil::FreeDisk),
+        "stop-engines" => spoil(&value, Spoil::StopEngine),
+        "start-engines" => spoil(&value, Spoil::StartEngine),
         "slow-disks" => spoil_action(target_with(value, "by", |v| v.time())?, Spoil::SlowDisk),
         "jump-clocks" => spoil_action(target_with(value, "by", jump)?, Spoil::JumpClock),
         "drift-clocks" => spoil_action(target_with(value, "ppm", drift)?, Spoil::DriftClock),

@@ -295,7 +295,12 @@ fn cut(how: Cut, hosts: &str) -> String {
 fn spoil(how: Spoil, hosts: &str) -> String {
     let with = |name: &str, value: String| format!("{{hosts: {hosts}, {name}: {value}}}");
     match how {
-        Spoil::SaveDisk | Spoil::FailSync | Spoil::FillDisk | Spoil::FreeDisk => hosts.to_owned(),
+        Spoil::SaveDisk
+        | Spoil::FailSync
+        | Spoil::FillDisk
+        | Spoil::FreeDisk
+        | Spoil::StopEngine
+        | Spoil::StartEngine => hosts.to_owned(),
         Spoil::SlowDisk(by) => with("by", time(by)),
         Spoil::JumpClock(ms) => {
             let sign = if ms < 0 { "-" } else { "" };

@@ -117,7 +117,9 @@ fn with_calm(mut scenario: Scenario) -> Scenario {
 const fn is_needed(action: &Action, has_calm: bool) -> bool {
     match action {
         Action::Calm { .. } => true,
-        Action::Heal(_) | Action::Restart { .. } | Action::Spoil { how: Spoil::FreeDisk, .. } => !has_calm,
+        Action::Heal(_) | Action::Restart { .. } | Action::Spoil { how: Spoil::FreeDisk | Spoil::StartEngine, .. } => {
+            !has_calm
+        }
         _ => false,
     }
 }

@@ -23,7 +23,7 @@ pub(crate) fn agent(
     if let Some(past) = past.filter(|_| host.boot == 1) {
         return past.take_over(host, config, seed, now, wall, out);
     }
-    let boot = host.disk.image.boot(wall, seed.split("generation").rng().next_u64());
+    let boot = host.disk.boot(wall, seed.split("generation").rng().next_u64());
     match past.and_then(|past| past.common(host)) {
         Some(base) => Node::from_base(base, config, Boot { records: Vec::new(), ..boot }, seed, now, wall, out),
         None => Node::new(config, boot, seed, now, wall, out),

@@ -16,6 +16,7 @@ use crate::world::event::{Event, Seal};
 use crate::world::host::RECOVERY;
 use crate::world::net::{CREDIT_PORTION, HostNo, IDLE_TIMEOUT};
 use crate::world::queue::{MS, Nanos};
+use crate::world::workload::Effect;
 use crate::world::{RESTART_DELAY, World};
 
 /// IP and UDP headers.
@@ -73,10 +74,8 @@ impl World {
                 p2_disk_first::check_persist(self, no, &ops);
                 let host = &mut self.hosts[no as usize];
                 // After a failed commit, all later commits fail too.
-                if host.disk.full || host.disk.failed {
-                    host.disk.failed = true;
-                    self.faults.count_effect("fill-disks");
-                    let event = GossipInput::PersistFailed("no space left on device".to_owned());
+                if host.disk.failed {
+                    let event = GossipInput::PersistFailed("input/output error".to_owned());
                     self.feed_later(no, Input::Gossip(event));
                 } else if host.disk.take(seq, ops) {
                     if host.disk.slower > 0 {
@@ -105,11 +104,14 @@ impl World {
                 self.stop_agent(no);
                 // A removed node would only exit again, so only the scenario restarts it.
                 if !is_removed {
+                    // It rebalances if it loses replicas meanwhile.
+                    self.truth.arrivals.entry(no).or_default();
                     self.queue.push(self.now + RESTART_DELAY, Event::AgentStarts { host: no, power });
                 }
             }
             GossipOutput::Event(
                 GossipEvent::Changed(_)
+                | GossipEvent::DiskStall(_)
                 | GossipEvent::Member { .. }
                 | GossipEvent::Durable { .. }
                 | GossipEvent::Stored { .. }
@@ -143,6 +145,9 @@ impl World {
             self.check_stop_signal(no, *alloc);
         }
         let host = &mut self.hosts[no as usize];
+        if let Some(event) = host.refuse_start(&command) {
+            return self.effects(no, wait, vec![Effect::Report { after: MS, event }]);
+        }
         let effects = host.processes.command(command, self.now + wait, host.clock, &mut host.rng);
         self.effects(no, wait, effects);
     }
@@ -372,28 +377,6 @@ impl World {
         let ends = link.ends;
         for to in ends {
             self.link_lost(number, to, "timed out");
-        }
-    }
-
-    pub(crate) fn synced(&mut self, no: HostNo, sync: u64) {
-        let host = &mut self.hosts[no as usize];
-        if host.disk.sync != sync || !host.is_up() {
-            return;
-        }
-        if std::mem::take(&mut host.disk.fails) {
-            host.disk.fail(&mut host.rng);
-            self.faults.count_effect("fail-syncs");
-            let event = GossipInput::PersistFailed("input/output error".to_owned());
-            self.feed(no, Input::Gossip(event));
-            return;
-        }
-        let (last, more) = host.disk.finish();
-        if more {
-            let (sync, after) = host.disk.start(&mut host.rng);
-            self.queue.push(self.now + after, Event::Synced { host: no, sync });
-        }
-        if let Some(seq) = last {
-            self.feed(no, Input::Gossip(GossipInput::Persisted(seq)));
         }
     }
 

@@ -15,6 +15,8 @@ use dunlin_gossip::wire::{Class, Kind, Record};
 
 use crate::world::queue::{MS, Nanos};
 
+/// The pause before an agent retries a commit that found no room.
+pub(crate) const FULL_RETRY: Nanos = 2_000 * MS;
 /// The log is compacted when it has this many more entries than the map of compacted changes.
 const LOG: usize = 4_096;
 
@@ -136,7 +138,9 @@ pub(crate) struct Disk {
     pub(crate) saved: Option<Image>,
     waiting: VecDeque<Commit>,
     under_way: VecDeque<Commit>,
-    /// Set by a fault: every commit fails until there is room again.
+    /// The generation of a boot on a full disk, until the first commit stores it.
+    unsaved: Option<Generation>,
+    /// Set by a fault: commits wait until there is room again.
     pub(crate) full: bool,
     /// Set by a fault: the next fsync fails.
     pub(crate) fails: bool,
@@ -151,6 +155,16 @@ pub(crate) struct Disk {
 }
 
 impl Disk {
+    /// Returns what the next boot starts from. Its generation is durable at once, unless the disk is full.
+    pub(crate) fn boot(&mut self, wall: Wall, chance: u64) -> Boot {
+        let stored = self.image.generation;
+        let boot = self.image.boot(wall, chance);
+        if self.full {
+            self.unsaved = std::mem::replace(&mut self.image.generation, stored);
+        }
+        boot
+    }
+
     /// Queues a commit. Returns true if an fsync must be started.
     pub(crate) fn take(&mut self, seq: PersistSeq, ops: Vec<PersistOp>) -> bool {
         self.waiting.push_back((seq, ops));
@@ -168,6 +182,7 @@ impl Disk {
 
     /// Completes an fsync. Returns the last durable commit, and whether another fsync must be started.
     pub(crate) fn finish(&mut self) -> (Option<PersistSeq>, bool) {
+        self.image.generation = self.image.generation.max(self.unsaved.take());
         let mut last = None;
         for (seq, ops) in self.under_way.drain(..) {
             last = Some(seq);
@@ -196,7 +211,9 @@ impl Disk {
 
     /// Simulates a power loss or crash: a prefix of the commits in flight is durable, and the rest is lost.
     pub(crate) fn crash(&mut self, rng: &mut Rng) {
-        let made_it = usize::try_from(rng.below(self.under_way.len() as u64 + 1)).unwrap_or(0);
+        let possible = if self.full || self.unsaved.is_some() { 0 } else { self.under_way.len() };
+        let made_it = usize::try_from(rng.below(possible as u64 + 1)).unwrap_or(0);
+        self.unsaved = None;
         self.lost += (self.under_way.len() - made_it + self.waiting.len()) as u64;
         for (_, ops) in self.under_way.drain(..).take(made_it) {
             for op in ops {

@@ -148,6 +148,7 @@ fn hash_driver_event(event: &DriverEvent) -> u64 {
         DriverEvent::Written(written) => written.alloc.map_or(0, |alloc| alloc.0),
         DriverEvent::Adopted(list) => list.len() as u64,
         DriverEvent::Drivers(list) => list.len() as u64,
+        DriverEvent::Host(report) => u64::from(report.is_disk_full),
         DriverEvent::Addresses(report) => report.bindings.len() as u64,
     }
 }

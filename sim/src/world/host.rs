@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use dunlin_core::contract::CurrentRecord;
 use dunlin_core::contract::NodeConfig;
+use dunlin_core::contract::{CurrentRecord, DriverCommand, DriverEvent, HostReport, StartFailure};
 use dunlin_core::{Counts, Node};
 use dunlin_gossip::engine::Timing;
 use dunlin_gossip::hash::mix;
@@ -24,7 +24,7 @@ use crate::world::event::Event;
 use crate::world::host_network::HostNetwork;
 use crate::world::net::HostNo;
 use crate::world::queue::{Nanos, SECOND};
-use crate::world::workload::Processes;
+use crate::world::workload::{Processes, Stage};
 
 /// Each end of an idle link sends one datagram in this time. Measured on two idle agents: 0.47 per second and end, each
 /// of 37 bytes plus IP and UDP headers.
@@ -108,6 +108,8 @@ pub(crate) struct Host {
     pub(crate) asked: BTreeSet<u64>,
     /// The start of the current or most recent pause.
     paused_from: Nanos,
+    /// The host's container engine is stopped. Its containers keep running.
+    pub(crate) is_engine_stopped: bool,
     /// The host's drivers hang until this time.
     pub(crate) hung_until: Nanos,
     /// The host's drivers drop commands until this time.
@@ -153,6 +155,7 @@ impl Host {
             rebalance: scenario.rebalance,
             wire: WireVersion::CURRENT,
             disk: Disk::default(),
+            is_engine_stopped: false,
             processes: Processes::default(),
             network: HostNetwork::new(scenario),
             rng: own.split("chance").rng(),
@@ -281,6 +284,39 @@ impl Host {
         self.drops_commands_until = self.drops_commands_until.min(now);
         self.slow = 1;
         (self.disk.full, self.disk.fails, self.disk.slower) = (false, false, 0);
+        self.is_engine_stopped = false;
+    }
+
+    /// True if the host can start no workload, although its agent may answer.
+    pub(crate) const fn is_half_dead(&self) -> bool {
+        self.disk.full || self.is_engine_stopped
+    }
+
+    /// Updates a report on the host's health, which a pause may have delayed beyond a later one.
+    pub(crate) fn refresh(&self, event: DriverEvent) -> DriverEvent {
+        match event {
+            DriverEvent::Drivers(_) => DriverEvent::Drivers(self.drivers()),
+            DriverEvent::Host(report) => DriverEvent::Host(HostReport { is_disk_full: self.disk.full, ..report }),
+            other => other,
+        }
+    }
+
+    /// The failure of a command that starts a new process on a half-dead host.
+    pub(crate) fn refuse_start(&self, command: &DriverCommand) -> Option<DriverEvent> {
+        let DriverCommand::Start(spec) = command else { return None };
+        let is_new = self.processes.all.get(&spec.alloc).is_none_or(|process| matches!(process.stage, Stage::Ended(_)));
+        let failure = match (self.is_engine_stopped, self.disk.full) {
+            (true, _) => StartFailure::NoDriver,
+            (false, true) => StartFailure::Other("no space left on device".to_owned()),
+            (false, false) => return None,
+        };
+        is_new.then_some(DriverEvent::StartFailed { alloc: spec.alloc, attempt: spec.attempt, failure })
+    }
+
+    /// The drivers that work.
+    pub(crate) fn drivers(&self) -> Vec<DriverKind> {
+        let engine = (self.network.has_engine && !self.is_engine_stopped).then_some(DriverKind::Docker);
+        [DriverKind::Exec].into_iter().chain(engine).collect()
     }
 
     /// The configuration of an agent on this host.
@@ -293,7 +329,7 @@ impl Host {
                 service_address: self.address,
                 labels: self.labels.clone().into(),
                 allocatable: self.capacity,
-                drivers: vec![DriverKind::Exec],
+                drivers: self.drivers(),
                 platform: Platform { os: "linux".to_owned(), arch: "amd64".to_owned() },
                 version: format!("0.{}.0", self.wire.0),
                 certificate: Default::default(),

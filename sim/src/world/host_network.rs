@@ -10,7 +10,7 @@ use std::net::Ipv4Addr;
 use dunlin_core::Node;
 use dunlin_core::contract::RouteReport;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{DriverKind, NodeHeader, NodeNetwork, ServiceKey, TunnelInfo, TunnelKind};
+use dunlin_gossip::model::{NodeHeader, NodeNetwork, ServiceKey, TunnelInfo, TunnelKind};
 use dunlin_network::HostPlan;
 use ipnet::Ipv4Net;
 
@@ -42,7 +42,7 @@ impl Rules {
 /// A host's engine and tunnel.
 #[derive(Debug, Default)]
 pub(crate) struct HostNetwork {
-    has_engine: bool,
+    pub(crate) has_engine: bool,
     /// The agent's route report. `None` if the agent takes no part in the service network.
     pub(crate) report: Option<RouteReport>,
     /// The rules of the last announced map.
@@ -63,9 +63,8 @@ impl HostNetwork {
             network.map(|it| RouteReport { routes: Vec::new(), wished_pool: it.configured_pool(scenario.hosts) });
     }
 
-    /// Adds the engine and the tunnel to a header. Keys are not simulated: a peer is known by its node id.
+    /// Adds the tunnel to a header. Keys are not simulated: a peer is known by its node id.
     pub(crate) fn complete(&self, mut header: NodeHeader) -> NodeHeader {
-        header.drivers.extend(self.has_engine.then_some(DriverKind::Docker));
         let tunnel = TunnelInfo { public_key: [0; 32], port: 7401, kind: TunnelKind::Kernel };
         header.network = self.report.as_ref().map(|_| NodeNetwork { tunnel, subnets: Vec::new() });
         header

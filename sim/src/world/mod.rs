@@ -36,7 +36,9 @@ use crate::check::node_view;
 use crate::check::state::Checks;
 use crate::check::subjects::Subjects;
 use crate::check::truth::{Run, Truth};
-use crate::check::{p3_drain, p4_overcommit, p5_abandoned, p5_jobs, p6_at_most_one, p6_epochs, p7_share, p8_answers};
+use crate::check::{
+    p3_drain, p3_host_faults, p4_overcommit, p5_abandoned, p5_jobs, p6_at_most_one, p6_epochs, p7_share, p8_answers,
+};
 use crate::fault::state::Faults;
 use crate::operators::Operator;
 use crate::scenario::{Scenario, Start, Step};
@@ -235,7 +237,7 @@ impl World {
             }
             Event::Report { host, boot, event } => {
                 if self.hosts[host as usize].boot == boot {
-                    self.feed(host, Input::Driver(event));
+                    self.feed(host, Input::Driver(self.hosts[host as usize].refresh(event)));
                 }
             }
             Event::Adopt { host, boot } => self.adopt(host, boot),
@@ -352,12 +354,6 @@ impl World {
             self.admit(no);
             return;
         }
-        if host.disk.full {
-            // The agent cannot write its generation, so it exits and is restarted.
-            self.faults.count_effect("fill-disks");
-            self.queue.push(self.now + RESTART_DELAY, Event::AgentStarts { host: no, power });
-            return;
-        }
         host.boot += 1;
         host.disk.failed = false;
         host.asked.clear();
@@ -409,6 +405,7 @@ impl World {
                 let now = self.now;
                 self.run_log.iter_mut().for_each(|run_log| run_log.failovers.started(now, &replica, no));
                 p5_jobs::note(self, &replica, &behaviour);
+                p3_host_faults::check_start(self, no, &replica);
                 p6_at_most_one::check(self, &replica);
                 p6_epochs::check(self, no, &replica, alloc, attempt);
                 p4_overcommit::check(self, no, &replica);

@@ -29,7 +29,7 @@ fn start_shop() -> (Site, Container) {
 }
 
 /// The reasons and subjects of a host's problems, as `REASON SUBJECT`.
-fn problems(host: &Machine) -> Vec<String> {
+pub(super) fn problems(host: &Machine) -> Vec<String> {
     let url = "http://dunlin/v1/problems";
     let body = host.sh(&format!("curl --silent --unix-socket /var/lib/dunlin/dunlin.sock {url}"));
     let rows: Vec<Value> = serde_json::from_str(&body).expect("rows");

@@ -19,6 +19,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use super::*;
+use crate::contract::GossipOutput;
 use crate::contract::{MemberReason, PeerChange};
 use crate::hash::{hash64, mix};
 use crate::hlc::Hlc;

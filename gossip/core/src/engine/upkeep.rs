@@ -15,7 +15,7 @@ pub(super) const OUTGOING: usize = 4;
 /// How long a booted node without links tries other members before it dials its seeds.
 const SEED_DELAY: Duration = Duration::from_secs(1);
 /// Upkeep runs at least this often.
-const UPKEEP_PERIOD: Duration = Duration::from_secs(2);
+pub(super) const UPKEEP_PERIOD: Duration = Duration::from_secs(2);
 /// A push that stays unacknowledged for this long is not used as a latency sample.
 const ACK_TIMEOUT: Duration = Duration::from_secs(10);
 /// The interval between two searches for a peer to catch up with.
@@ -74,6 +74,7 @@ impl Gossip {
         self.limiter.expire(self.now);
         self.fresh.expire(self.now);
         self.trim_tree();
+        self.watch_disk(out);
         self.pushed.retain(|_, at| *at + ACK_TIMEOUT > self.now);
         if core::mem::take(&mut self.membership.is_exhausted) {
             let text = "this node was declared down 65,536 times and has no identity left; \
@@ -349,7 +350,7 @@ impl Gossip {
 
     /// Settles hours on which all nodes agree, publishes digests of finished hours, and collects tombstones.
     fn process_hours(&mut self, wall: Wall, out: &mut GossipOutputs) {
-        if self.catch_up != CatchUp::Done || self.disk_failed || self.leaving {
+        if self.catch_up != CatchUp::Done || self.disk_failed || self.disk_stall().is_some() || self.leaving {
             return;
         }
         if self.needs_copy && self.agrees_with_all() {

@@ -7,7 +7,9 @@ use core::fmt;
 
 use super::{Gossip, Origin};
 use crate::canary::{Bug, planted};
-use crate::contract::{FrameClass, GossipEvent, GossipOutputs, LinkId, NoticeLevel, PersistOp, PersistSeq};
+use crate::contract::{
+    DiskStall, FrameClass, GossipEvent, GossipOutput, GossipOutputs, LinkId, NoticeLevel, PersistOp, PersistSeq,
+};
 use crate::hlc::Hlc;
 use crate::limits::{MAX_BATCH, MAX_CLOCK_AHEAD, MAX_KEY, MAX_RECORD, WRITE_RATE};
 use crate::model::Requester;
@@ -19,6 +21,8 @@ use crate::wire::{Kind, Record, RecordId, rehearsal};
 const MAX_RECENT: usize = 16;
 /// The maximum number of batches that are kept while writers wait for their acknowledgements.
 const MAX_AWAITED: usize = 64;
+/// While the disk is stalled, a peer's batch gets no acknowledgement if this many actions wait already.
+const MAX_STALLED: usize = 256;
 /// How long a batch counts as recent.
 const RECENT: Duration = Duration::from_secs(30);
 /// The most bytes that an envelope adds to key and payload, including a causal context of a thousand authors.
@@ -40,6 +44,8 @@ pub(super) enum AfterPersist {
 pub enum WriteError {
     /// The disk failed earlier; the agent is about to stop.
     DiskFailed,
+    /// The disk takes no writes at present.
+    DiskStalled(DiskStall),
     /// The batch has too many values.
     TooMany {
         /// The number of values in the batch.
@@ -74,6 +80,8 @@ impl WriteError {
     pub fn cause(&self) -> String {
         match self {
             Self::DiskFailed => "this node's disk failed".into(),
+            Self::DiskStalled(DiskStall::Full) => "this node's disk is full".into(),
+            Self::DiskStalled(DiskStall::Hung) => "this node's disk does not answer".into(),
             Self::TooMany { given } => format!("{given} values in one batch"),
             Self::TooLarge { id, bytes } => format!("{id:?} has {bytes} bytes"),
             Self::ClockOff { by, ahead } => {
@@ -93,6 +101,8 @@ impl WriteError {
     pub fn remedy(&self) -> String {
         match self {
             Self::DiskFailed => "write to another node, then check this node's log".into(),
+            Self::DiskStalled(DiskStall::Full) => "make room on it, or write to another node".into(),
+            Self::DiskStalled(DiskStall::Hung) => "check the disk, or write to another node".into(),
             Self::TooMany { .. } => format!("at most {MAX_BATCH} can be written at once: split the stack"),
             Self::TooLarge { .. } => format!("the limit is {} bytes, {MAX_KEY} for a key", MAX_RECORD - ENVELOPE_ROOM),
             Self::ClockOff { .. } => "set it (NTP), or write to another node".into(),
@@ -158,6 +168,9 @@ impl Gossip {
     ) -> Result<(Hlc, PersistSeq), WriteError> {
         self.keep_time(now, wall);
         self.check_batch(&writes)?;
+        if let Some(stall) = self.disk_stall() {
+            return Err(WriteError::DiskStalled(stall));
+        }
         let median = self.membership.median_offset().unwrap_or(0);
         let by = Duration::from_millis(median.unsigned_abs());
         if by > MAX_CLOCK_AHEAD {
@@ -166,11 +179,11 @@ impl Gossip {
         self.write_at(wall, asker, writes, out)
     }
 
-    /// Writes desired state that only this node can provide, even if its clock is off. The timestamp is chosen as in
-    /// [`Gossip::publish`].
+    /// Writes desired state that only this node can provide, even if its clock is off or its disk is stalled. The
+    /// timestamp is chosen as in [`Gossip::publish`].
     ///
     /// # Errors
-    /// Returns a [`WriteError`] other than [`WriteError::ClockOff`] without changing anything.
+    /// Returns a [`WriteError`] without changing anything.
     pub fn write_internal(
         &mut self,
         now: Instant,
@@ -267,7 +280,9 @@ impl Gossip {
         let records = rehearsal::rewrite_batch(self.config.wire, &self.state, records);
         let stage = |(id, payload): (RecordId, Option<Vec<u8>>)| self.state.stage_actual(wall, id, payload.as_deref());
         let records = records.into_iter().map(stage).collect();
-        self.persist_own(records, None, out)
+        let seq = self.persist_own(records, None, out);
+        self.show_status_if_stalled(wall, out);
+        seq
     }
 
     /// Writes a fact, such as an admission or a removal.
@@ -321,6 +336,34 @@ impl Gossip {
         seq
     }
 
+    /// True if a pending write of this node targets the same slot as `op`.
+    pub(super) fn is_slot_pending(&self, op: &PersistOp) -> bool {
+        let (PersistOp::Put { slot, .. } | PersistOp::Delete { slot }) = op;
+        self.pending_own_records().any(|own| own.slot() == *slot)
+    }
+
+    /// This node's records that are being persisted.
+    pub(super) fn pending_own_records(&self) -> impl Iterator<Item = &Record> {
+        let own = self.waiting.iter().filter_map(|(_, waiting)| match waiting {
+            AfterPersist::Own(records, _) => Some(records),
+            AfterPersist::Stored(..) | AfterPersist::Dropped(_) => None,
+        });
+        own.flatten()
+    }
+
+    pub(super) fn persist_soon(&mut self, ops: Vec<PersistOp>, due: Instant) {
+        if !ops.is_empty() && !self.disk_failed {
+            self.ops.extend(ops);
+            self.ops_due = self.ops_due.min(due);
+        }
+    }
+
+    pub(super) fn persist(&mut self, ops: Vec<PersistOp>, out: &mut GossipOutputs) -> PersistSeq {
+        self.persist_seq.0 += 1;
+        out.push(GossipOutput::Persist { seq: self.persist_seq, ops });
+        self.persist_seq
+    }
+
     /// Emits one persist request for all pending changes from merges.
     pub(super) fn flush_persist(&mut self, out: &mut GossipOutputs) {
         self.ops_due = Instant::MAX;
@@ -339,7 +382,7 @@ impl Gossip {
         let pending = self.waiting.back().map(|(seq, _)| *seq);
         if pending.is_none() && self.confirmed >= self.persist_seq {
             self.send_stored(link, hlc);
-        } else {
+        } else if self.disk_stall().is_none() || self.waiting.len() < MAX_STALLED {
             self.waiting.push_back((self.persist_seq, AfterPersist::Stored(link, hlc)));
         }
     }
@@ -356,12 +399,7 @@ impl Gossip {
                 // The wipe may have deleted these pending writes, so do not report or acknowledge them.
                 AfterPersist::Own(..) | AfterPersist::Stored(..) if self.disk_wiped => {}
                 AfterPersist::Own(records, hlc) => {
-                    // Merge the header last: it voids the previous boot's records, so the rest of the batch must
-                    // already be in place.
-                    let (headers, rest): (Vec<_>, Vec<_>) = records.iter().partition(|r| r.id().kind == Kind::HEADER);
-                    for record in rest.into_iter().chain(headers) {
-                        self.merge_record(wall, record.clone(), Origin::Own(hlc), out);
-                    }
+                    self.merge_own(wall, &records, hlc, out);
                     out.event(GossipEvent::Durable { seq: own_seq, hlc });
                     if let Some(hlc) = hlc {
                         self.pushed.insert(hlc, self.now);
@@ -372,7 +410,18 @@ impl Gossip {
                 AfterPersist::Dropped(newest) => out.event(GossipEvent::DiskIsStale { newest }),
             }
         }
+        self.record_disk_progress(out);
         self.forget_recent();
+    }
+
+    /// Makes a batch of this node's records visible.
+    pub(super) fn merge_own(&mut self, wall: Wall, records: &[Record], hlc: Option<Hlc>, out: &mut GossipOutputs) {
+        // Merge the header last: it voids the previous boot's records, so the rest of the batch must already be in
+        // place.
+        let (headers, rest): (Vec<_>, Vec<_>) = records.iter().partition(|r| r.id().kind == Kind::HEADER);
+        for record in rest.into_iter().chain(headers) {
+            self.merge_record(wall, record.clone(), Origin::Own(hlc), out);
+        }
     }
 
     /// Drops this node's batches that are neither recent nor awaited.

@@ -195,6 +195,8 @@ pub struct Allocation {
     pub learnt: Resources,
     /// The address of its container in the service network.
     pub address: Option<Ipv4Addr>,
+    /// True if its host has a lasting fault, and asks other nodes to take the replica over.
+    pub must_move: bool,
 }
 
 impl Allocation {
@@ -218,6 +220,7 @@ impl Allocation {
             relieves: None,
             learnt: Resources::default(),
             address: None,
+            must_move: false,
         }
     }
 
@@ -241,6 +244,7 @@ impl Allocation {
             && self.held == other.held
             && self.relieves == other.relieves
             && self.address == other.address
+            && self.must_move == other.must_move
             && self.ports == other.ports
             && self.phase == other.phase
             && (self.ready, self.ready_once) == (other.ready, other.ready_once)

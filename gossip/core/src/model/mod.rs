@@ -10,6 +10,7 @@ mod cron;
 mod dependency;
 mod device;
 mod engine;
+mod host_fault;
 mod job;
 mod listening;
 mod name;
@@ -40,6 +41,7 @@ pub use device::{
     RebalanceSource, WHOLE_DEVICE, device_kind,
 };
 pub use engine::{BlockIo, CpuScheduling, EngineDevices, Hook};
+pub use host_fault::{HostFault, HostFaults};
 pub use job::{Job, ServiceKind, SlotResult};
 pub use listening::{HostAddresses, HostIps, PortHolder};
 pub use name::{NameError, NodeName, ReplicaKey, Requester, ServiceKey, ServiceName, Slot, StackName};

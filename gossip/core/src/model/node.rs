@@ -6,7 +6,10 @@ use core::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
-use super::{AllocId, Epoch, ExtraCapacity, HostAddresses, NetworkFaults, NodeName, NodeNetwork, Resources};
+use super::{
+    AllocId, Epoch, ExtraCapacity, HostAddresses, HostFault, HostFaults, NetworkFaults, NodeName, NodeNetwork,
+    Resources, Workload,
+};
 use crate::small_map::SmallMap;
 use crate::time::Wall;
 
@@ -87,6 +90,8 @@ pub struct NodeHeader {
     pub network: Option<NodeNetwork>,
     /// What is wrong with its host's network. An agent of an earlier version reports nothing.
     pub network_faults: NetworkFaults,
+    /// What is wrong with its host's engine or disks. An agent of an earlier version reports nothing.
+    pub faults: HostFaults,
 }
 
 impl NodeHeader {
@@ -111,6 +116,13 @@ impl NodeHeader {
             host_addresses: HostAddresses::default(),
             network: None,
             network_faults: NetworkFaults::default(),
+            faults: HostFaults::new(),
         }
+    }
+
+    /// The fault that keeps the host from starting a workload.
+    #[must_use]
+    pub fn fault_for(&self, workload: &Workload) -> Option<HostFault> {
+        self.faults.keys().copied().find(|fault| fault.affects(workload))
     }
 }

@@ -122,13 +122,37 @@ fn full_and_read_only_disks_have_their_own_remedies() {
 
 #[test]
 fn panic_in_a_commit_is_reported_as_damage() {
-    let (jobs, queue) = mpsc::sync_channel(1);
+    let queue = Queue::default();
     let (report, progress) = watch::channel(Progress::default());
-    jobs.send(Job { seq: PersistSeq(1), ops: Vec::new() }).unwrap();
+    queue.push(PersistSeq(1), Vec::new());
     commit_all(Path::new("/d/state.redb"), &queue, &report, |_| panic!("a page that makes no sense"));
     let Progress { persisted, failed, .. } = progress.borrow().clone();
     assert_eq!(persisted, PersistSeq(0));
     assert!(failed.as_ref().is_some_and(|why| why.contains("/d/state.redb is damaged")), "{failed:?}");
+}
+
+#[test]
+fn full_disk_keeps_the_last_write_of_each_slot_and_commits_it_later() {
+    let queue = Queue::default();
+    let (report, progress) = watch::channel(Progress::default());
+    queue.push(PersistSeq(1), vec![put(&record(1)), put(&record(2))]);
+    let mut attempts = Vec::new();
+    commit_all(Path::new("/d/state.redb"), &queue, &report, |changes| {
+        attempts.push((changes.clone(), progress.borrow().is_full));
+        if attempts.len() > 1 {
+            queue.close();
+            return Ok(());
+        }
+        // Far more requests than any bounded channel would take while its reader is busy.
+        for seq in 2..=100_000 {
+            queue.push(PersistSeq(seq), vec![PersistOp::Delete { slot: record(1).slot() }]);
+        }
+        Err(redb::Error::Io(std::io::Error::from_raw_os_error(libc::ENOSPC)))
+    });
+    let expected = Changes::from([(record(1).slot(), None), (record(2).slot(), Some(Arc::clone(record(2).bytes())))]);
+    assert_eq!(attempts[1..], [(expected, true)]);
+    let Progress { persisted, failed, is_full, .. } = progress.borrow().clone();
+    assert_eq!((persisted, failed, is_full), (PersistSeq(100_000), None, false));
 }
 
 /// Truncates or overwrites the file at many offsets. Opening it must never panic and never return a wrong record.

@@ -10,6 +10,7 @@
 pub(crate) mod cgroup;
 mod container;
 mod files;
+mod health;
 mod logs;
 mod ports;
 mod probe;
@@ -178,6 +179,7 @@ impl Drivers {
             runtime: Handle::current(),
         });
         shared.runtime.spawn(adopt_and_monitor(Arc::downgrade(&shared)));
+        shared.runtime.spawn(health::watch_host(Arc::downgrade(&shared), data_dir));
         shared.runtime.spawn(measure(Arc::downgrade(&shared)));
         shared.runtime.spawn(container::implicit::watch(Arc::downgrade(&shared)));
         Ok(Self { shared })
@@ -447,8 +449,13 @@ impl Shared {
     ) -> ProbeOutcome {
         let kind = self.table().kind(alloc);
         if let (Probe::Command(argv), Some(DriverKind::Docker)) = (probe, kind) {
-            let tried = self.engine.check_inside(alloc, argv, time_limit).await;
-            return tried.map_or_else(|why| ProbeOutcome::Failed(probe::one_line(&why)), |()| ProbeOutcome::Passed);
+            return match self.engine.check_inside(alloc, argv, time_limit).await {
+                Ok(()) => ProbeOutcome::Passed,
+                Err(why) if container::exec::lacked_room_to_start(&why) || self.engine.is_gone().await => {
+                    ProbeOutcome::Unknown
+                }
+                Err(why) => ProbeOutcome::Failed(probe::one_line(&why)),
+            };
         }
         let tried = tokio::time::timeout(time_limit.saturating_add(PROBE_MARGIN), async {
             let _turn = match probe {

@@ -6,6 +6,7 @@ pub(crate) mod addresses;
 pub mod clock;
 pub mod gpus;
 pub(crate) mod open_files;
+pub(crate) mod space;
 
 use std::collections::BTreeSet;
 use std::fs;

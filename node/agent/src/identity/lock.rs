@@ -1,7 +1,7 @@
 //! Allows one agent per data directory. The kernel releases the advisory lock when the process exits or crashes.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Read as _, Seek as _, Write as _};
+use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
@@ -58,8 +58,8 @@ impl DataLock {
             }
             Err((_, errno)) => return Err(fail(errno.into())),
         };
-        file.set_len(0).and_then(|()| file.rewind()).map_err(fail)?;
-        writeln!(file, "{}", std::process::id()).map_err(fail)?;
+        // Only messages use the process id, and an agent must be able to start on a full disk.
+        let _best_effort = file.set_len(0).and_then(|()| writeln!(file, "{}", std::process::id()));
         Ok(Self { _file: file })
     }
 }

@@ -1,6 +1,7 @@
 //! The checks of `dunlin doctor`. Each has a verdict, a finding and a remedy. Checks never change anything. Those that
 //! wait, such as a DNS query, run outside the loop.
 
+mod hosts;
 mod network;
 mod port;
 mod space;
@@ -12,7 +13,7 @@ use std::time::Duration;
 
 use dunlin_core::query::{self, AllocationRow, NodeRow};
 use dunlin_core::text::register_text;
-use dunlin_gossip::contract::MemberState;
+use dunlin_gossip::contract::{DiskStall, MemberState};
 use dunlin_gossip::time::Instant;
 
 use crate::api::types::{CheckRow, Verdict};
@@ -86,7 +87,7 @@ impl Agent {
         let mut checks = vec![
             own_clock(snapshot.clock_offset_ms),
             peer_clocks(snapshot.clock_offset_ms.unwrap_or(0), &offsets),
-            disk(&snapshot),
+            disk(&snapshot, self.node.gossip().disk_stall()),
             certificate(snapshot.trust.certificate_until_ms, self.certs.lifetime),
         ];
         let lives = |row: &&NodeRow| matches!(row.state, Some(MemberState::Alive | MemberState::Suspect));
@@ -101,6 +102,8 @@ impl Agent {
         ]);
         checks.push(records(&snapshot, &self.node.view().damaged().map(register_text).collect::<Vec<_>>()));
         checks.extend([replicas(&query::allocations(&self.node)), writers(&snapshot), queues(&snapshot)]);
+        checks.extend(self.node.view().nodes().get(&self.me).and_then(|own| own.stated()).map(hosts::check_engine));
+        checks.push(hosts::check_faults(&query::host_problems(&self.node)));
         checks.push(network::check_participation(&self.network));
         checks.push(network::check_hosts(&query::network_problems(&self.node)));
         checks.extend(network::check_engine_rules(&self.network));
@@ -148,7 +151,12 @@ fn peer_clocks(median: i64, offsets: &[(&str, i64)]) -> CheckRow {
     check("peers' clocks", verdict, seen, &format!("set the clocks of {whose}"))
 }
 
-fn disk(snapshot: &StatusSnapshot) -> CheckRow {
+fn disk(snapshot: &StatusSnapshot, stall: Option<DiskStall>) -> CheckRow {
+    match stall {
+        Some(DiskStall::Full) => return check(DISK, Verdict::Fail, "writes find no room", "make room on that disk"),
+        Some(DiskStall::Hung) => return check(DISK, Verdict::Fail, "writes do not end", "check the disk; see `dmesg`"),
+        None => {}
+    }
     let disk = &snapshot.disk;
     let mean = disk.spent_us / disk.commits.max(1);
     let ms = |us: u64| format!("{}.{} ms", us / 1_000, us % 1_000 / 100);

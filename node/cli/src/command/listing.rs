@@ -66,7 +66,8 @@ pub(super) fn state(row: &NodeRow) -> String {
         (row.voter, ",voter"),
         (!row.taints.is_empty(), ",tainted"),
     ];
-    marks.into_iter().filter(|(is_set, _)| *is_set).fold(cell(&row.state), |text, (_, mark)| text + mark)
+    let state = row.faults.iter().fold(cell(&row.state), |text, fault| text + "," + fault);
+    marks.into_iter().filter(|(is_set, _)| *is_set).fold(state, |text, (_, mark)| text + mark)
 }
 
 pub(super) fn services(client: &Client, args: &Listing) -> CommandResult {

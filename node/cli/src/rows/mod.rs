@@ -22,6 +22,7 @@ read::rows! {
         cordoned: bool,
         drained: bool,
         taints: Vec<String>,
+        faults: Vec<String>,
         labels: Map<String, Value>,
         version: String,
         cpu_milli: u64,

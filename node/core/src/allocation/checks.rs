@@ -2,15 +2,26 @@
 
 use alloc::boxed::Box;
 
-use dunlin_gossip::model::{AllocId, Phase, Probe, Workload};
+use dunlin_gossip::model::{AllocId, DriverKind, Phase, Probe, Workload};
 use dunlin_gossip::time::{Duration, Instant, Wall};
 
+use super::OwnAllocation;
 use super::drive::shorten;
 use super::ending::describe_failed_checks;
 use super::probe::HealthChange;
 use super::state::Trigger;
 use crate::contract::{DriverCommand, EXEC_START_PATIENCE, Output, Outputs, ProbeOutcome, ProbeRequest};
 use crate::engine::Node;
+
+impl OwnAllocation {
+    /// True if its health check is a command inside a container.
+    fn is_checked_by_engine(&self) -> bool {
+        self.spec().is_some_and(|spec| {
+            let is_command = spec.health.as_ref().is_some_and(|check| matches!(check.probe, Probe::Command(_)));
+            is_command && matches!(spec.workload, Workload::Docker(_))
+        })
+    }
+}
 
 impl Node {
     /// Handles the result of a health check. A result is ignored if the run is already being stopped.
@@ -25,7 +36,11 @@ impl Node {
         let Some(own) = self.owned.map.get_mut(&id).filter(|own| !own.killing) else { return };
         let Some(check) = own.service.as_ref().and_then(|s| s.spec.health.as_ref()) else { return };
         let start_interval = own.spec().and_then(|spec| spec.workload.start_interval());
+        let lacks_engine = own.is_checked_by_engine() && !self.config.header.drivers.contains(&DriverKind::Docker);
         let Some(health) = own.health.as_mut() else { return };
+        if *outcome == ProbeOutcome::Unknown || (lacks_engine && *outcome != ProbeOutcome::Passed) {
+            return health.skip(token, check, now);
+        }
         let change = health.record_result(token, *outcome == ProbeOutcome::Passed, (check, start_interval), now);
         let retries = check.retries;
         match change {
@@ -59,10 +74,8 @@ impl Node {
             return;
         }
         let Some(check) = own.service.as_ref().and_then(|s| s.spec.health.as_ref()) else { return };
-        let is_container = own.spec().is_some_and(|spec| matches!(spec.workload, Workload::Docker(_)));
-        let is_run_by_engine = is_container && matches!(check.probe, Probe::Command(_));
         let patience =
-            check.timeout.saturating_add(if is_run_by_engine { EXEC_START_PATIENCE } else { Duration::ZERO });
+            check.timeout.saturating_add(if own.is_checked_by_engine() { EXEC_START_PATIENCE } else { Duration::ZERO });
         let Some(health) = own.health.as_mut() else { return };
         let token = self.owned.tokens;
         if !health.begin_probe(token, patience, now) {

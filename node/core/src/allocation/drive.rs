@@ -54,6 +54,7 @@ impl Node {
                 let header = NodeHeader { drivers, ..self.config.header.clone() };
                 self.on_host(header, now);
             }
+            DriverEvent::Host(report) => self.health.set_report(report),
             DriverEvent::Addresses(report) => self.on_addresses(&report, now, out),
         }
     }
@@ -104,6 +105,9 @@ impl Node {
             return;
         }
         if attempt != own.attempt || own.record.phase != Phase::Starting {
+            return;
+        }
+        if self.wait_for_disk(id, now) {
             return;
         }
         match failure {
@@ -216,13 +220,18 @@ impl Node {
         }
         self.send_health_check(id, now, out);
         self.send_port_probe(id, now, out);
+        let can_restart = self.fault_of_own(id).is_none();
         let Some(own) = self.owned.map.get_mut(&id) else { return };
         if own.record.phase == Phase::Unhealthy
             && !own.killing
             && own.unhealthy_since.is_some_and(|at| at + own.unhealthy_timeout() <= now)
         {
-            own.killing = true;
-            self.send_stop(id, now, out);
+            if can_restart {
+                own.killing = true;
+                self.send_stop(id, now, out);
+            } else {
+                own.unhealthy_since = Some(now);
+            }
         } else if own.resend.is_some_and(|at| at <= now) {
             self.resend(id, now, wall, out);
         }

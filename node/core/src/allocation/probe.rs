@@ -95,6 +95,13 @@ impl Health {
         if passed { self.pass(now + interval) } else { self.fail(check, interval, now) }
     }
 
+    /// Drops a probe that could not be made. It counts neither as passed nor as failed.
+    pub(crate) fn skip(&mut self, token: u64, check: &HealthCheck, now: Instant) {
+        if self.pending.take_if(|(pending, _)| *pending == token).is_some() {
+            self.next = now + check.interval.max(MIN_INTERVAL);
+        }
+    }
+
     /// True while the run is in its start period and has been judged neither healthy nor unhealthy.
     fn is_starting(&self, check: &HealthCheck, now: Instant) -> bool {
         self.well.is_none() && now.since(self.started) < check.start_period

@@ -16,7 +16,7 @@ use dunlin_gossip::wire::{Kind, RecordId, codec};
 
 use super::{Durability, LAZY_DELAY, OwnAllocation, OwnAllocations, earliest};
 use crate::claims::rules;
-use crate::contract::{AllocationEvent, Outputs, RefusalEvent};
+use crate::contract::{AllocationEvent, ClaimEvent, Outputs, RefusalEvent};
 use crate::engine::Node;
 use crate::snapshot::snapshot;
 use crate::view::RefusalView;
@@ -73,6 +73,10 @@ impl Node {
     /// Refuses an allocation: this node is not a candidate for its replica for a while.
     pub(super) fn refuse(&mut self, id: AllocId, reason: RefusalReason, now: Instant, wall: Wall) {
         let Some(own) = self.owned.map.get(&id) else { return };
+        // The header keeps replicas off a faulty host, and the failure does not blame the revision.
+        if let Some(fault) = self.fault_of_own(id) {
+            return self.log.replica(self.me, &own.record.replica, ClaimEvent::GivenUp { detail: fault.to_string() });
+        }
         let (replica, revision, why) = (own.record.replica.clone(), own.record.revision, revision_fault(&reason));
         self.refuse_revision(replica, revision, (reason, None), now, wall);
         if let Some(why) = why {
@@ -191,6 +195,15 @@ impl Node {
             self.lift(gone);
             self.scheduler.sweep(now);
         }
+    }
+
+    /// Lifts the refusals that a fault of the host may have caused before it was found.
+    pub(crate) fn lift_refusals_for_host(&mut self) {
+        let refusals =
+            self.owned.refusals.iter().filter(|(_, refusal)| {
+                matches!(refusal.reason, RefusalReason::NoDriver | RefusalReason::StartFailed(_))
+            });
+        self.lift(refusals.map(|(replica, _)| replica.clone()).collect());
     }
 
     fn lift(&mut self, refusals: Vec<ReplicaKey>) {

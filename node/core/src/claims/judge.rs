@@ -87,14 +87,20 @@ impl Scheduler {
         if let Some(misfit) = cannot_stay(cluster, replica, binding_spec(own, force)) {
             return Judgement::Stop(misfit.to_string());
         }
-        let is_drained = cluster.view.is_drained(cluster.me);
-        if is_drained && let Some(judgement) = self.judge_drained(cluster, record, force) {
+        let is_leaving = cluster.view.is_leaving(cluster.me, record);
+        if is_leaving && let Some(judgement) = self.judge_leaving(cluster, record, force) {
             return judgement;
         }
         match find_rivals(cluster, (id, own), force, now) {
             Rivals::Winner(node) => Judgement::Yield(node),
             Rivals::SuccessorReady => stop("the new revision is ready elsewhere"),
-            Rivals::None | Rivals::SuccessorStarting if is_current || is_drained => Judgement::Keep,
+            Rivals::None | Rivals::SuccessorStarting if is_current || is_leaving => Judgement::Keep,
+            // This host could not start the new revision.
+            Rivals::None
+                if record.phase.is_live() && cluster.view.fault_for(cluster.me, &replica.service).is_some() =>
+            {
+                Judgement::Keep
+            }
             Rivals::None => self.judge_outdated(cluster, (id, own), force, false, now),
             Rivals::SuccessorStarting => self.judge_outdated(cluster, (id, own), force, true, now),
         }
@@ -112,8 +118,8 @@ impl Scheduler {
         if is_known { stop("no longer wanted") } else { Judgement::Keep }
     }
 
-    /// Judges an allocation while this node is drained. None if the drain does not stop it yet.
-    fn judge_drained(&self, cluster: Snapshot<'_>, record: &Allocation, force: &InForce) -> Option<Judgement> {
+    /// Judges an allocation that must leave this node. None if it does not stop yet.
+    fn judge_leaving(&self, cluster: Snapshot<'_>, record: &Allocation, force: &InForce) -> Option<Judgement> {
         let is_overdue = self.draining.is_overdue();
         if force.service.mode.job().is_some() && record.phase != Phase::Pending && !is_overdue {
             return None;
@@ -124,8 +130,9 @@ impl Scheduler {
         if is_overdue {
             return Some(stop("its node is drained, and the deadline has passed"));
         }
+        let cause = leaving_cause(cluster, &record.replica);
         if !record.phase.is_live() || planted(Bug::DrainedAtOnce) {
-            return Some(stop("its node is drained"));
+            return Some(Judgement::Stop(cause));
         }
         // A replica that must never run twice, or that serves no clients, stops before its successor is ready.
         let goes_first = matches!(force.service.spec.prefer, Prefer::New | Prefer::Majority) || !record.ready;
@@ -133,7 +140,7 @@ impl Scheduler {
             // A claim at an old revision does not count as the successor of one at the current revision.
             (other.revision == force.revision || record.revision != force.revision) && (other.ready || goes_first)
         })?;
-        Some(Judgement::Stop(format!("its node is drained, and {} has it", node_name(cluster.view, node))))
+        Some(Judgement::Stop(format!("{cause}, and {} has it", node_name(cluster.view, node))))
     }
 
     /// Judges an allocation of an old revision. `has_successor` tells whether the new revision is claimed already.
@@ -165,6 +172,14 @@ impl Scheduler {
         } else {
             stop(CANNOT_REPLACE)
         }
+    }
+}
+
+/// Why an own replica leaves this node, for people.
+pub(crate) fn leaving_cause(cluster: Snapshot<'_>, replica: &ReplicaKey) -> String {
+    match cluster.view.fault_for(cluster.me, &replica.service) {
+        Some(fault) if !cluster.view.is_drained(cluster.me) => fault.to_string(),
+        Some(_) | None => "its node is drained".to_string(),
     }
 }
 
@@ -207,13 +222,14 @@ fn find_rivals(cluster: Snapshot<'_>, (id, own): (AllocId, &OwnAllocation), forc
         ClaimView { epoch: alloc.epoch, node, ready_once }
     };
     let (mine, prefer) = (claim(cluster.me, record), preference(&force.service));
-    let (is_old, is_drained) = (record.revision != force.revision, view.is_drained(cluster.me));
+    let is_old = record.revision != force.revision;
+    let is_leaving = view.is_leaving(cluster.me, record);
     let mut found = Rivals::None;
     for (node, other_id, other) in others {
         // Two old revisions count as equal: one of them runs while the rollout waits.
         let is_same = other.revision == record.revision || (is_old && other.revision != force.revision);
-        // Between a drained node and its successor, the rules of the drain decide.
-        let is_rival = is_same && (view.is_drained(node) == is_drained || planted(Bug::DrainedStays));
+        // Between a leaving claim and its successor, the rules of the drain decide.
+        let is_rival = is_same && (view.is_leaving(node, other) == is_leaving || planted(Bug::DrainedStays));
         let yields = || rules::yields((&mine, record.phase), (&claim(node, other), other.phase), prefer);
         if is_rival && !own.is_to_relieve(node, other_id, now) && yields() {
             return Rivals::Winner(node);

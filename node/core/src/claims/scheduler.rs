@@ -7,7 +7,7 @@ use alloc::collections::BTreeSet;
 
 use dunlin_gossip::contract::{MemberReason, MemberState};
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{Allocation, ReplicaKey, ServiceKey};
+use dunlin_gossip::model::{Allocation, ReplicaKey, ServiceKey, Slot};
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Kind, RecordId};
 
@@ -91,6 +91,14 @@ impl Scheduler {
     /// Marks every replica that this node has claimed.
     pub(crate) fn mark_all_own(&mut self, owned: &OwnAllocations) {
         self.mark_own(owned, |_| true);
+    }
+
+    /// Marks every replica that this node has claimed, and its slots of global services.
+    pub(crate) fn mark_own_slots(&mut self, cluster: Snapshot<'_>) {
+        for (service, _) in cluster.view.services().iter().filter(|(_, force)| force.service.mode.is_global()) {
+            self.mark(ReplicaKey { service: service.clone(), slot: Slot::Node(cluster.me) });
+        }
+        self.mark_all_own(cluster.owned);
     }
 
     /// Marks the own allocations of a service that run an old revision: their turn may have come.

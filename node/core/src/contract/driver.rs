@@ -234,6 +234,19 @@ pub enum ProbeOutcome {
     Passed,
     /// The check failed, with a one-line reason.
     Failed(String),
+    /// The check could not be made, because the container engine is down or found no room on a disk.
+    Unknown,
+}
+
+/// What the drivers have found out about their host. They report the default only after another value.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct HostReport {
+    /// True if the file system of the data directory has next to no room.
+    pub is_disk_full: bool,
+    /// True if the file system of the engine's data has next to no room.
+    pub is_engine_disk_full: bool,
+    /// True if the agent is configured to use no container engine.
+    pub is_engine_disabled: bool,
 }
 
 /// A container engine gets this long to start the command of a health check, on top of the check's own time-out.
@@ -328,6 +341,8 @@ pub enum DriverEvent {
     Adopted(Vec<Adopted>),
     /// The drivers that are available now, sent when an engine appears or goes away.
     Drivers(Vec<DriverKind>),
+    /// The state of the host has changed.
+    Host(HostReport),
     /// The host's addresses, sent soon after `Adopted`, at each change, and periodically.
     Addresses(Box<AddressReport>),
 }

@@ -7,6 +7,14 @@ coded_enum! {
     pub enum Fault {
         /// A node was declared down. Its replicas start on other nodes.
         "node-down" => NodeDown,
+        /// The disk of a node's data directory is full. Replicas without data move to other nodes.
+        "disk-full" => DiskFull,
+        /// The disk of a node's data directory does not answer. Replicas without data move to other nodes.
+        "disk-hung" => DiskHung,
+        /// The disk of a host's container engine is full. Containers without data move to other nodes.
+        "engine-disk-full" => EngineDiskFull,
+        /// A host's container engine does not answer. Containers without data move to other nodes.
+        "engine-down" => EngineDown,
         /// A host's tunnel or firewall does not follow the cluster's state.
         "network-failed" => NetworkFailed,
         /// Live hosts do not reach each other through the service network.

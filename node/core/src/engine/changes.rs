@@ -30,6 +30,7 @@ impl Node {
             self.on_voter_list(now, wall);
         }
         let flaps = id.writer().filter(|_| id.kind == Kind::HEADER).map(|node| holddown::flaps_of(&self.view, node));
+        let faults = id.writer().filter(|_| id.kind == Kind::HEADER).map(|node| self.view.stated_faults(node));
         let change = self.view.apply(self.gossip.state(), id, now, wall);
         self.journal.record_change(id, &change, wall);
         match change {
@@ -48,6 +49,7 @@ impl Node {
             }
             Change::Header(node) => {
                 self.log_flaps(node, flaps.unwrap_or_default(), wall);
+                self.on_faults_changed(node, &faults.unwrap_or_default(), now, out);
                 self.names.mark_node(node);
                 self.release_dependents(None);
                 self.scheduler.sweep(now);
@@ -141,8 +143,8 @@ impl Node {
         if !matches!(reason, MemberReason::Removed | MemberReason::Forgotten) {
             self.log.member(node, state, reason);
         }
-        if !is_there(state) && !self.gossip.members().any(|(other, state)| other != self.me && is_there(state)) {
-            self.acks.alone();
+        if !is_there(state) {
+            self.stop_awaiting_copies_if_alone();
         }
         if let Some(hold) = self.scheduler.on_member(snapshot!(self), node, (state, reason), now) {
             self.log.node(self.me, NodeEvent::Isolated { hold });
@@ -188,6 +190,7 @@ impl Node {
         header.second_address = self.config.header.second_address;
         header.flaps = self.config.header.flaps;
         header.network_faults = self.config.header.network_faults.clone();
+        header.faults = self.config.header.faults.clone();
         self.network.complete(&mut header);
         if header == self.config.header {
             self.config.header = header;

@@ -39,6 +39,7 @@ impl Node {
     }
 
     fn run_subsystems(&mut self, now: Instant, wall: Wall, out: &mut Outputs) {
+        self.update_health(now, wall, out);
         self.merge_contested(now, wall);
         self.update_homes(now, wall);
         self.scheduler.advance_rollouts(snapshot!(self), now);
@@ -87,6 +88,7 @@ impl Node {
             self.is_merge_due().then_some(now),
             self.scheduler.next_deadline(self.may_claim(now)),
             self.startup.next(),
+            self.health.next_deadline(),
             self.acks.next(),
             self.names.next(now),
             self.tokens.check_at.filter(|_| !self.failed && !self.left),

@@ -40,9 +40,10 @@ impl Node {
         }
     }
 
-    /// Counts a crash, failed check or failed start against the revision, if the allocation is still monitored.
+    /// Counts a crash, failed check or failed start against the revision, if the allocation is still monitored and
+    /// its host has no fault.
     pub(crate) fn count_rollout_failure(&mut self, id: AllocId, why: &str, now: Instant, wall: Wall) {
-        let Some(own) = self.owned.map.get(&id) else { return };
+        let Some(own) = self.owned.map.get(&id).filter(|_| self.fault_of_own(id).is_none()) else { return };
         if failure::is_monitored(self.snapshot(), self.scheduler.turns(), own, now, wall) {
             self.fail_rollout(own.record.replica.clone(), own.record.revision, why, now, wall);
         }

@@ -15,7 +15,7 @@ use dunlin_gossip::state::State;
 use dunlin_gossip::time::{Instant, Wall};
 use dunlin_gossip::wire::{Class, Kind, Record, RecordId, codec};
 
-use super::message::{Key, Message};
+use super::message::{Key, Message, RefuseReason};
 use super::protocol::Lease;
 use super::terms::{EPOCH_RESERVE, ms};
 use crate::allocation::{Durability, OwnAllocation};
@@ -67,6 +67,19 @@ pub(super) fn is_granted(own: &OwnAllocation, lease: &Lease) -> bool {
 }
 
 impl Node {
+    /// A voter with a stalled disk promises only to the holder. Others would need a new epoch, and could block each
+    /// other with promises that never become grants.
+    pub(super) fn check_may_promise(&self, key: Key, to: NodeId, now: Instant) -> Result<(), RefuseReason> {
+        let may_promise = self.gossip.disk_stall().is_none() || self.majority.voter.has_granted(key, to, now);
+        if may_promise { Ok(()) } else { Err(RefuseReason::Full) }
+    }
+
+    /// A voter with a stalled disk grants no epoch beyond its limit.
+    pub(super) fn check_may_grant(&self, bound: Epoch) -> Result<(), RefuseReason> {
+        let may_grant = self.gossip.disk_stall().is_none() || bound <= self.majority.epoch_limit.on_disk;
+        if may_grant { Ok(()) } else { Err(RefuseReason::Full) }
+    }
+
     /// Confirms a grant for epochs up to `bound`, as soon as this voter's disk covers them.
     pub(super) fn confirm_grant(&mut self, key: Key, ballot: Ballot, bound: Epoch) {
         let limit = &mut self.majority.epoch_limit;

@@ -29,7 +29,7 @@ pub(crate) enum RefuseReason {
     Ballot(u64),
     /// The voter's list has this version.
     List(u64),
-    /// The voter has reached its limit of grants.
+    /// The voter has reached its limit of grants, or its disk takes no writes.
     Full,
 }
 

@@ -259,7 +259,8 @@ impl Node {
         }
         match message {
             Message::Prepare { list, key, ballot } => {
-                let vote = self.check_may_vote(list, now).and_then(|()| self.majority.voter.prepare(key, ballot, now));
+                let may_vote = self.check_may_vote(list, now).and_then(|()| self.check_may_promise(key, from, now));
+                let vote = may_vote.and_then(|()| self.majority.voter.prepare(key, ballot, now));
                 let answer = match vote {
                     Ok(bound) => Message::Promise { key, ballot, bound },
                     Err(why) => Message::Refuse { key, ballot, why },
@@ -267,8 +268,8 @@ impl Node {
                 self.majority.send(from, answer);
             }
             Message::Propose { list, key, ballot, bound } => {
-                let vote =
-                    self.check_may_vote(list, now).and_then(|()| self.majority.voter.propose(key, ballot, bound, now));
+                let may_vote = self.check_may_vote(list, now).and_then(|()| self.check_may_grant(Epoch(bound)));
+                let vote = may_vote.and_then(|()| self.majority.voter.propose(key, ballot, bound, now));
                 match vote {
                     Ok(()) => self.confirm_grant(key, ballot, Epoch(bound)),
                     Err(why) => self.majority.send(from, Message::Refuse { key, ballot, why }),

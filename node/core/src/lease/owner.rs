@@ -16,6 +16,7 @@ use super::message::{Key, Message, RefuseReason};
 use super::protocol::Lease;
 use super::terms::{BATCH_WINDOW, LEASE, MIN_TO_START, REQUEST_TIMEOUT, RESET_QUIET, STOP_AHEAD};
 use crate::allocation::OwnAllocation;
+use crate::claims::judge::leaving_cause;
 use crate::claims::rules;
 use crate::contract::{ClaimEvent, DriverCommand, Output, Outputs, WaitReason};
 use crate::engine::Node;
@@ -165,8 +166,9 @@ impl Node {
             lease.give_up();
             return self.lose_lease(&replica, owner, now, out);
         }
-        // A drained node keeps its lease until another node requests it.
-        if owner != self.me && ballot.node == self.me && self.view.is_drained(owner) {
+        // A drained or faulty node keeps its lease until another node requests it.
+        let must_move = self.view.of_replica(&replica).any(|(node, _, alloc)| node == owner && alloc.must_move);
+        if owner != self.me && ballot.node == self.me && (must_move || self.view.is_drained(owner)) {
             self.majority.send(owner, Message::Yield { key });
         }
     }
@@ -185,14 +187,17 @@ impl Node {
         }
     }
 
-    /// Handles another node's request for a replica. Stops the replica if this node is drained and the sender is not.
+    /// Handles another node's request for a replica. Stops it if it must leave, and the sender is not drained.
     pub(super) fn on_yield(&mut self, from: NodeId, key: Key, now: Instant, out: &mut Outputs) {
-        if !self.view.is_drained(self.me) || self.view.is_drained(from) {
+        if self.view.is_drained(from) {
             return;
         }
         let Some((replica, _)) = self.find_lease(key) else { return };
         for id in self.snapshot().own_of(&replica) {
-            self.stop(id, &format!("its node is drained, and {from:?} asks for it"), now, out);
+            if self.owned.map.get(&id).is_some_and(|own| self.view.is_leaving(self.me, &own.record)) {
+                let cause = leaving_cause(self.snapshot(), &replica);
+                self.stop(id, &format!("{cause}, and {from:?} asks for it"), now, out);
+            }
         }
     }
 
@@ -293,6 +298,6 @@ fn describe_refusal(view: &View, refused: Option<RefuseReason>) -> String {
         Some(RefuseReason::Held(node)) => format!("; {} has it", node_name(view, node)),
         Some(RefuseReason::Ballot(_)) => "; another node asks for it too".to_string(),
         Some(RefuseReason::List(version)) => format!("; a voter has version {version} of the list of voters"),
-        Some(RefuseReason::Full) => "; a voter has reached its limit of grants".to_string(),
+        Some(RefuseReason::Full) => "; a voter's disk is full or hangs, or it has too many leases".to_string(),
     }
 }

@@ -60,6 +60,12 @@ impl Voter {
         self.free_from <= now && !self.grants.values().any(is_granted)
     }
 
+    /// True if a node has an unexpired grant of a lease.
+    pub(crate) fn has_granted(&self, key: Key, node: NodeId, now: Instant) -> bool {
+        let holder = self.grants.get(&key).and_then(|grant| grant.holder);
+        holder.is_some_and(|(holder, until)| holder == node && until > now)
+    }
+
     /// The reason to refuse a ballot now, if there is one.
     fn refuse_reason(&mut self, key: Key, ballot: Ballot, now: Instant) -> Option<RefuseReason> {
         if now < self.free_from {

@@ -10,6 +10,8 @@
 //! counts the delay from when it sees the move.
 //!
 //! A ready replica on a drained node never stops for a successor that is not ready.
+//!
+//! The allocations that a [faulty host](super::health) has marked move in the same way, without a deadline.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -91,7 +93,7 @@ impl Draining {
 
     /// Returns the slots of a changed service whose turn has come to leave a drained node.
     pub(crate) fn next_to_move(&mut self, view: &View, service: &ServiceKey, now: Instant) -> Vec<Slot> {
-        if view.drained().is_empty() && self.moves.is_empty() {
+        if view.vacating().next().is_none() && self.moves.is_empty() {
             return Vec::new();
         }
         self.watch_moves(view, service, now);
@@ -137,13 +139,13 @@ impl Draining {
     }
 }
 
-/// The live claims on a replica by nodes that are not drained.
+/// The live claims on a replica that are not leaving.
 pub(crate) fn successors<'a>(
     view: &'a View,
     replica: &ReplicaKey,
 ) -> impl Iterator<Item = (NodeId, &'a Allocation)> + use<'a> {
     let all = view.of_replica(replica).map(|(node, _, alloc)| (node, alloc));
-    all.filter(|(node, alloc)| alloc.phase.is_live() && view.is_up(*node) && !view.is_drained(*node))
+    all.filter(|(node, alloc)| alloc.phase.is_live() && view.is_up(*node) && !view.is_leaving(*node, alloc))
         .collect::<Vec<_>>()
         .into_iter()
 }
@@ -157,9 +159,9 @@ fn leaving(view: &View, service: &ServiceKey) -> BTreeMap<Slot, Epoch> {
     let epoch = |slot| {
         let replica = ReplicaKey { service: service.clone(), slot };
         let mut claims = view.of_replica(&replica).filter(|claim| is_standing(view, claim));
-        claims.find(|(node, ..)| view.is_drained(*node)).map(|(_, _, alloc)| (slot, alloc.epoch))
+        claims.find(|(node, _, alloc)| view.is_leaving(*node, alloc)).map(|(_, _, alloc)| (slot, alloc.epoch))
     };
-    view.drained_slots(service).into_iter().filter_map(epoch).collect()
+    view.leaving_slots(service).into_iter().filter_map(epoch).collect()
 }
 
 /// True if an undrained node has claimed a replica of the service since the start of its oldest unfinished drain.
@@ -194,7 +196,7 @@ pub(crate) fn max_parallel_moves(policy: &UpdatePolicy) -> usize {
 /// before higher ones.
 pub(crate) fn slots_to_move(view: &View, service: &ServiceKey) -> Vec<Slot> {
     let replica = |slot| ReplicaKey { service: service.clone(), slot };
-    let mut slots = view.drained_slots(service);
+    let mut slots = view.leaving_slots(service);
     slots.retain(|slot| view.wanted(&replica(*slot)).is_some());
     let all = slots.len();
     slots.retain(|slot| successors(view, &replica(*slot)).next().is_none());

@@ -14,12 +14,13 @@ use alloc::vec::Vec;
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::limits::MAX_BATCH;
-use dunlin_gossip::model::{Drain, NodeOrders, ReplicaKey, RosterEntry, Slot, Taint, TaintEffect};
+use dunlin_gossip::model::{Drain, NodeOrders, RosterEntry, Taint, TaintEffect};
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Class, Coverage, Kind, RecordId, codec};
 
 use crate::contract::{DesiredEvent, NodeProblem, OrderEdit, Outputs, Reply};
 use crate::engine::Node;
+use crate::snapshot::snapshot;
 use crate::snapshot::{Batch, Snapshot};
 use crate::storage::homes;
 use crate::view::merged_orders;
@@ -95,10 +96,7 @@ impl Node {
         self.mark_node(node, now, out);
         self.release_dependents(None);
         if node == self.me {
-            let global = self.view.services().iter().filter(|(_, force)| force.service.mode.is_global());
-            let own = global.map(|(service, _)| ReplicaKey { service: service.clone(), slot: Slot::Node(self.me) });
-            own.for_each(|replica| self.scheduler.mark(replica));
-            self.scheduler.mark_all_own(&self.owned);
+            self.scheduler.mark_own_slots(snapshot!(self));
         }
         self.scheduler.sweep(now);
         self.majority.schedule_check(now);

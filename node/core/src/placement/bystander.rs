@@ -70,6 +70,7 @@ impl<'a> NodeWithRoom<'a> {
     /// True if [`misfit`] would accept this node for a replica that passes `is_plain`.
     fn accepts(&self, waiting: &WaitingReplica<'_>) -> bool {
         self.header.drivers.contains(&driver_of(waiting.spec))
+            && self.header.fault_for(&waiting.spec.workload).is_none()
             && orders_misfit(waiting.spec, self.orders).is_none()
             && waiting.refused_by.binary_search(&self.node).is_err()
     }

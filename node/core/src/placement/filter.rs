@@ -7,8 +7,8 @@ use core::fmt;
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    DeviceRequest, DriverKind, NodeHeader, NodeOrders, PortRange, Protocol, Resources, ServiceKey, ServiceSpec, Slot,
-    VolumeName, WHOLE_DEVICE, Workload,
+    DeviceRequest, DriverKind, HostFault, NodeHeader, NodeOrders, PortRange, Protocol, Resources, ServiceKey,
+    ServiceSpec, Slot, VolumeName, WHOLE_DEVICE, Workload,
 };
 
 use super::WaitingReplica;
@@ -52,6 +52,8 @@ pub enum Misfit {
     NoDriver(DriverKind),
     /// The node does not meet this constraint.
     Constraint(String),
+    /// The host's engine or disk has failed.
+    HostFault(HostFault),
     /// The node is drained.
     Drained,
     /// The node is cordoned.
@@ -129,6 +131,7 @@ impl Misfit {
             Self::NotThisNode
             | Self::NoDriver(_)
             | Self::Constraint(_)
+            | Self::HostFault(_)
             | Self::Drained
             | Self::Cordoned
             | Self::Tainted(_)
@@ -168,6 +171,7 @@ impl fmt::Display for Misfit {
             Self::NoDriver(DriverKind::Exec) => f.write_str("no exec driver"),
             Self::NoDriver(DriverKind::Docker) => f.write_str("no container engine"),
             Self::Constraint(text) => write!(f, "constraint {text}"),
+            Self::HostFault(fault) => fault.fmt(f),
             Self::Drained => f.write_str("the node is drained"),
             Self::Cordoned => f.write_str("the node is cordoned"),
             Self::Tainted(taint) => write!(f, "the node is tainted {taint}"),
@@ -292,13 +296,14 @@ pub(super) fn eligibility_misfit(
     candidate: &Candidate<'_>,
 ) -> Option<Misfit> {
     let driver = driver_of(spec);
-    if !candidate.header.drivers.contains(&driver) {
+    let fault = candidate.header.fault_for(&spec.workload);
+    if !candidate.header.drivers.contains(&driver) && fault != Some(HostFault::EngineDown) {
         return Some(Misfit::NoDriver(driver));
     }
     if let Some(violated) = terms.violated(candidate.node, candidate.header) {
         return Some(Misfit::Constraint(violated.to_string()));
     }
-    orders_misfit(spec, candidate.orders)
+    fault.map(Misfit::HostFault).or_else(|| orders_misfit(spec, candidate.orders))
 }
 
 /// The drain, cordon or taint that keeps new replicas of a specification off a node.

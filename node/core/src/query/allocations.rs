@@ -86,7 +86,7 @@ pub(super) fn waiting_replicas<'a>(
     waiting.collect()
 }
 
-/// The row of an allocation. `leaves` says why it is still on its node, if that node is drained.
+/// The row of an allocation. `leaves` says why it is still on its node, if it must leave.
 pub(super) fn allocation_row(
     node: &Node,
     at: NodeId,
@@ -106,7 +106,7 @@ pub(super) fn allocation_row(
         return AllocationRow { restarts: record.map_or(0, |r| r.restarts), ..finished_row(node, end) };
     }
     let reservation = if alloc.holds_resources() { alloc.reservation } else { Resources::default() };
-    AllocationRow {
+    let row = AllocationRow {
         id: id.to_string(),
         replica: replica_text(node.view(), &alloc.replica),
         service: alloc.replica.service.to_string(),
@@ -139,6 +139,12 @@ pub(super) fn allocation_row(
             .or_else(|| waits_for_old(node, at, alloc))
             .or_else(|| super::network::lacks_address(view, at, alloc))
             .unwrap_or_else(|| why_not_updated(node, at, alloc)),
+    };
+    match view.fault_for(at, &alloc.replica.service).filter(|_| alloc.holds_resources()).map(|fault| fault.to_string())
+    {
+        Some(fault) if row.detail.is_empty() => AllocationRow { detail: fault, ..row },
+        Some(fault) if !row.detail.starts_with(&fault) => AllocationRow { detail: fault + "; " + &row.detail, ..row },
+        Some(_) | None => row,
     }
 }
 

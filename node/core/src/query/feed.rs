@@ -171,8 +171,8 @@ impl Feed {
             let service = &alloc.replica.service;
             self.allocations.entry(id).or_insert_with(|| (at, alloc.replica.clone()));
             self.stale.insert(Subject::Service(service.clone()));
-            // `refresh_service` builds the rows on drained nodes, because they depend on the other replicas.
-            if !view.is_drained(at) || !view.services().contains_key(service) {
+            // `refresh_service` builds the rows of leaving allocations, because they depend on the other replicas.
+            if !view.is_leaving(at, alloc) || !view.services().contains_key(service) {
                 self.put_allocation(&allocation_row(node, at, id, alloc, None));
             }
         }
@@ -208,14 +208,14 @@ impl Feed {
         entries
     }
 
-    /// Rebuilds the rows of a service's allocations whose detail depends on other replicas: the rows on drained nodes,
+    /// Rebuilds the rows of a service's allocations whose detail depends on other replicas: the leaving ones,
     /// or all rows while the service waits for a dependency. Returns true if there are any.
     fn refresh_dependent_allocations(&mut self, node: &Node, key: &ServiceKey) -> bool {
         let view = node.view();
         let is_held_back = view.unmet_dependency(key).is_some();
         let was_held_back = if is_held_back { !self.held_back.insert(key.clone()) } else { self.held_back.remove(key) };
-        let is_dependent = |at: NodeId| is_held_back || was_held_back || view.is_drained(at);
-        let dependent: Vec<_> = view.of_service(key).filter(|(at, ..)| is_dependent(*at)).collect();
+        let is_dependent = |at, alloc| is_held_back || was_held_back || view.is_leaving(at, alloc);
+        let dependent: Vec<_> = view.of_service(key).filter(|(at, _, alloc)| is_dependent(*at, alloc)).collect();
         if dependent.is_empty() {
             return false;
         }
@@ -262,5 +262,6 @@ impl Feed {
 
 fn node_entries(node: &Node, id: NodeId) -> Vec<Entry> {
     let row = node_row(node, id).map(|row| entry(Topic::Nodes, &row.id, &row));
-    row.into_iter().chain(problems::of_node(node, id).map(problem_entry)).collect()
+    let problems = problems::of_node(node, id).into_iter().chain(problems::hosts::of_host(node, id));
+    row.into_iter().chain(problems.map(problem_entry)).collect()
 }

@@ -56,17 +56,19 @@ pub(super) fn waits<'a>(
     unclaimed.chain(beside).chain(later).collect()
 }
 
-/// For each allocation on a drained node, why it is still there. `only` limits the result to one service.
+/// For each leaving allocation, why it is still there. `only` limits the result to one service.
 pub(super) fn leaving(node: &Node, only: Option<&ServiceKey>) -> BTreeMap<(NodeId, AllocId), String> {
     let view = node.view();
     let (mut told, mut turns) = (BTreeMap::new(), BTreeMap::new());
     let (mut claims, mut seeking) = (Vec::new(), BTreeMap::new());
-    for at in view.drained() {
+    for at in view.vacating() {
         let Some(known) = view.nodes().get(at) else { continue };
         for (id, alloc) in &known.allocations {
             let replica = &alloc.replica;
             let is_meant = alloc.phase.is_live() && only.is_none_or(|service| *service == replica.service);
-            let Some(force) = view.wanted(replica).filter(|_| is_meant) else { continue };
+            let Some(force) = view.wanted(replica).filter(|_| is_meant && view.is_leaving(*at, alloc)) else {
+                continue;
+            };
             let turn = || drain::slots_to_move(view, &replica.service).into_iter().collect::<BTreeSet<Slot>>();
             let has_turn = turns.entry(&replica.service).or_insert_with(turn).contains(&replica.slot);
             if let Some(why) = drain_obstacle(node, alloc, force, has_turn) {

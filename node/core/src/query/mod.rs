@@ -43,6 +43,7 @@ pub use directories::is_directory_needed;
 pub use logs::{PastAllocationRow, logs_of, node_of_allocation, past_allocations};
 pub use named::{NamedRow, named};
 pub use network::{NetworkHostRow, NetworkMemberRow, NetworkReplicaRow, NetworkReport, NetworkRow, network};
+pub use problems::hosts::host_problems;
 pub use problems::network::network_problems;
 pub use problems::{ProblemRow, problems};
 pub use rollouts::{FailureRow, RevisionRow, RolloutRow, WriteRow, rollouts, with_followers};
@@ -55,6 +56,7 @@ pub use volumes::{VolumeRow, volumes};
 use miss::Wait;
 use waves::{wave_row, wave_text};
 
+use crate::contract::Fault;
 use crate::engine::Node;
 use crate::images;
 use crate::placement::{self, WaitingReplica};
@@ -97,6 +99,7 @@ fn node_row(node: &Node, id: NodeId) -> Option<NodeRow> {
         allocations: known.allocations.len(),
         devices: header.map(|h| h.supply.devices.iter().map(device_text).collect()).unwrap_or_default(),
         drivers: header.map(|h| h.drivers.iter().map(|d| driver_word(*d)).collect()).unwrap_or_default(),
+        faults: view.faults_of(id).map(|(fault, _)| Fault::from(fault).code()).collect(),
         version: text(header.map(|h| &h.version)),
         me: id == view.me(),
         voter: node.voters().voters.contains(&id),

@@ -4,6 +4,7 @@
 //! an example, and the allocation whose log has the details.
 
 mod data;
+pub(super) mod hosts;
 pub(super) mod network;
 mod replicas;
 
@@ -100,6 +101,7 @@ pub fn problems(node: &Node, wall: Wall) -> Vec<ProblemRow> {
         waiting.entry(replica.replica.service.clone()).or_default().push(replica);
     }
     let mut rows: Vec<ProblemRow> = view.nodes().keys().filter_map(|id| of_node(node, *id)).collect();
+    rows.extend(hosts::host_problems(node));
     rows.extend(network::network_problems(node));
     for (key, force) in view.services() {
         let waiting = waiting.remove(key).unwrap_or_default();

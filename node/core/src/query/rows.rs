@@ -51,6 +51,8 @@ pub struct NodeRow {
     pub devices: Vec<String>,
     /// Its available drivers: `exec`, `docker`.
     pub drivers: Vec<&'static str>,
+    /// The faults of its host: `engine-down`, `disk-full`, `disk-hung`, `engine-disk-full`.
+    pub faults: Vec<&'static str>,
     /// The agent's version.
     pub version: String,
     /// True for the node that answers.

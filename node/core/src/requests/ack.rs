@@ -9,7 +9,8 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use dunlin_gossip::canary::{Bug, planted};
-use dunlin_gossip::contract::{MemberState, PersistSeq};
+use dunlin_gossip::contract::{DiskStall, MemberState, PersistSeq};
+use dunlin_gossip::engine::WriteError;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{RevisionId, ServiceKey};
@@ -208,6 +209,13 @@ impl Acks {
     pub(crate) fn give_up(&mut self, cause: &str) -> Vec<(RequestId, Reply)> {
         let failed = || AgentProblem::Failed { cause: cause.into() }.into();
         self.list.drain(..).map(|pending| (pending.request, failed())).collect()
+    }
+
+    /// Fails the writes that wait for this node's stalled disk.
+    pub(crate) fn give_up_stalled(&mut self, stall: DiskStall) -> Vec<(RequestId, Reply)> {
+        let waits = |pending: &mut Pending| matches!(&pending.wait, Wait::Write(write) if !write.durable);
+        let stalled = || AgentProblem::WriteStalled { error: WriteError::DiskStalled(stall) }.into();
+        self.list.extract_if(.., waits).map(|pending| (pending.request, stalled())).collect()
     }
 
     pub(crate) fn next(&self) -> Option<Instant> {

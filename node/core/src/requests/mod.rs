@@ -237,14 +237,27 @@ impl Node {
     /// Records the acknowledgement mode of the last write.
     fn note_ack(&mut self, ack: Ack) {
         let all = (ack == Ack::All).then(|| self.gossip.members()).into_iter().flatten();
-        let there = all.filter(|(node, state)| *node != self.me && is_there(*state)).map(|(node, _)| node).collect();
+        let there = all.filter(|(node, state)| self.is_storing_peer(*node, *state)).map(|(node, _)| node).collect();
         self.acks.set_mode(ack, there);
+    }
+
+    /// True if a write can wait for this member: it is another node that is up, and its disk works.
+    fn is_storing_peer(&self, node: NodeId, state: MemberState) -> bool {
+        node != self.me && is_there(state) && self.view.can_store(node)
+    }
+
+    /// Lets pending writes complete without a second copy, if no peer can store one.
+    pub(crate) fn stop_awaiting_copies_if_alone(&mut self) {
+        if !self.gossip.members().any(|(node, state)| self.is_storing_peer(node, state)) {
+            self.acks.alone();
+        }
     }
 
     /// How many nodes must store a write, including this one.
     pub(crate) fn wanted_copies(&self, ack: Ack) -> u32 {
         let others = |which: fn(MemberState) -> bool| {
-            let others = self.gossip.members().filter(|(node, state)| *node != self.me && which(*state));
+            let others =
+                self.gossip.members().filter(|(node, state)| self.is_storing_peer(*node, *state) && which(*state));
             u32::try_from(others.count()).unwrap_or(u32::MAX)
         };
         match ack {
@@ -405,7 +418,7 @@ impl Node {
             records.map(|(_, record)| record.bytes().to_vec()).collect()
         };
         let durable: Option<PersistSeq> = self.durable;
-        let stands = |node| gossip.member_state(node).is_some_and(is_there);
+        let stands = |node| gossip.member_state(node).is_some_and(is_there) && view.can_store(node);
         let told = |ack: Ack, written: &Written| missing_copy_warnings(view, gossip, ack, written);
         for (id, reply) in self.acks.answers(now, durable, holds, roster, stands, told) {
             out.push(Output::Reply(id, reply));

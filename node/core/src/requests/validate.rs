@@ -258,7 +258,12 @@ fn warn_if_unplaceable(key: &ServiceKey, spec: &ServiceSpec, nodes: &[Candidate<
     if !nodes.iter().any(|n| n.header.drivers.contains(&driver)) {
         warnings.push(format!("{key}: {}; its replicas wait until some node has one", Misfit::NoDriver(driver)));
     } else if !nodes.iter().any(|n| fits_empty(key, spec, n)) && warnings.len() == known {
-        warnings.push(format!("{key}: no single node meets all constraints and is large enough; its replicas wait"));
+        let faulty = nodes.iter().find_map(|node| match misfit_on(key, spec, node) {
+            Some(Misfit::HostFault(fault)) => Some(format!("{} cannot start it, because {fault}", node.header.name)),
+            Some(_) | None => None,
+        });
+        let why = faulty.unwrap_or_else(|| "no single node meets all constraints and is large enough".to_string());
+        warnings.push(format!("{key}: {why}; its replicas wait"));
     }
 }
 
@@ -272,8 +277,10 @@ fn misfit_on(key: &ServiceKey, spec: &ServiceSpec, node: &Candidate<'_>) -> Opti
 
 /// True if a service fits on the empty node. A cordon or a taint does not count if the service already runs there.
 fn fits_empty(key: &ServiceKey, spec: &ServiceSpec, node: &Candidate<'_>) -> bool {
-    misfit_on(key, spec, node)
-        .is_none_or(|misfit| matches!(misfit, Misfit::Cordoned | Misfit::Tainted(_)) && node.replicas_of(key) > 0)
+    match misfit_on(key, spec, node) {
+        Some(Misfit::Cordoned | Misfit::Tainted(_)) => node.replicas_of(key) > 0,
+        misfit => misfit.is_none(),
+    }
 }
 
 fn meets(key: &ServiceKey, spec: &ServiceSpec, constraint: &Constraint, node: &Candidate<'_>) -> bool {

@@ -8,6 +8,7 @@ mod claims;
 mod cron;
 mod damage;
 mod dependency;
+mod faults;
 pub(crate) mod implicit;
 mod in_force;
 mod job;
@@ -98,6 +99,8 @@ pub struct View {
     orders: BTreeMap<NodeId, Arc<NodeOrders>>,
     /// The nodes whose orders include a drain.
     drained: BTreeSet<NodeId>,
+    /// The nodes whose headers list a fault of their host.
+    faulted: BTreeSet<NodeId>,
     volumes: BTreeMap<VolumeName, Home>,
     implicit: implicit::Index,
     addressing: network::Addressing,
@@ -140,6 +143,7 @@ impl View {
             tokens: BTreeMap::new(),
             orders: BTreeMap::new(),
             drained: BTreeSet::new(),
+            faulted: BTreeSet::new(),
             volumes: BTreeMap::new(),
             implicit: BTreeMap::new(),
             addressing: network::Addressing::default(),

@@ -117,6 +117,9 @@ impl NodeView {
             if alloc.phase.is_live() {
                 self.staying = self.staying.plus(&room);
                 device::take(&mut self.units_soon, devices);
+            }
+            // A claim that must move does not keep its successor away.
+            if alloc.phase.is_live() && !alloc.must_move {
                 let service = &alloc.replica.service;
                 match self.services.binary_search_by(|(known, _)| known.cmp(service)) {
                     Ok(at) => self.services.get_mut(at).into_iter().for_each(|(_, count)| *count += 1),

@@ -66,6 +66,17 @@ impl View {
         &self.drained
     }
 
+    /// True if an allocation must make way for a successor: its node is drained, or its host has a lasting fault.
+    #[must_use]
+    pub fn is_leaving(&self, node: NodeId, alloc: &Allocation) -> bool {
+        alloc.must_move || self.is_drained(node)
+    }
+
+    /// The nodes that may have leaving allocations.
+    pub(crate) fn vacating(&self) -> impl Iterator<Item = &NodeId> {
+        self.drained.union(&self.faulted)
+    }
+
     /// Sets or removes a node's orders. Returns true if they changed.
     pub(crate) fn set_orders(&mut self, node: NodeId, orders: Option<NodeOrders>) -> bool {
         let orders = orders.filter(|orders| orders != NodeOrders::none());
@@ -95,6 +106,11 @@ impl View {
         }
         let before = self.nodes.get(&node).and_then(|known| known.stated());
         self.addressing.note_header(node, before, stated.as_deref());
+        if stated.as_ref().is_some_and(|header| !header.faults.is_empty()) {
+            self.faulted.insert(node);
+        } else {
+            self.faulted.remove(&node);
+        }
         self.store_header(node, stated);
         true
     }
@@ -121,27 +137,28 @@ impl View {
         if self.set_orders(node, Some(orders)) { Change::Orders(node) } else { Change::Nothing }
     }
 
-    /// The live allocations on drained nodes that are up.
-    pub(crate) fn on_drained(&self) -> impl Iterator<Item = (NodeId, &Allocation)> {
+    /// The leaving allocations that are live, on nodes that are up.
+    fn leaving_claims(&self) -> impl Iterator<Item = (NodeId, &Allocation)> {
         let of_node = |node: &NodeId| {
             let node = *node;
             let known = self.nodes.get(&node).filter(|known| self.is_up_state(known.state));
             known.into_iter().flat_map(move |known| known.allocations.values().map(move |alloc| (node, &**alloc)))
         };
-        self.drained.iter().flat_map(of_node).filter(|(_, alloc)| alloc.phase.is_live())
+        self.vacating().flat_map(of_node).filter(|(node, alloc)| alloc.phase.is_live() && self.is_leaving(*node, alloc))
     }
 
-    /// The slots of a service that drained nodes still claim.
-    pub(crate) fn drained_slots(&self, service: &ServiceKey) -> BTreeSet<Slot> {
-        let of_nodes = self.drained.iter().filter_map(|node| self.nodes.get(node));
-        let drained: usize = of_nodes.map(|known| known.allocations.len()).sum();
-        // Scan the smaller set: the allocations of the drained nodes, or those of the service.
-        if drained < self.replicas.get(service).map_or(0, PagedMap::len) {
-            let of_service = self.on_drained().filter(|(_, alloc)| alloc.replica.service == *service);
+    /// The slots of a service that have a leaving claim.
+    pub(crate) fn leaving_slots(&self, service: &ServiceKey) -> BTreeSet<Slot> {
+        let of_nodes = self.vacating().filter_map(|node| self.nodes.get(node));
+        let vacating: usize = of_nodes.map(|known| known.allocations.len()).sum();
+        // Scan the smaller set: the allocations of the vacating nodes, or those of the service.
+        if vacating < self.replicas.get(service).map_or(0, PagedMap::len) {
+            let of_service = self.leaving_claims().filter(|(_, alloc)| alloc.replica.service == *service);
             return of_service.map(|(_, alloc)| alloc.replica.slot).collect();
         }
-        let is_claim =
-            |node: NodeId, alloc: &Allocation| alloc.phase.is_live() && self.is_drained(node) && self.is_up(node);
+        let is_claim = |node: NodeId, alloc: &Allocation| {
+            alloc.phase.is_live() && self.is_leaving(node, alloc) && self.is_up(node)
+        };
         let claims = self.of_service(service).filter(|(node, _, alloc)| is_claim(*node, alloc));
         claims.map(|(_, _, alloc)| alloc.replica.slot).collect()
     }
@@ -151,11 +168,11 @@ impl View {
         if !self.is_taken(replica, revision) {
             return Ownership::Unowned;
         }
-        if self.drained.is_empty() {
+        if self.vacating().next().is_none() {
             return Ownership::Owned;
         }
         let mut all = self.of_replica(replica);
-        let keeps = |node: NodeId, alloc: &Allocation| !(alloc.phase.is_live() && self.is_drained(node));
+        let keeps = |node: NodeId, alloc: &Allocation| !(alloc.phase.is_live() && self.is_leaving(node, alloc));
         if all.any(|(node, _, alloc)| self.covers(node, alloc, revision) && keeps(node, alloc)) {
             Ownership::Owned
         } else {
@@ -163,9 +180,9 @@ impl View {
         }
     }
 
-    /// The replicas that drained nodes still claim.
+    /// The replicas that have a leaving claim.
     pub(crate) fn leaving(&self) -> Vec<ReplicaKey> {
-        self.on_drained().map(|(_, alloc)| alloc.replica.clone()).collect()
+        self.leaving_claims().map(|(_, alloc)| alloc.replica.clone()).collect()
     }
 }
 
@@ -174,7 +191,7 @@ impl View {
 pub(crate) enum Ownership {
     /// No node owns it.
     Unowned,
-    /// Only drained nodes own it.
+    /// All its claims are leaving.
     Draining,
     /// Its owner is a node that may keep it.
     Owned,

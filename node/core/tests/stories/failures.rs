@@ -6,7 +6,7 @@ use dunlin_gossip::model::{DriverKind, Image, Service, Workload};
 
 use super::*;
 
-fn with_engines(nodes: usize) -> Cluster {
+pub(super) fn with_engines(nodes: usize) -> Cluster {
     let mut cluster = Cluster::new(nodes);
     for n in 0..nodes {
         let drivers = vec![DriverKind::Exec, DriverKind::Docker];
@@ -17,7 +17,7 @@ fn with_engines(nodes: usize) -> Cluster {
     cluster
 }
 
-fn container() -> Service {
+pub(super) fn container() -> Service {
     let image = Image { image: "web".into(), entrypoint: None, command: None, working_dir: None, options: Vec::new() };
     let mut service = service(1);
     service.spec.ports[0].target = Some(80);
@@ -81,7 +81,7 @@ fn after_engine_stop() -> (Cluster, usize) {
 fn container_stays_on_its_node_when_the_engine_restarts() {
     let (mut cluster, n) = after_engine_stop();
     cluster.run(Duration::from_secs(20));
-    assert_eq!(cluster.ps(1 - n)[0].detail, "waits up to 30 s for the container engine to come back");
+    assert!(cluster.ps(1 - n)[0].detail.ends_with("; waits up to 30 s for the container engine to come back"));
     cluster.hosts[n].engine_down = false;
     cluster.until("it is up again", 3, |f| f.is_up("web", 1));
     assert_eq!(cluster.placed("web")[0].1, n);

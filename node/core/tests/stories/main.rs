@@ -11,6 +11,7 @@ mod dns;
 mod failures;
 mod fetches;
 mod forecasts;
+mod half_dead;
 mod holddown;
 mod implicit_data;
 mod jobs;

@@ -26,6 +26,7 @@ record!(Allocation {
     }
     extensions {
         1 => address,
+        2 => must_move,
     }
 });
 

@@ -32,6 +32,7 @@ record!(NodeHeader {
     extensions {
         1 => network,
         2 => network_faults,
+        3 => faults,
     }
 });
 

@@ -12,7 +12,8 @@ use super::guard::Guards;
 const ADOPT_TRIES: u32 = 3;
 
 /// Returns the last container of each allocation. If the engine is present but lists nothing by `until`, those that ran
-/// when the last agent exited count as running. Without a list, all leased containers are killed.
+/// when the last agent exited count as running. If it is down, only those whose process is seen do. Without a list,
+/// all leased containers are killed.
 pub(in crate::driver) async fn find_containers(
     engine: &Engine,
     guards: &Guards,
@@ -44,9 +45,15 @@ pub(in crate::driver) async fn find_containers(
     // Containers that are not adopted now are removed once the engine answers. They may be running even without an
     // engine, but the core considers them gone and another node may start them at once. So kill the leased ones.
     guards.kill_all().await;
-    if !is_there {
-        return Vec::new();
+    if is_there {
+        tracing::warn!("the container engine does not list its containers: those that ran before count as running");
+        return engine.load_running().await;
     }
-    tracing::warn!("the container engine does not list its containers: those that ran before count as running");
-    engine.load_running().await
+    let mut survivors = Vec::new();
+    for found in engine.load_running().await {
+        if engine.load_main_process(found.alloc).await.is_some_and(|process| process.is_running_in(&found.id)) {
+            survivors.push(found);
+        }
+    }
+    survivors
 }

@@ -23,6 +23,7 @@ mod queue;
 mod raw;
 mod restarts;
 mod routes;
+mod runtime;
 mod space;
 mod stored;
 mod survey;
@@ -30,7 +31,7 @@ mod warnings;
 
 use std::future::Future;
 use std::net::IpAddr;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -72,7 +73,7 @@ pub(in crate::driver) const PING_TIMEOUT: Duration = Duration::from_secs(5);
 pub(in crate::driver) const RETRY_PAUSE: Duration = Duration::from_millis(500);
 const LABEL: &str = "dunlin.";
 /// A spec's default stop signal. It stands for the image's own stop signal, if there is one.
-const DEFAULT_SIGNAL: &str = "SIGTERM";
+pub(super) const DEFAULT_SIGNAL: &str = "SIGTERM";
 
 /// One node's client for the engine.
 #[derive(Debug)]
@@ -83,6 +84,7 @@ pub(in crate::driver) struct Engine {
     last_ping: Mutex<PingState>,
     description: description::LastDescription,
     is_podman: AtomicBool,
+    is_runtime_hung: AtomicBool,
     warnings: warnings::Warnings,
     pulls: Pulls,
     logins: logins::Logins,
@@ -170,6 +172,7 @@ impl Engine {
             last_ping,
             description: description::LastDescription::default(),
             is_podman: AtomicBool::new(false),
+            is_runtime_hung: AtomicBool::new(false),
             warnings: warnings::Warnings::new(),
             pulls,
             logins: logins::Logins::default(),
@@ -216,6 +219,7 @@ impl Engine {
             Err(_) if !last_ping.silent => (known, true),
             Err(_) => (None, true),
         };
+        let client = client.filter(|_| !self.is_runtime_hung.load(Ordering::Relaxed));
         *last_ping = PingState { client, silent, bridge };
         last_ping.client.is_some()
     }

@@ -189,6 +189,13 @@ impl Engine {
     }
 }
 
+/// True if a check failed because the engine or its runtime found no room to start the command. runc writes a temporary
+/// file for that, and Docker reports its error like output of the command.
+pub(in crate::driver) fn lacked_room_to_start(failure: &str) -> bool {
+    let is_from_engine = failure.contains("OCI runtime") || failure.starts_with("the container engine refused");
+    is_from_engine && failure.to_ascii_lowercase().contains("no space left on device")
+}
+
 /// Waits until a command has a process or has exited. The engine answers the start request before that.
 async fn wait_for_start(docker: &Docker, exec: &str) {
     let mut pause = START_CHECK_DELAY;

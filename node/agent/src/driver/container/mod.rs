@@ -11,6 +11,7 @@ pub(super) mod guard;
 pub(super) mod hooks;
 pub(super) mod implicit;
 pub(super) mod logging;
+pub(super) mod main_process;
 pub(super) mod network;
 pub(super) mod options;
 pub(super) mod peers;

@@ -14,6 +14,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::engine::{ContainerInfo, Engine, State};
+use super::main_process::MainProcess;
 use super::network::Interfaces;
 use crate::driver::files::make_private;
 use crate::driver::process::runner::blocking;
@@ -21,6 +22,7 @@ use crate::keeper::record;
 
 const OPTIONS: &str = "options.json";
 const ADDRESS: &str = "address.json";
+const PROCESS: &str = "process.json";
 const RUNNING: &str = "running.json";
 
 /// A container that was running when an agent last saw it.
@@ -73,6 +75,19 @@ impl Engine {
         if let Some(error) = blocking(save).await.err().filter(|error| error.kind() != ErrorKind::NotFound) {
             tracing::warn!(%alloc, %error, "cannot record whether its container runs");
         }
+    }
+
+    /// Records the main process of an allocation's container, for an agent that finds the engine down.
+    pub(super) async fn save_main_process(&self, alloc: AllocId, process: MainProcess) {
+        let dir = self.dirs.work(alloc);
+        if let Err(error) = blocking(move || write(&dir, PROCESS, &process)).await {
+            tracing::warn!(%alloc, %error, "cannot record the process of its container");
+        }
+    }
+
+    pub(super) async fn load_main_process(&self, alloc: AllocId) -> Option<MainProcess> {
+        let dir = self.dirs.work(alloc);
+        blocking(move || read(&dir, PROCESS)).await.ok()
     }
 
     /// Records the address of an attempt's container in the service network, for an agent that finds the engine silent.

@@ -24,6 +24,7 @@ pub(in crate::driver) use output::send;
 use super::engine::{CALL_TIMEOUT, ContainerInfo, CreateError, Engine, RETRY_PAUSE, State};
 use super::guard::{self, Guards, Lease};
 use super::hooks;
+use super::main_process::ProcessWatch;
 use super::saved;
 use crate::driver::TaskCommand;
 use crate::keeper::record;
@@ -107,7 +108,8 @@ impl ContainerTask {
         }
         let options = self.engine.load_options(self.alloc).await;
         let _dns = self.engine.register_dns_client(&id, &options, self.engine.expect_dns_client(&options));
-        let mut live = Live { attempt, id, stack, stop: None, lease, may_be_done, options, _dns };
+        let process = ProcessWatch::start(&self.engine, self.alloc, &id, may_be_done);
+        let mut live = Live { attempt, id, stack, stop: None, lease, may_be_done, options, process, _dns };
         if is_unguarded {
             live.kill_unguarded().await;
         }
@@ -134,6 +136,7 @@ impl ContainerTask {
                     tokio::select! {
                         biased;
                         exit = self.engine.wait_for_final_exit(&live.id, may_restart) => Wake::Exited(exit),
+                        () = live.process.wait_until_lost() => Wake::Exited(Exit::Lost),
                         command = commands.recv() => match command {
                             Some(command) => Wake::Command(command),
                             None => return,
@@ -265,7 +268,8 @@ impl ContainerTask {
         if matches!(started, Ok(true)) {
             let stack = Some(spec.replica.service.stack.clone());
             let (attempt, may_be_done) = (spec.attempt, spec.may_be_done);
-            return Ok(Some(Live { attempt, id, stack, stop: None, lease, may_be_done, options, _dns }));
+            let process = ProcessWatch::start(&self.engine, self.alloc, &id, may_be_done);
+            return Ok(Some(Live { attempt, id, stack, stop: None, lease, may_be_done, options, process, _dns }));
         }
         let is_gone = self.engine.remove(&id).await;
         match &mut lease {

@@ -5,7 +5,7 @@ use core::fmt;
 
 use dunlin_gossip::contract::{Notice, NoticeLevel};
 use dunlin_gossip::engine::WriteError;
-use dunlin_gossip::model::AllocId;
+use dunlin_gossip::model::{AllocId, HostFault};
 use dunlin_gossip::time::Duration;
 use dunlin_gossip::wire::RecordId;
 
@@ -18,6 +18,10 @@ coded_enum! {
         "gossip-notice" => GossipNotice { notice: Notice },
         /// A write to disk failed, and the agent exits.
         "disk-failed" => DiskFailed { error: String },
+        /// The host's engine does not answer, or one of its disks is full or does not answer.
+        "host-failed" => HostFailed { fault: HostFault },
+        /// A fault of the host's engine or disks has ended.
+        "host-recovered" => HostRecovered { fault: HostFault },
         /// The data directory is stale, so the agent discards its state and restarts.
         "state-outdated" => StateOutdated,
         /// The gossip layer cannot continue, and the agent exits.
@@ -67,9 +71,11 @@ impl NodeEvent {
     pub(super) const fn level(&self) -> NoticeLevel {
         match self {
             Self::GossipNotice { notice } => notice.level,
-            Self::RebalanceDone | Self::VotersChanged { .. } | Self::NetworkRecovered { .. } | Self::NetworkRemoved => {
-                NoticeLevel::Info
-            }
+            Self::RebalanceDone
+            | Self::HostRecovered { .. }
+            | Self::VotersChanged { .. }
+            | Self::NetworkRecovered { .. }
+            | Self::NetworkRemoved => NoticeLevel::Info,
             Self::EntrySkipped { .. }
             | Self::StrayStopped { .. }
             | Self::Flapping { .. }
@@ -82,6 +88,7 @@ impl NodeEvent {
             | Self::EngineWarning { .. }
             | Self::EventsDropped { .. } => NoticeLevel::Warn,
             Self::DiskFailed { .. }
+            | Self::HostFailed { .. }
             | Self::StateOutdated
             | Self::Fatal { .. }
             | Self::WasStuck { .. }
@@ -97,6 +104,8 @@ impl fmt::Display for NodeEvent {
         match self {
             Self::GossipNotice { notice } => f.write_str(&notice.text),
             Self::DiskFailed { error } => write!(f, "this node's disk failed: {error}"),
+            Self::HostFailed { fault } => fault.fmt(f),
+            Self::HostRecovered { fault } => write!(f, "has recovered from this fault: {fault}"),
             Self::StateOutdated => f.write_str("this node's state is stale; the agent discards it and restarts"),
             Self::Fatal { error } | Self::WasStuck { report: error } => f.write_str(error),
             Self::EntrySkipped { entry } => write!(f, "skipped an unreadable entry of the state file: {entry}"),

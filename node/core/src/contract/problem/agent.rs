@@ -28,6 +28,10 @@ problems! {
             DiskFailed => error("this node's disk failed") remedy("ask another node"),
             WriteToFailedDisk { error: WriteError } => error("{}", error.cause()) remedy("{}", error.remedy()),
         }
+        /// The node's disk is full or does not answer.
+        "disk-stalled" (Unavailable) {
+            WriteToStalledDisk { error: WriteError } => error("{}", error.cause()) remedy("{}", error.remedy()),
+        }
         /// The node's clock differs too much from its peers' clocks.
         "clock-off" (Unavailable) {
             ClockOff { error: WriteError } => error("{}", error.cause()) remedy("{}", error.remedy()),
@@ -55,6 +59,9 @@ problems! {
             WriteUnconfirmed =>
                 error("the disk did not confirm the write in time, but may do so yet")
                 remedy("check whether it took effect before you retry"),
+            WriteStalled { error: WriteError } =>
+                error("{}; the write is queued, and may take effect when the disk recovers", error.cause())
+                remedy("{}", error.remedy()),
             AdmissionUnconfirmed => error("the disk did not confirm the admission in time"),
         }
         /// The write that `at_least` names did not reach the node in time.
@@ -86,6 +93,7 @@ impl From<WriteError> for AgentProblem {
     fn from(error: WriteError) -> Self {
         match error {
             WriteError::DiskFailed => Self::WriteToFailedDisk { error },
+            WriteError::DiskStalled(_) => Self::WriteToStalledDisk { error },
             WriteError::TooMany { .. } | WriteError::TooLarge { .. } => Self::WriteTooLarge { error },
             WriteError::ClockOff { .. } => Self::ClockOff { error },
             WriteError::TooFast { .. } => Self::TooManyWrites { error },

@@ -189,7 +189,9 @@ fn row(node: &Node, example: &Case<'_>, count: usize, wanted: usize) -> ProblemR
         None if at.is_some() => format!("dunlin ps {}", example.replica.service),
         None => format!("dunlin explain {replica}"),
     };
-    let text = format!("{}: {why}", describe(&example.fault, count, wanted));
+    let host_fault = at.and_then(|at| view.fault_for(at, &example.replica.service));
+    let cause = host_fault.map(|fault| format!("; {fault}")).unwrap_or_default();
+    let text = format!("{}: {why}{cause}", describe(&example.fault, count, wanted));
     ProblemRow {
         count,
         replica: Some(replica),

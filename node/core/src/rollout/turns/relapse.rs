@@ -70,8 +70,10 @@ impl Progress {
         given_up + last.filter(|(slot, run)| self.may_crash_again(**slot, **run, policy, now)).count()
     }
 
-    /// True if an allocation of a global service makes higher slots wait. A node that cannot pull the new image keeps
-    /// the old revision and blocks no slot. That is safe: other nodes that cannot pull it keep their old replicas too.
+    /// True if an allocation of a global service makes higher slots wait. A faulty host, or a node that cannot pull
+    /// the new image, keeps the old revision and blocks no slot.
+    ///
+    /// That is safe: other nodes that cannot pull it keep their old replicas too.
     pub(super) fn is_waited_for(&self, view: &View, node: NodeId, alloc: &Allocation, policy: &UpdatePolicy) -> bool {
         let runs_on = || {
             let mut refusals = view.refusals(&alloc.replica);
@@ -80,7 +82,8 @@ impl Progress {
                 by == node && has_failed && refusal.revision == self.revision
             })
         };
-        let is_live = alloc.phase.is_live() && (alloc.revision == self.revision || !runs_on());
+        let is_faulty = || view.fault_for(node, &alloc.replica.service).is_some();
+        let is_live = alloc.phase.is_live() && (alloc.revision == self.revision || !(runs_on() || is_faulty()));
         is_live || self.is_failed_for_good(alloc, policy)
     }
 

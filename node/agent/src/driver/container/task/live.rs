@@ -11,6 +11,7 @@ use super::YEAR;
 use crate::driver::container::dns::Registration;
 use crate::driver::container::engine::Engine;
 use crate::driver::container::guard::{self, Lease};
+use crate::driver::container::main_process::ProcessWatch;
 
 /// The pause before a signal that the engine did not accept is sent again.
 const SIGNAL_RETRY_PAUSE: Duration = Duration::from_millis(500);
@@ -28,6 +29,8 @@ pub(super) struct Live {
     pub(super) may_be_done: bool,
     /// The options that matter after the start ([`saved`](crate::driver::container::saved)).
     pub(super) options: Vec<ContainerOption>,
+    /// Stands in for an engine that is down.
+    pub(super) process: ProcessWatch,
     /// Keeps the container's `dns` servers registered.
     pub(super) _dns: Registration,
 }
@@ -50,9 +53,10 @@ impl Live {
     /// Sends this signal and schedules SIGKILL for `kill_at`. Cancels an earlier signal that is still being retried.
     pub(super) fn stop_with(&mut self, engine: &Arc<Engine>, signal: &str, kill_at: Instant) {
         let (engine, id, signal) = (Arc::clone(engine), self.id.clone(), signal.to_owned());
+        let send_directly = self.process.signaller();
         let mut stop = Stopping { sending: JoinSet::new(), kill_at };
         stop.sending.spawn(async move {
-            while !engine.signal(&id, &signal).await {
+            while !engine.signal(&id, &signal).await && !send_directly(&signal) {
                 sleep(SIGNAL_RETRY_PAUSE).await;
             }
         });
@@ -63,10 +67,11 @@ impl Live {
     pub(super) fn stop_after_hooks(&mut self, engine: &Arc<Engine>, hooks: Vec<Hook>, policy: &StopPolicy) {
         let (engine, id, signal) = (Arc::clone(engine), self.id.clone(), policy.signal.clone());
         let grace = policy.grace.min(YEAR);
+        let send_directly = self.process.signaller();
         let mut stop = Stopping { sending: JoinSet::new(), kill_at: Instant::now() + grace * 2 };
         stop.sending.spawn(async move {
             engine.run_pre_stop(&id, &hooks, grace).await;
-            while !engine.signal(&id, &signal).await {
+            while !engine.signal(&id, &signal).await && !send_directly(&signal) {
                 sleep(SIGNAL_RETRY_PAUSE).await;
             }
             sleep(grace).await;

@@ -1,0 +1,31 @@
+//! Checks this host's container engine, and repeats the faults that other hosts report.
+
+use dunlin_core::query::ProblemRow;
+use dunlin_gossip::model::{DriverKind, HostFault, NodeHeader};
+
+use super::check;
+use crate::api::types::{CheckRow, Verdict};
+
+/// Checks that the engine answers and has room, if this host ever had one.
+pub(super) fn check_engine(header: &NodeHeader) -> CheckRow {
+    let (verdict, seen, remedy) = if header.faults.contains_key(&HostFault::EngineDown) {
+        let remedy = "restart Docker or Podman; if you removed it, start the agent with DOCKER_HOST=none";
+        (Verdict::Fail, "the container engine does not answer", remedy)
+    } else if header.faults.contains_key(&HostFault::EngineDiskFull) {
+        (Verdict::Fail, "the container engine's disk is full", "make room in the root dir that `docker info` shows")
+    } else if header.drivers.contains(&DriverKind::Docker) {
+        (Verdict::Ok, "the container engine answers", "")
+    } else {
+        (Verdict::Ok, "no container engine; this host runs only processes", "")
+    };
+    check("engine", verdict, seen, remedy)
+}
+
+/// Lists the hosts whose engine or disk has failed.
+pub(super) fn check_faults(problems: &[ProblemRow]) -> CheckRow {
+    if problems.is_empty() {
+        return check("hosts", Verdict::Ok, "no host reports a fault of its engine or disk", "");
+    }
+    let texts: Vec<String> = problems.iter().map(|problem| format!("{} {}", problem.subject, problem.text)).collect();
+    check("hosts", Verdict::Warn, texts.join("; "), "run `dunlin doctor` on those hosts")
+}
