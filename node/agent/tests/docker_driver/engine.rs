@@ -1,9 +1,11 @@
 //! Tests an engine that starts, hangs and returns, simulated by a proxy.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
-use dunlin_core::contract::{Adopted, DriverEvent, Exit, StartFailure};
+use dunlin_core::contract::{Adopted, DriverEvent, Exit, ProbeOutcome, StartFailure};
 use dunlin_gossip::model::{AllocId, ContainerOption, DriverKind, HostPath, Mount, MountSource, Workload};
+use dunlin_test_host::wait::until_true;
 
 use crate::host::{Host, TIMEOUT, image};
 use crate::proxy::EngineProxy;
@@ -141,9 +143,39 @@ async fn unclaimed_container_gets_its_stop_signal_before_it_is_removed() {
     spec.stop.grace = TIMEOUT;
     host.run(spec).await;
     host.wait_for_log("ready").await;
+    // Without this record, the next agent cannot know that the container still runs.
+    std::fs::remove_file(wait_for_process_record(&host).await).unwrap();
     host = host.restart(async || proxy.close()).await;
     assert_eq!(host.adopted().await, []);
     proxy.open();
     host.no_containers().await;
     assert!(data.path().join("saved").exists());
+}
+
+async fn wait_for_process_record(host: &Host) -> PathBuf {
+    let record = host.dir.path().join(format!("allocs/{}/work/process.json", host.alloc()));
+    until_true("the record of the process", TIMEOUT, async || record.exists()).await;
+    record
+}
+
+#[tokio::test]
+async fn container_is_adopted_and_stopped_with_its_own_signal_without_the_engine() {
+    let test = "container_is_adopted_and_stopped_with_its_own_signal_without_the_engine";
+    let Some(image) = image(test, &[]) else { return };
+    let dir = tempfile::tempdir().unwrap();
+    let mut proxy = EngineProxy::new(dir.path());
+    proxy.open();
+    let mut host = Host::with_engine(&proxy.address()).await;
+    assert_eq!(host.adopted().await, []);
+    let mut spec = host.spec(1, &image.name, "trap 'exit 0' USR1; echo ready; while :; do sleep 0.05; done");
+    spec.stop.signal = "SIGUSR1".to_owned();
+    host.run(spec).await;
+    host.wait_for_log("ready").await;
+    wait_for_process_record(&host).await;
+
+    host = host.restart(async || proxy.close()).await;
+    assert!(matches!(host.adopted().await.as_slice(), [Adopted { attempt: 1, exit: None, .. }]));
+    assert_eq!(host.probe("true", TIMEOUT).await, ProbeOutcome::Unknown);
+    host.stop("SIGTERM", 10 * TIMEOUT);
+    assert_eq!(host.exit(1).await, Exit::Lost);
 }
