@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{Error, ErrorKind, Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
 use std::os::unix::net::UnixStream;
+use std::path::Path;
 use std::time::Duration;
 
 use crate::cluster::Cluster;
@@ -21,8 +22,13 @@ const NO_NAME: u8 = 3;
 /// # Errors
 /// The agent does not reply, or the reply is not JSON.
 pub fn agent(cluster: &Cluster, n: usize, path: &str) -> Result<Value, String> {
+    agent_at(&cluster.nodes[n].dir.join("dunlin.sock"), path)
+}
+
+/// Fetches a JSON document from the API at a socket.
+pub(crate) fn agent_at(socket: &Path, path: &str) -> Result<Value, String> {
     let describe = |e: Error| e.to_string();
-    let mut socket = UnixStream::connect(cluster.nodes[n].dir.join("dunlin.sock")).map_err(describe)?;
+    let mut socket = UnixStream::connect(socket).map_err(describe)?;
     socket.set_read_timeout(Some(TIMEOUT * 5)).map_err(describe)?;
     let request = format!("GET /v1/{path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n");
     socket.write_all(request.as_bytes()).map_err(describe)?;

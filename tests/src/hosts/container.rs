@@ -1,6 +1,7 @@
 //! A running container that tests enter through its namespaces. That is a hundred times cheaper than `docker exec`.
 
 use std::collections::BTreeMap;
+use std::fs;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -10,12 +11,12 @@ use serde_json::Value;
 use crate::cluster::text;
 use crate::netns::tun;
 
-/// A snapshot of what the engine reports about a container of the image `busybox`.
+/// A snapshot of a running container whose image has busybox.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Container {
     /// The container's id.
     pub id: String,
-    /// The container's address in each Docker network, by network name.
+    /// The container's address in each Docker network, by network name. Empty if the engine was not asked.
     pub networks: BTreeMap<String, Ipv4Addr>,
     /// The folder of its first process in `/proc`.
     process: PathBuf,
@@ -41,6 +42,23 @@ impl Container {
         let pid = container["State"]["Pid"].as_u64().filter(|pid| *pid > 0)?;
         let process = proc.join(pid.to_string());
         Some(Self { id: container["Id"].as_str()?.to_owned(), networks: networks.collect(), process })
+    }
+
+    /// The container whose first process has this folder in a host's `/proc`, or `None` for any other process.
+    pub(crate) fn of_process(process: PathBuf) -> Option<Self> {
+        let status = fs::read_to_string(process.join("status")).ok()?;
+        // The line has the process's id in each namespace, from the host's to its own.
+        let ids: Vec<&str> = status.lines().find_map(|line| line.strip_prefix("NSpid:"))?.split_whitespace().collect();
+        let [_, "1"] = ids[..] else { return None };
+        let cgroups = fs::read_to_string(process.join("cgroup")).ok()?;
+        let id = cgroups.split(['/', '\n']).find(|name| name.len() == 64)?.to_owned();
+        Some(Self { id, networks: BTreeMap::new(), process })
+    }
+
+    /// The path of an entry such as `environ` or `root/data` in the first process's folder of `/proc`.
+    #[must_use]
+    pub fn process_file(&self, entry: &str) -> PathBuf {
+        self.process.join(entry)
     }
 
     /// The id of the container's first process, as its host sees it.

@@ -1,14 +1,15 @@
 # Process 1 of a machine. It mounts the disk, makes it the root, and prints its process id as the test sees it.
 # It exits when the test closes its input, or dies. The kernel then kills everything on the machine.
 set -eu
-name=$1 disk=$2 programs=$3 root=$4 resolver=$5
+name=$1 disk=$2 site=$3 root=$4 resolver=$5
 read -r pid _ </proc/self/stat
 
 mount -o loop,noinit_itable "$disk" "$root"
 cd "$root"
-mkdir -p usr .upper .work etc proc sys dev run var/{log,lib,tmp} tmp root home mnt opt srv old
+mkdir -p usr .upper .work etc proc sys dev run var/{log,lib,tmp} tmp root home mnt opt srv shared old
 chmod 1777 tmp var/tmp
-mount -t overlay none -o "lowerdir=$programs:/usr,upperdir=$root/.upper,workdir=$root/.work" usr
+mount -t overlay none -o "lowerdir=$site/programs:/usr,upperdir=$root/.upper,workdir=$root/.work" usr
+mount --bind "$site/shared" shared
 if [ ! -e etc/hostname ]; then
   for folder in bin sbin lib lib64; do ln -s usr/$folder $folder; done
   ln -s ../run var/run

@@ -29,8 +29,8 @@ nix::ioctl_read!(
     u32
 );
 
-/// A machine with its own ext4 disk, processes, network and boot id. It sees the test machine's `/usr` and none of its
-/// other files. Dropping it kills everything on it.
+/// A machine with its own ext4 disk, processes, network and boot id. Of the test machine's files it sees only `/usr`
+/// and the site's [shared folder](super::Site::shared_folder). Dropping it kills everything on it.
 #[derive(Debug)]
 pub struct Machine {
     /// The host name, which is also the name of its node.
@@ -61,8 +61,8 @@ impl Machine {
         Self { name: name.to_owned(), address, agent_args: vec![], engine_args: vec![], cgroup, dir, init: None }
     }
 
-    /// Boots the machine, without a network. The files in `programs` overlay `/usr`.
-    pub(super) fn power_on(&mut self, programs: &Path) {
+    /// Boots the machine, without a network. The files in the site's folder `programs` overlay `/usr`.
+    pub(super) fn power_on(&mut self, site: &Path) {
         let disk = self.dir.join("disk");
         until("the last boot to release the disk", TIMEOUT, || {
             let loops = run_checked("losetup", &["--associated", &disk.display().to_string()]);
@@ -71,7 +71,7 @@ impl Machine {
         let mut command = Command::new("unshare");
         command.args(["--mount", "--net", "--uts", "--ipc", "--pid", "--fork"]);
         command.args(["bash", "-c", include_str!("init.sh"), "init", &self.name]);
-        command.arg(disk).arg(programs).arg(self.dir.join("root")).arg(GATEWAY.to_string());
+        command.arg(disk).arg(site).arg(self.dir.join("root")).arg(GATEWAY.to_string());
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(self.open_log("init"));
         let mut init = command.spawn().expect("unshare starts");
         let mut line = String::new();
@@ -186,6 +186,21 @@ impl Machine {
     pub fn container(&self, replica: &str) -> Result<Container, String> {
         Container::find(replica, &self.path("/proc"), |args| self.run("docker", args))
             .map_err(|why| format!("{}: {why}", self.name))
+    }
+
+    /// The running containers according to the process table. The engine is not asked, and may be dead.
+    #[must_use]
+    pub fn list_containers(&self) -> Vec<Container> {
+        let processes = fs::read_dir(self.path("/proc")).into_iter().flatten().flatten();
+        processes.filter_map(|process| Container::of_process(process.path())).collect()
+    }
+
+    /// Fetches a JSON document such as `problems` from the agent's API.
+    ///
+    /// # Errors
+    /// The agent does not reply, or the reply is not JSON.
+    pub fn query(&self, path: &str) -> Result<Value, String> {
+        crate::query::agent_at(&self.path("/var/lib/dunlin/dunlin.sock"), path)
     }
 
     /// Runs `work` in this machine's network. Sockets that it opens stay there.

@@ -12,7 +12,7 @@ mod machine;
 
 use std::fs;
 use std::net::Ipv4Addr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use tempfile::TempDir;
 
@@ -68,13 +68,14 @@ impl Site {
         let programs = root.path().join("programs");
         let binary = programs.join("local/bin/dunlin");
         fs::create_dir_all(programs.join("local/bin")).expect("a folder");
+        fs::create_dir(root.path().join("shared")).expect("a folder");
         if fs::hard_link(fs::canonicalize(dunlin()).expect("the binary"), &binary).is_err() {
             fs::copy(dunlin(), &binary).expect("a copy of the binary");
         }
         let boot = |name: &str, last_octet: u8| {
             let [a, b, c, _] = GATEWAY.octets();
             let mut machine = Machine::new(name, Ipv4Addr::new(a, b, c, last_octet), root.path());
-            machine.power_on(&programs);
+            machine.power_on(root.path());
             machine
         };
         let hosts = (1..=count).map(|number| boot(&format!("h{number}"), number)).collect();
@@ -84,6 +85,12 @@ impl Site {
             site.connect(machine);
         }
         site
+    }
+
+    /// A folder that every machine sees as `/shared`. Power cuts and full disks do not affect it.
+    #[must_use]
+    pub fn shared_folder(&self) -> PathBuf {
+        self.root.path().join("shared")
     }
 
     /// Gives a freshly booted machine its cable. The MAC address is the same in every boot.
@@ -163,13 +170,22 @@ impl Site {
     /// Drops the packets from one host to another, in that direction only, until [`Self::heal`].
     pub fn drop_packets(&self, from: usize, to: usize) {
         let (from, to) = (self.hosts[from].address, self.hosts[to].address);
+        self.drop_matching(&format!("ip saddr {from} ip daddr {to}"));
+    }
+
+    /// Drops this share of all IP packets at random, until [`Self::heal`].
+    pub fn lose_packets(&self, percent: u8) {
+        self.drop_matching(&format!("ether type ip numgen random mod 100 lt {percent}"));
+    }
+
+    fn drop_matching(&self, condition: &str) {
         self.switch.sh(&format!(
             "nft 'add table bridge faults; add chain bridge faults drops {{ type filter hook forward priority 0; }}'
-             nft add rule bridge faults drops ip saddr {from} ip daddr {to} drop"
+             nft add rule bridge faults drops {condition} drop"
         ));
     }
 
-    /// Ends every [`Self::drop_packets`].
+    /// Ends every [`Self::drop_packets`] and [`Self::lose_packets`].
     pub fn heal(&self) {
         self.switch.sh("nft flush ruleset");
     }
@@ -182,7 +198,7 @@ impl Site {
 
     /// Boots a host after a power cut, with the same disk and a new boot id. Starts its engine, then its agent.
     pub fn boot(&mut self, n: usize) {
-        self.hosts[n].power_on(&self.root.path().join("programs"));
+        self.hosts[n].power_on(self.root.path());
         self.connect(&self.hosts[n]);
         self.hosts[n].start_engine();
         self.hosts[n].start_agent();
