@@ -44,6 +44,19 @@ impl Message {
     pub(super) const fn carries_rumours(self) -> bool {
         !matches!(self, Self::Announce | Self::Feed | Self::Undead)
     }
+
+    /// True if this kind of packet answers one of the receiver's, which shows that the receiver can send.
+    pub(super) const fn is_reply(self) -> bool {
+        matches!(
+            self,
+            Self::Ack(_)
+                | Self::IndirectAck { .. }
+                | Self::ForwardedAck { .. }
+                | Self::Nack { .. }
+                | Self::Feed
+                | Self::Undead
+        )
+    }
 }
 
 /// The state that an update reports for a member.

@@ -111,6 +111,10 @@ pub(crate) struct Membership {
     recent: RecentSenders,
     /// When any member was last heard.
     heard_any: Instant,
+    /// When any member last replied to this node.
+    replied_any: Instant,
+    /// This node hears members, but none replies. Their packets show no sign of life until one does.
+    is_muted: bool,
     /// When this node last resumed after a stall.
     resumed: Instant,
     /// This node has left, or has run out of identities.
@@ -166,6 +170,8 @@ impl Membership {
             nacks: PendingNacks::default(),
             recent: RecentSenders::default(),
             heard_any: now,
+            replied_any: now,
+            is_muted: false,
             resumed: now,
             left: false,
             is_exhausted: false,

@@ -36,14 +36,21 @@ impl Membership {
     pub(crate) fn on_packet(&mut self, now: Instant, from: NodeId, swim: &[u8], suspect: Option<u16>) {
         let short = from.short();
         let Some(peer) = self.table.get(short) else { return };
-        self.recent.note_packet(now, short);
-        self.mark_heard(now, short);
-        if self.left {
-            return;
-        }
         let mut updates = core::mem::take(&mut self.updates);
-        if let Some(header) = message::read(swim, &mut updates) {
-            self.process_packet(now, peer, header, suspect, &updates);
+        let header = message::read(swim, &mut updates);
+        if header.is_some_and(|header| header.message.is_reply()) {
+            self.replied_any = now;
+            self.is_muted = false;
+        }
+        if !self.is_muted {
+            self.recent.note_packet(now, short);
+            self.mark_heard(now, short);
+        }
+        match header.filter(|_| !self.left) {
+            // The sender may be muted too, and need a reply to notice that the network is back.
+            Some(header) if self.is_muted => self.reply(now, SwimId { short, boot: header.boot }, header.message),
+            Some(header) => self.process_packet(now, peer, header, suspect, &updates),
+            None => {}
         }
         self.updates = updates;
     }

@@ -130,7 +130,12 @@ impl Membership {
         let missing = if planted(Bug::SelfNeverSuspected) { 0 } else { probe.missing_nacks() };
         self.health.degrade(missing);
         let silence = now.since(self.heard_any.max(self.resumed));
+        let unanswered = now.since(self.replied_any.max(self.resumed));
         if self.alive > 1 && silence >= self.timing.first_contact {
+            self.assume_isolated(now);
+        } else if self.alive > 1 && unanswered >= self.timing.first_contact * 3 / 2 {
+            // The members have declared this node down and keep calling it. The longer wait lets silence come first.
+            self.is_muted = true;
             self.assume_isolated(now);
         } else if missing > 0 {
             self.unproven = Some(probe);

@@ -238,8 +238,8 @@ impl Membership {
         }
     }
 
-    /// Suspects all members because none is heard: either all are gone or this node is cut off. These suspicions stay
-    /// local, and are reverted as soon as any member is heard.
+    /// Suspects all members because none is heard or none replies: either all are gone or this node is cut off. These
+    /// suspicions stay local, and are reverted as soon as that ends.
     pub(super) fn assume_isolated(&mut self, now: Instant) {
         let active = self.table.iter().filter(|peer| peer.active().is_some() && !peer.local_only);
         let active: Vec<Peer> = active.collect();

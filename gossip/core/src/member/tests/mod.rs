@@ -87,6 +87,37 @@ fn isolated_node_reverts_local_verdicts_on_contact_without_renewals() {
 }
 
 #[test]
+fn node_that_cannot_send_marks_others_down_until_one_replies() {
+    let mut one = member(1, &[2, 3]);
+    let mut others = [(2, member(2, &[1, 3])), (3, member(3, &[1, 2]))];
+    for millis in (200..60_000).step_by(200) {
+        run_until(&mut one, millis);
+        for (n, other) in &mut others {
+            other.announce(node(1));
+            for packet in packets_to(other, 1) {
+                one.on_packet(Instant::from_millis(millis), node(*n), &packet, None);
+            }
+        }
+        if millis >= 25_000 {
+            assert_eq!(states(&one), [MemberState::Down; 2], "after {millis} ms");
+        }
+    }
+
+    let now = Instant::from_millis(60_000);
+    let (_, two) = &mut others[0];
+    packets_to(&mut one, 2);
+    one.announce(node(2));
+    for packet in packets_to(&mut one, 2) {
+        two.on_packet(now, node(1), &packet, None);
+    }
+    for packet in packets_to(two, 1) {
+        one.on_packet(now, node(2), &packet, None);
+    }
+    assert_eq!(states(&one)[0], MemberState::Alive);
+    assert_eq!(states(two), [MemberState::Alive; 2], "the verdicts were local");
+}
+
+#[test]
 fn stall_extends_suspicion_timeouts() {
     let mut one = member(1, &[2, 3]);
     let at = Instant::from_millis;
