@@ -243,7 +243,7 @@ impl Scheduler {
     fn needs_owner(&mut self, cluster: Snapshot<'_>, replica: &ReplicaKey, force: &InForce, now: Instant) -> bool {
         let view = cluster.view;
         match view.ownership(replica, force.revision) {
-            Ownership::Unowned => true,
+            Ownership::Unowned => view.stopping_on(replica, &force.service.spec).is_none(),
             // A job finishes on the drained node instead of starting again elsewhere.
             Ownership::Draining => {
                 let is_current = || view.of_replica(replica).any(|(_, _, alloc)| alloc.revision == force.revision);

@@ -155,7 +155,10 @@ pub fn explain(view: &View, text: &str) -> Result<Explained, Problem> {
         revision: force.revision.to_string(),
         priority: spec.priority,
         asks: asks(&force, &replica.service.stack, learnt(view, &replica, spec)),
-        waits: dependency::waits(view, &replica.service).map(|why| why.to_string()),
+        waits: dependency::waits(view, &replica.service).map(|why| why.to_string()).or_else(|| {
+            let node = view.stopping_on(&replica, spec).filter(|_| claims.is_empty())?;
+            Some(alloc::format!("waits until its previous container on {} has stopped", node_name(view, node)))
+        }),
         on: claims.iter().map(|(_, node, _)| node_name(view, *node)).collect(),
         taken: claims.first().and_then(|(_, node, id)| taken(view, *node, *id)),
         k: crate::placement::K,

@@ -8,7 +8,9 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{DataOwner, Home, Mode, ReplicaKey, ServiceKey, ServiceSpec, Slot, StackName, VolumeName};
+use dunlin_gossip::model::{
+    DataOwner, Home, Mode, Phase, ReplicaKey, ServiceKey, ServiceSpec, Slot, StackName, VolumeName, Workload,
+};
 
 use super::View;
 use crate::placement::{self, ConstraintSet};
@@ -90,6 +92,14 @@ impl View {
     /// True if some replica of a service mounts implicit data.
     pub(crate) fn has_implicit_data(&self, service: &ServiceKey, spec: &ServiceSpec) -> bool {
         !self.implicit.is_empty() && self.owners_in(service, spec).any(|owner| self.current_data(owner).is_some())
+    }
+
+    /// The working node on which a replica's previous container is still stopping. That container may write its first
+    /// data as it stops, so the replica cannot be placed yet.
+    pub(crate) fn stopping_on(&self, replica: &ReplicaKey, spec: &ServiceSpec) -> Option<NodeId> {
+        let may_get_home = matches!((&spec.workload, replica.slot), (Workload::Docker(_), Slot::Number(_)));
+        let stopping = self.of_replica(replica).filter(|(_, _, alloc)| may_get_home && alloc.phase == Phase::Stopping);
+        stopping.map(|(node, ..)| node).find(|node| self.is_up(*node) && self.faults_of(*node).next().is_none())
     }
 
     /// The implicit data that ties all replicas of a service to a node.

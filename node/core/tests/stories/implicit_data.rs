@@ -215,6 +215,45 @@ fn replica_that_first_writes_while_it_hands_over_does_not_recall_its_successor()
 }
 
 #[test]
+fn replica_waits_for_the_last_write_of_its_stopping_container() {
+    let mut cluster = with_engines(2);
+    start(&mut cluster, db(1));
+    let (home, old) = running(&cluster, "db.1");
+    cluster.hosts[home].ignores_stops = true;
+    // The next claim would go to the other host, if the replica had no data.
+    order(&mut cluster, home, OrderEdit::Cordon);
+    for replicas in [0, 1] {
+        cluster.deploy(0, &[("db", db(replicas))]);
+        cluster.run(Duration::from_secs(5));
+    }
+    assert_eq!(cluster.hosts[1 - home].starts.len(), 0);
+    let waits = query::ask::explain_at(node(&cluster, 0), "shop/db.1").expect("it is wanted").waits;
+    assert_eq!(waits, Some(format!("waits until its previous container on n{home} has stopped")));
+
+    report(&mut cluster, home, volume_of(&old, "dump"));
+    cluster.exit(home, old.alloc, Exit::Code(0));
+    cluster.run(Duration::from_secs(5));
+    order(&mut cluster, home, OrderEdit::Uncordon);
+    cluster.until("it is up", 30, |f| f.is_up("db", 1));
+    let (on, spec) = running(&cluster, "db.1");
+    assert_eq!((on, mounted(&spec)), (home, vec!["dump"]));
+}
+
+#[test]
+fn replica_does_not_wait_for_a_stopping_container_on_a_dead_host() {
+    let mut cluster = with_engines(3);
+    start(&mut cluster, db(1));
+    let (first, _) = running(&cluster, "db.1");
+    cluster.hosts[first].ignores_stops = true;
+    for replicas in [0, 1] {
+        cluster.deploy(first, &[("db", db(replicas))]);
+        cluster.run(Duration::from_secs(5));
+    }
+    cluster.kill(first);
+    cluster.until("it heals", 30, |f| f.is_up("db", 1));
+}
+
+#[test]
 fn older_data_wins_after_a_partition_and_the_problem_names_the_way_back() {
     let mut cluster = with_engines(2);
     start(&mut cluster, db(1));
