@@ -169,6 +169,7 @@ async fn container_is_adopted_and_stopped_with_its_own_signal_without_the_engine
     assert_eq!(host.adopted().await, []);
     let mut spec = host.spec(1, &image.name, "trap 'exit 0' USR1; echo ready; while :; do sleep 0.05; done");
     spec.stop.signal = "SIGUSR1".to_owned();
+    spec.may_be_done = false;
     host.run(spec).await;
     host.wait_for_log("ready").await;
     wait_for_process_record(&host).await;
