@@ -1,6 +1,6 @@
-//! Upgrades a cluster of the previous release with `dunlin upgrade`, host by host and under HTTP load.
+//! Upgrades a cluster of an earlier release with `dunlin upgrade`, host by host and under HTTP load.
 //!
-//! That release cannot upgrade itself, so the command restarts a systemd unit. A script stands in for `systemctl`, and
+//! Release 0.1.0 cannot upgrade itself, so the command restarts a systemd unit. A script stands in for `systemctl`, and
 //! this program restarts the agent when the script asks for it.
 
 use std::fs;
@@ -71,14 +71,18 @@ pub(crate) fn check(previous: &Path, current: &Path) {
     let (replicas, processes) = (cluster.wait_ready(0, REPLICAS), workload_processes(&cluster));
     let data = stored_data(&cluster, 0);
 
+    let upgrades_itself = Command::new(previous).args(["upgrade", "--help"]).output().expect("dunlin").status.success();
     let requests = under_load(&replicas, || {
         for n in 0..NODES {
             let report = upgrade_host(&binaries, &mut cluster, n, &new, &[]);
             assert_eq!(count(&report, "upgraded"), 1, "{report:#}");
             println!("{}: {}", cluster.nodes[n].name, report["nodes"][0]["detail"]);
             wait_converged(&cluster, REPLICAS);
-            let report = upgrade_host(&binaries, &mut cluster, n, &new, &["--all"]);
-            assert_eq!((count(&report, "current"), count(&report, "too-old")), (n + 1, NODES - n - 1), "{report:#}");
+            if !upgrades_itself {
+                let report = upgrade_host(&binaries, &mut cluster, n, &new, &["--all"]);
+                assert_eq!(count(&report, "current"), n + 1, "{report:#}");
+                assert_eq!(count(&report, "too-old"), NODES - n - 1, "{report:#}");
+            }
         }
     });
     println!("upgraded {} host by host: {requests} requests, none failed", previous.display());
@@ -87,6 +91,10 @@ pub(crate) fn check(previous: &Path, current: &Path) {
         assert_eq!(count(&report, "upgraded"), NODES, "{report:#}");
     });
     println!("upgraded again with --all: {requests} requests, none failed");
+    if upgrades_itself {
+        let report = upgrade_host(&binaries, &mut cluster, 0, &binaries.path("old"), &["--all"]);
+        assert_eq!(count(&report, "upgraded"), NODES, "going back: {report:#}");
+    }
     wait_converged(&cluster, REPLICAS);
     assert_eq!(workload_processes(&cluster), processes);
     (0..NODES).for_each(|n| assert_eq!(stored_data(&cluster, n), data, "node {n}"));
