@@ -21,16 +21,24 @@ pub(crate) fn open(config: &Config, socket: &mut Socket) -> Result<bool, Error> 
     Ok(!present.has_device || !present.closed_ports.is_empty())
 }
 
-/// Removes the tunnel's device and ports from firewalld.
+/// Removes the tunnel's device and dunlin's ports from firewalld.
 pub(crate) fn close(config: &Config, socket: &mut Socket) -> Result<(), Error> {
     let Some((command, present)) = inspect(config, socket)? else { return Ok(()) };
     if present.has_device {
         command.run(&[&format!("--remove-interface={}", config.tunnel_device)], "")?;
     }
-    for port in &present.open_ports {
-        command.run(&[&format!("--remove-port={port}/udp")], "")?;
+    let configured = command.run(&["--permanent", "--list-ports"], "")?;
+    for port in select_own_ports(&present.open_ports, &configured) {
+        command.run(&[&format!("--remove-port={port}")], "")?;
     }
     Ok(())
+}
+
+/// The open ports that the operator has not `configured`, as `PORT/udp`. An agent without the service network still
+/// needs its own port.
+fn select_own_ports(open_ports: &[String], configured: &str) -> Vec<String> {
+    let open = open_ports.iter().map(|port| format!("{port}/udp"));
+    open.filter(|port| !configured.split_whitespace().any(|entry| entry == port)).collect()
 }
 
 struct Openings {
@@ -48,4 +56,16 @@ fn inspect(config: &Config, socket: &mut Socket) -> Result<Option<(Program, Open
     let ports = config.open_ports('-').into_iter();
     let (open_ports, closed_ports) = ports.partition(|port| rules.contains(&format!("udp dport {port} ")));
     Ok(Some((command, Openings { has_device, open_ports, closed_ports })))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn port_that_the_operator_has_configured_stays_open() {
+        let open = ["7400", "7401-7402"].map(str::to_owned);
+        assert_eq!(select_own_ports(&open, "80/tcp 7400/udp\n"), ["7401-7402/udp"]);
+        assert_eq!(select_own_ports(&open, "7400/tcp 17400/udp\n"), ["7400/udp", "7401-7402/udp"]);
+    }
 }
