@@ -43,7 +43,7 @@ impl EngineRules {
             return Ok(*are_missing);
         }
         let is_native = Table::new(Family::Ip, NATIVE_TABLE).handle(&mut self.socket)?.is_some();
-        let are_missing = !is_native && !iptables::list_ipv4().any(|(_, listing)| may_have_rules(&listing));
+        let are_missing = !is_native && are_known_missing(iptables::list_ipv4().map(|(_, listing)| listing));
         self.last = Some((state, are_missing));
         Ok(are_missing)
     }
@@ -66,6 +66,13 @@ impl EngineRules {
     }
 }
 
+/// True if there is a listing, and none has the engine's rules. An engine may bring its own `iptables` to a host that
+/// has none, and then the agent cannot tell.
+fn are_known_missing(listings: impl IntoIterator<Item = String>) -> bool {
+    let mut listings = listings.into_iter().peekable();
+    listings.peek().is_some() && !listings.any(|listing| may_have_rules(&listing))
+}
+
 /// True if the output of `iptables-save` has the engine's jumps, or omits a table that the program cannot print.
 fn may_have_rules(listing: &str) -> bool {
     let jumps_from = |chain: &str| {
@@ -73,4 +80,15 @@ fn may_have_rules(listing: &str) -> bool {
         listing.lines().any(|line| line.starts_with(&start) && line.contains("-j DOCKER"))
     };
     jumps_from("PREROUTING") && jumps_from("FORWARD") || listing.contains("is incompatible")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rules_that_no_program_can_list_are_not_reported_as_missing() {
+        assert!(!are_known_missing([]));
+        assert!(are_known_missing([String::new()]));
+    }
 }
