@@ -24,7 +24,7 @@ impl fmt::Display for Sysctl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Forwarding => "net.ipv4.ip_forward=1",
-            Self::BridgeNetfilter => "nf_call_iptables=1 on dunlin's bridges",
+            Self::BridgeNetfilter => "nf_call_iptables=1 and nf_call_ip6tables=1 on dunlin's bridges",
             Self::LooseReversePath => "net.ipv4.conf.<device>.rp_filter=2",
         })
     }

@@ -14,8 +14,8 @@ const ADDRESS_HEADER_LENGTH: usize = 8;
 const ROUTE_HEADER_LENGTH: usize = 12;
 /// `IFLA_BRPORT_MODE`: lets the bridge send a frame back out through the port on which it arrived.
 const HAIRPIN_MODE: u16 = 4;
-/// `IFLA_BR_NF_CALL_IPTABLES`: sends a bridge's IPv4 frames through the firewall.
-const CALLS_NETFILTER: u16 = 36;
+/// `IFLA_BR_NF_CALL_IPTABLES` and `IFLA_BR_NF_CALL_IP6TABLES`: send a bridge's frames through the firewall.
+const NETFILTER_SWITCHES: [u16; 2] = [36, 37];
 /// `IFA_TARGET_NETNSID`: the network namespace whose addresses are dumped.
 const TARGET_NAMESPACE: u16 = 10;
 
@@ -27,7 +27,7 @@ pub(crate) struct Link {
     /// The index of the bridge to which the device is attached.
     pub(crate) bridge: Option<u32>,
     pub(crate) has_hairpin: bool,
-    /// True for a bridge whose own switch sends its frames through the firewall.
+    /// True for a bridge whose own switches send its frames through the firewall.
     pub(crate) calls_netfilter: bool,
     /// True if the device is a bridge.
     pub(crate) is_bridge: bool,
@@ -71,13 +71,14 @@ fn parse_link(body: &[u8]) -> Option<Link> {
     let info = link.get(libc::IFLA_LINKINFO);
     let port = info.and_then(|info| info.get(libc::IFLA_INFO_SLAVE_DATA));
     let bridge = info.filter(|info| info.text(libc::IFLA_INFO_KIND) == Some("bridge"));
+    let is_on = |switch| bridge.and_then(|info| info.get(libc::IFLA_INFO_DATA)?.bytes(switch)) == Some([1]);
     let peer = link.bytes(libc::IFLA_LINK_NETNSID).zip(link.bytes(libc::IFLA_LINK));
     Some(Link {
         index: u32::from_ne_bytes(bytes_at(body, 4)?),
         name: link.text(libc::IFLA_IFNAME)?.to_owned(),
         bridge: link.bytes(libc::IFLA_MASTER).map(u32::from_ne_bytes),
         has_hairpin: port.and_then(|port| port.bytes(HAIRPIN_MODE)) == Some([1]),
-        calls_netfilter: bridge.and_then(|info| info.get(libc::IFLA_INFO_DATA)?.bytes(CALLS_NETFILTER)) == Some([1]),
+        calls_netfilter: NETFILTER_SWITCHES.into_iter().all(is_on),
         is_bridge: bridge.is_some(),
         peer: peer.map(|(namespace, index)| LinkPeer {
             namespace: i32::from_ne_bytes(namespace),
@@ -94,7 +95,8 @@ pub(crate) fn enable_hairpin(socket: &mut Socket, port: u32) -> io::Result<()> {
 
 pub(crate) fn enable_netfilter(socket: &mut Socket, bridge: &str) -> io::Result<()> {
     let kind = attribute(libc::IFLA_INFO_KIND, b"bridge\0");
-    let data = attribute(libc::IFLA_INFO_DATA | NESTED, &attribute(CALLS_NETFILTER, &[1]));
+    let switches = NETFILTER_SWITCHES.map(|switch| attribute(switch, &[1]));
+    let data = attribute(libc::IFLA_INFO_DATA | NESTED, &switches.concat());
     let name = attribute(libc::IFLA_IFNAME, format!("{bridge}\0").as_bytes());
     let info = attribute(libc::IFLA_LINKINFO | NESTED, &[kind, data].concat());
     socket.request(libc::RTM_NEWLINK, &[&[0; LINK_HEADER_LENGTH][..], &name, &info].concat()).map(drop)

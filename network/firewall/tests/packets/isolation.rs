@@ -110,6 +110,18 @@ fn broadcast_does_not_reach_a_neighbour_of_another_network() {
 }
 
 #[test]
+fn ipv6_does_not_reach_a_neighbour_whose_port_is_not_tied_yet() {
+    let mut lab = lab!();
+    lab.one.net.run("echo 0 > /proc/sys/net/bridge/bridge-nf-call-ip6tables");
+    lab.apply();
+    let stranger = lab.container("10.200.1.2", &["a"]);
+    let server = lab.container("10.200.1.3", &["b"]);
+    stranger.run("ip address add fd00::2/64 dev dlb0 nodad");
+    server.run("ip address add fd00::3/64 dev dlb0 nodad");
+    assert!(!stranger.pings("fd00::3"));
+}
+
+#[test]
 fn guests_on_another_bridge_still_reach_each_other_under_the_engines_drop_policy() {
     let mut lab = lab!();
     let [first, second] = lab.one.add_guests();
