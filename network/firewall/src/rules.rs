@@ -19,8 +19,9 @@ pub(crate) const PERMITTED_MARK: u32 = 0x2000;
 /// The length of the IPv4 and TCP headers.
 const HEADERS_LENGTH: u16 = 40;
 const ADDRESS_SET: &str = "type ipv4_addr";
-/// The kernel forgets a half-closed connection after one or two minutes, and the server's late answer then misses its
-/// address translation. These timeouts equal the kernel's default for an open connection, five days.
+/// The kernel forgets a half-closed connection after one or two minutes. The server's late answer then misses its
+/// address translation, and its FIN counts as invalid. These timeouts equal the kernel's default for an open
+/// connection, five days.
 const HALF_CLOSED: &str = "protocol tcp; l3proto ip; policy = { fin_wait: 432000, close_wait: 432000 }";
 
 // These chains run just before the iptables chains, which have the priorities -100, 0 and 100.
@@ -49,7 +50,7 @@ impl NetworkNumbers {
     }
 }
 
-/// A table with nothing but the timeouts of connections to stable addresses.
+/// A table with nothing but the timeouts of half-closed connections.
 pub(crate) fn timeouts() -> Contents {
     let mut contents = Contents::default();
     contents.add_timeouts("half_closed", HALF_CLOSED);
@@ -130,6 +131,9 @@ impl Builder<'_> {
             "ip daddr @hosts icmp type echo-request accept",
         ];
         self.contents.add_chain("accept_dns_and_ping", dns_and_ping);
+        let pool = plan.pools.containers;
+        let timeouts = format!("ip daddr {pool} meta l4proto tcp ct timeout set \"half_closed\"");
+        self.contents.add_chain("set_timeouts", Vec::from_iter(self.has_timeouts.then_some(timeouts)));
         let bridges = &self.bridges;
         let refuse = rules![
             // Drop invalid packets. One may merely be outside the TCP window, and a reset would end a healthy
@@ -165,7 +169,7 @@ impl Builder<'_> {
                     continue;
                 }
                 let chain = chain_name(&format!("fixed_{number}"), *address);
-                self.contents.add_chain(&chain, translate(backends, self.has_timeouts));
+                self.contents.add_chain(&chain, translate(backends));
                 add(&mut translated, format!("ip daddr {address} goto {chain}"));
             }
         }
@@ -195,7 +199,7 @@ impl Builder<'_> {
         let mut services = Vec::new();
         for (address, backends) in self.plan.virtual_addresses.iter().filter(|(_, b)| !b.addresses.is_empty()) {
             let chain = chain_name("service", *address);
-            self.contents.add_chain(&chain, translate(backends, self.has_timeouts));
+            self.contents.add_chain(&chain, translate(backends));
             services.push(format!("{address} : goto {chain}"));
         }
         self.contents.add_set("services", "type ipv4_addr : verdict", services);
@@ -236,6 +240,7 @@ impl Builder<'_> {
             "oifname {tunnel} tcp flags & syn == syn tcp option maxseg size set {segment_size}",
             "iifname {tunnel} tcp flags & syn == syn tcp option maxseg size set {segment_size}",
             "ct state established,related accept",
+            "ip saddr {pool} jump set_timeouts",
             "iifname {bridges} goto from_container",
             "iifname {tunnel} goto from_tunnel",
             // Other devices may reach only published ports, which the engine has already translated.
@@ -273,9 +278,11 @@ impl Builder<'_> {
 
     fn add_input(&mut self) {
         let Self { bridges, tunnel, subnets, plan, .. } = self;
+        let pool = plan.pools.containers;
         let other_bits = !PERMITTED_MARK;
         let input = rules![
             "ct state established,related accept",
+            "ip saddr {pool} jump set_timeouts",
             "iifname {bridges} goto container_to_host",
             "iifname {tunnel} goto tunnel_to_host",
             "iifname \"lo\" accept",
@@ -311,6 +318,7 @@ impl Builder<'_> {
         let services = self.plan.pools.services;
         let output = rules![
             "ct state established,related accept",
+            "jump set_timeouts",
             "oifname {tunnel} goto from_host",
             "ct status dnat ct original ip daddr {services} goto from_host",
             "jump refuse_fixed_for_host",
@@ -332,7 +340,7 @@ fn chain_name(prefix: &str, address: Ipv4Addr) -> String {
 }
 
 /// Builds the rules that distribute new connections round-robin over the backends. `backends` must not be empty.
-fn translate(backends: &Backends, has_timeouts: bool) -> Vec<String> {
+fn translate(backends: &Backends) -> Vec<String> {
     let target = match backends.addresses.as_slice() {
         [only] => only.to_string(),
         all => {
@@ -343,6 +351,5 @@ fn translate(backends: &Backends, has_timeouts: bool) -> Vec<String> {
     let aliases = backends.port_aliases.iter().map(|alias| {
         format!("{} dport {} dnat ip to {target} : {}", alias.protocol.as_str(), alias.published, alias.target)
     });
-    let timeouts = has_timeouts.then(|| "meta l4proto tcp ct timeout set \"half_closed\"".to_owned());
-    timeouts.into_iter().chain(aliases).chain([format!("dnat ip to {target}")]).collect()
+    aliases.chain([format!("dnat ip to {target}")]).collect()
 }

@@ -224,20 +224,32 @@ fn idle_connection_through_a_virtual_address_is_tracked_for_days() {
 }
 
 #[test]
-fn half_closed_connection_through_a_stable_address_is_tracked_for_days() {
+fn half_closed_connection_is_tracked_for_days_on_both_hosts() {
     let mut lab = lab!();
-    let (client, server) = (lab.container("10.200.1.2", &["a"]), lab.container("10.200.2.2", &["a"]));
+    let client = lab.container("10.200.1.2", &["a"]);
+    let server = lab.container("10.200.2.2", &["a"]);
+    lab.join("10.200.1.1", &["a"]);
+    lab.join("10.200.2.1", &["a"]);
     lab.serve(SERVICE, &["10.200.2.2"]);
     fix(&mut lab, "a", "172.28.0.5", &["10.200.2.2"]);
     lab.apply();
-    let listener = server.listen(80);
-    for address in [SERVICE, "172.28.0.5"] {
-        let connection = client.open(&format!("{address}:80"), &listener);
+    let cases = [
+        (&client, SERVICE, &server),
+        (&client, "172.28.0.5", &server),
+        (&client, "10.200.2.2", &server),
+        (&client, "10.200.2.1", &lab.two.net),
+        (&lab.one.net, SERVICE, &server),
+        (&lab.one.net, "172.28.0.5", &server),
+    ];
+    for (port, (client, address, server)) in (80..).zip(cases) {
+        let connection = client.open(&format!("{address}:{port}"), &server.listen(port));
         connection.client.shutdown(std::net::Shutdown::Write).expect("the client closes its half");
-        dunlin_test_host::wait::until("a long timeout", crate::namespace::PATIENCE, || {
-            let entry = lab.one.net.run(&format!("conntrack --dump --orig-dst {address}"));
-            let seconds: u32 = entry.split_whitespace().nth(2).and_then(|word| word.parse().ok()).expect("a timeout");
-            if entry.contains("CLOSE_WAIT") && seconds > 4 * 86_400 { Ok(()) } else { Err(entry) }
-        });
+        for host in [&lab.one, &lab.two] {
+            dunlin_test_host::wait::until("a long timeout", crate::namespace::PATIENCE, || {
+                let entry = host.net.run(&format!("conntrack --dump --proto tcp --orig-port-dst {port}"));
+                let seconds: u32 = entry.split_whitespace().nth(2).and_then(|it| it.parse().ok()).expect("a timeout");
+                if entry.contains("CLOSE_WAIT") && seconds > 4 * 86_400 { Ok(()) } else { Err(entry) }
+            });
+        }
     }
 }
