@@ -12,12 +12,16 @@ use crate::netlink::nftables::{self, Family};
 use crate::ports::Ports;
 use crate::rules::{self, NetworkNumbers};
 use crate::sysctl::{self, Sysctl};
-use crate::table::Table;
+use crate::table::{Contents, Table};
 use crate::{Config, Error, bridges, firewalld};
 
 /// After `iptables` or `firewall-cmd` fails, this many calls skip both programs. Running them every second would keep a
 /// core busy.
 const RETRY_PAUSE: u8 = 3;
+/// A plan that changes only containers outside this host's networks is loaded after this many calls of
+/// [`Firewall::repair`]. Otherwise every start in a large cluster would make every host run `nft` and read all tracked
+/// connections. The delay is far below the minute for which a freed address rests.
+const POSTPONED_CALLS: u8 = 10;
 
 /// Something that another program removed, and that the firewall has restored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -51,6 +55,10 @@ pub struct Firewall {
     plan: Option<HostPlan>,
     numbers: NetworkNumbers,
     table: Table,
+    /// The newest contents for `table`, if they can wait.
+    postponed: Option<Contents>,
+    /// The calls of [`Self::repair`] since the table began to lag behind the plan.
+    postponed_calls: u8,
     /// True if the kernel lets a rule set a connection's timeouts.
     has_timeouts: bool,
     ports: Ports,
@@ -87,6 +95,8 @@ impl Firewall {
             numbers: NetworkNumbers::default(),
             has_timeouts: table.check(&rules::timeouts()).is_ok(),
             table,
+            postponed: None,
+            postponed_calls: 0,
             ports,
             port_table: is_supported.then_some(port_table),
             sweeper: Sweeper::default(),
@@ -108,7 +118,12 @@ impl Firewall {
     pub fn apply(&mut self, plan: &HostPlan) -> Result<(), Error> {
         let is_first = self.plan.is_none();
         if self.plan.as_ref() != Some(plan) {
-            self.table.stage(rules::build(&self.config, plan, &mut self.numbers, self.has_timeouts));
+            let contents = rules::build(&self.config, plan, &mut self.numbers, self.has_timeouts);
+            if self.table.matches_except(&contents, rules::REMOTE_CONTAINERS) {
+                self.postponed = Some(contents);
+            } else {
+                self.stage(contents);
+            }
             self.plan = Some(plan.clone());
             self.stage_ports();
         }
@@ -128,6 +143,10 @@ impl Firewall {
     /// # Errors
     /// If the kernel or a program refuses. A later call tries again.
     pub fn repair(&mut self) -> Result<Vec<Repair>, Error> {
+        self.postponed_calls += u8::from(self.postponed.is_some());
+        if let Some(contents) = self.postponed.take_if(|_| self.postponed_calls >= POSTPONED_CALLS) {
+            self.stage(contents);
+        }
         if self.plan.is_some() {
             self.converge()?;
         }
@@ -143,6 +162,12 @@ impl Firewall {
         let results =
             [self.filter_bridges(), self.sweep(), self.correct_sysctls(), self.open_other_firewalls(generation)];
         results.into_iter().collect()
+    }
+
+    fn stage(&mut self, contents: Contents) {
+        self.table.stage(contents);
+        self.postponed = None;
+        self.postponed_calls = 0;
     }
 
     fn stage_ports(&mut self) {

@@ -16,6 +16,8 @@ use crate::table::Contents;
 /// The packet mark bit for a permitted packet from a container to its host. Dunlin's iptables rule accepts packets with
 /// this bit.
 pub(crate) const PERMITTED_MARK: u32 = 0x2000;
+/// The name of the set of all containers on other hosts.
+pub(crate) const REMOTE_CONTAINERS: &str = "remote_containers";
 /// The length of the IPv4 and TCP headers.
 const HEADERS_LENGTH: u16 = 40;
 const ADDRESS_SET: &str = "type ipv4_addr";
@@ -184,13 +186,13 @@ impl Builder<'_> {
     fn add_sender_check(&mut self, numbers: &mut NetworkNumbers) {
         let plan = self.plan;
         let remote = plan.live.iter().filter(|address| !is_local(plan, **address));
-        self.contents.add_set("remote_containers", ADDRESS_SET, remote);
+        self.contents.add_set(REMOTE_CONTAINERS, ADDRESS_SET, remote);
         self.contents.add_set("down_subnets", "type ipv4_addr; flags interval", plan.down_subnets());
         let mut check = Vec::new();
         for number in plan.networks.keys().map(|name| numbers.number(name)) {
             check.push(format!("ip daddr @senders_{number} ip saddr @members_{number} return"));
         }
-        check.extend(rules!["ip saddr @remote_containers goto refuse", "ip saddr @down_subnets goto refuse"]);
+        check.extend(rules!["ip saddr @{REMOTE_CONTAINERS} goto refuse", "ip saddr @down_subnets goto refuse"]);
         self.contents.add_chain("check_sender", check);
     }
 

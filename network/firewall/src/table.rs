@@ -139,6 +139,13 @@ impl Table {
         self.pending = (!is_loaded).then_some(contents);
     }
 
+    /// True if nothing is pending, and the kernel's table equals these contents apart from one set.
+    pub(crate) fn matches_except(&self, contents: &Contents, set: &str) -> bool {
+        let Some((loaded, _)) = self.loaded.as_ref().filter(|_| !self.is_pending()) else { return false };
+        let [old_sets, new_sets] = [loaded, contents].map(|it| it.sets.iter().filter(|(name, _)| *name != set));
+        loaded.chains == contents.chains && old_sets.eq(new_sets)
+    }
+
     pub(crate) const fn is_pending(&self) -> bool {
         self.pending.is_some()
     }

@@ -201,6 +201,31 @@ fn host_without_a_subnet_gets_its_rules_when_it_wins_one() {
     client.open("10.200.2.2:80", &server.listen(80));
 }
 
+#[test]
+fn containers_outside_the_hosts_networks_are_loaded_every_tenth_second() {
+    let mut lab = lab!();
+    let _own = lab.container("10.200.1.2", &["a"]);
+    lab.apply();
+    let list = "nft list set inet dunlin-1a2b remote_containers";
+    for last in 10..20 {
+        lab.one.plan.live.insert(Ipv4Addr::new(10, 200, 2, last));
+        lab.one.apply();
+        assert!(!lab.one.net.run(list).contains("10.200.2.10"), "{last}");
+        assert_eq!(lab.one.repair(), []);
+    }
+    assert!(lab.one.net.run(list).contains("10.200.2.19"));
+
+    lab.one.plan.live.insert(ip("10.200.2.20"));
+    lab.one.apply();
+    let _member = lab.container("10.200.2.21", &["a"]);
+    lab.one.apply();
+    assert!(lab.one.net.run(list).contains("10.200.2.20"), "a change that cannot wait brings the others along");
+    for _ in 0..10 {
+        lab.one.repair();
+    }
+    assert!(lab.one.net.run(list).contains("10.200.2.21"), "an older plan must not follow a newer one");
+}
+
 /// The plan has 50 networks. Each has 200 containers, four of them local, in services of ten replicas. Run with
 /// `--nocapture` to see the timings.
 #[test]
