@@ -52,6 +52,11 @@ impl Target {
         self.misses >= SILENT_AFTER
     }
 
+    /// True if the probes contradict gossip: the host of a live node is silent, or that of a down node answers.
+    const fn contradicts_gossip(&self) -> bool {
+        self.is_silent() != self.is_down
+    }
+
     /// Follows gossip's verdict on the host's node.
     fn set_state(&mut self, is_doubted: bool, is_down: bool, now: Instant) {
         if self.is_down && !is_down {
@@ -151,10 +156,14 @@ impl Reachability {
 
     /// Records the result of a probe. Returns true if the map has to be corrected again.
     pub fn record(&mut self, node: NodeId, is_answered: bool, now: Instant) -> bool {
-        let period = PERIOD.max(SPACING.saturating_mul(u32::try_from(self.targets.len()).unwrap_or(u32::MAX)));
+        let all = self.targets.len();
+        let contradicting = self.targets.values().filter(|target| target.contradicts_gossip()).count();
         let Some(target) = self.targets.get_mut(&node) else { return false };
         let was_silent = target.is_silent();
         target.misses = if is_answered { 0 } else { target.misses.saturating_add(1) };
+        // Hosts that contradict gossip take turns among themselves, because only a probe notices their next change.
+        let turns = if target.contradicts_gossip() { contradicting } else { all };
+        let period = PERIOD.max(SPACING.saturating_mul(u32::try_from(turns).unwrap_or(u32::MAX)));
         let is_undecided = (1..REPORTED_AFTER).contains(&target.misses);
         target.due = Some(if is_undecided { now } else { now + period });
         let has_changed = target.is_silent() != was_silent;

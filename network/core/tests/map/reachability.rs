@@ -141,3 +141,24 @@ fn host_of_a_large_cluster_sends_ten_probes_a_second() {
     }
     assert_eq!(count, 1_000);
 }
+
+/// Counts the probes of host two in the first 100 s, among 250 hosts. All others answer.
+fn count_probes_of_two(mut map: NetworkMap, is_answering: bool) -> usize {
+    map.hosts.extend((3..=250).map(|number| (NodeId([number; 16]), host(number))));
+    let mut reachability = Prober::new(map).reachability;
+    let mut count = 0;
+    while let Some(now) = reachability.next_deadline().filter(|due| *due <= Instant::from_millis(100_000)) {
+        for (node, _) in reachability.take_probes(now) {
+            reachability.record(node, node != TWO || is_answering, now);
+            count += usize::from(node == TWO);
+        }
+    }
+    count
+}
+
+#[test]
+fn host_that_contradicts_gossip_is_probed_every_two_seconds_in_a_large_cluster() {
+    assert!(count_probes_of_two(Cluster::new().0, false) >= 50, "alive and silent");
+    assert!(count_probes_of_two(with_two_down(), true) >= 50, "down and answering");
+    assert!(count_probes_of_two(with_two_down(), false) < 10, "down and silent");
+}
