@@ -233,14 +233,10 @@ async fn adopted_exits(ids: [&str; 3], hangs_on: &'static str) -> Vec<Option<Exi
     }
 }
 
-#[tokio::test]
-async fn job_does_not_start_while_engine_run_id_is_unknown() {
-    let dir = tempfile::tempdir().unwrap();
-    let (drivers, mut events) = start(dir.path(), engine(dir.path(), json!([]), NETWORKS)).await;
-    assert_eq!(next(&mut events).await, DriverEvent::Adopted(Vec::new()));
-    let alloc = AllocId(1);
+/// The first attempt of a container of the service `t/sum`.
+pub(super) fn container_spec(alloc: AllocId) -> StartSpec {
     let service = ServiceKey { stack: StackName::new("t").unwrap(), service: ServiceName::new("sum").unwrap() };
-    drivers.command(DriverCommand::Start(Box::new(StartSpec {
+    StartSpec {
         alloc,
         attempt: 1,
         replica: ReplicaKey { service, slot: Slot::Number(1) },
@@ -267,9 +263,18 @@ async fn job_does_not_start_while_engine_run_id_is_unknown() {
         peers: BTreeMap::new(),
         default_variables: BTreeSet::new(),
         stop: StopPolicy { signal: "SIGTERM".into(), grace: Duration::ZERO },
-        may_be_done: true,
+        may_be_done: false,
         lease: None,
-    })));
+    }
+}
+
+#[tokio::test]
+async fn job_does_not_start_while_engine_run_id_is_unknown() {
+    let dir = tempfile::tempdir().unwrap();
+    let (drivers, mut events) = start(dir.path(), engine(dir.path(), json!([]), NETWORKS)).await;
+    assert_eq!(next(&mut events).await, DriverEvent::Adopted(Vec::new()));
+    let alloc = AllocId(1);
+    drivers.command(DriverCommand::Start(Box::new(StartSpec { may_be_done: true, ..container_spec(alloc) })));
     // This failure does not count against the job, which is retried later.
     let failure = StartFailure::NoDriver;
     assert_eq!(next(&mut events).await, DriverEvent::StartFailed { alloc, attempt: 1, failure });

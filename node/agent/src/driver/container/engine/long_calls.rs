@@ -21,7 +21,10 @@ impl Engine {
         docker: &Docker,
         request: impl FnOnce(Docker) -> F,
     ) -> Result<T, Error> {
-        self.while_engine_answers(CALL_TIMEOUT, request(docker.clone().with_timeout(LONG_CALL))).await
+        // The request to create a container is a large future. Without the box, each caller's future would contain it
+        // several times, and an unoptimised build copies those on the stack.
+        let request = Box::pin(request(docker.clone().with_timeout(LONG_CALL)));
+        self.while_engine_answers(CALL_TIMEOUT, request).await
     }
 
     async fn while_engine_answers<T>(

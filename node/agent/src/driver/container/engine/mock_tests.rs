@@ -12,7 +12,7 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::api::types::registry::{LoginBody, Password};
-use crate::driver::tests::start;
+use crate::driver::tests::{container_spec, start};
 use crate::driver::{Drivers, EngineObstacle};
 
 /// `ann:secret`.
@@ -40,7 +40,11 @@ fn serve<S: Read + Write + Send + 'static>(
             if !reader.fill_buf().is_ok_and(|start| start.first().is_some_and(u8::is_ascii_uppercase)) {
                 continue;
             }
-            let lines: Vec<String> = reader.lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
+            let lines: Vec<String> =
+                (&mut reader).lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
+            // Closing a socket with unread bytes would reset the connection.
+            let length = lines.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+            let _client_left = io::copy(&mut reader.take(length.unwrap_or(0)), &mut io::sink());
             requests.lock().unwrap().push(lines[0].clone());
             let (status, headers, body) = answer(&lines.join("\n"));
             let body = body.to_string();
@@ -233,4 +237,12 @@ async fn doctor_warns_of_an_engine_without_memory_limits() {
     let fixture = Fixture::new(Product::Docker, Value::Null).await;
     let row = crate::engines::check_limits(&fixture.drivers).await.unwrap();
     assert!(row.seen.starts_with("memory limits are not enforced"), "{row:?}");
+}
+
+/// Each caller's future contains this one, and an unoptimised build copies them all on the stack.
+#[tokio::test]
+async fn future_that_creates_a_container_is_small() {
+    let fixture = Fixture::new(Product::Docker, Value::Null).await;
+    let bytes = size_of_val(&fixture.drivers.shared.engine.create_container(&container_spec(AllocId(1))));
+    assert!(bytes < 24 << 10, "{bytes} bytes");
 }
