@@ -16,7 +16,7 @@ use dunlin_store::Digest;
 use serde_json::Value;
 use ureq::http::{Response, StatusCode, Uri};
 use ureq::tls::{Certificate, PemItem, RootCerts, TlsConfig, parse_pem};
-use ureq::{Agent, Body, Proxy};
+use ureq::{Agent, Body, Proxy, ResponseExt as _};
 
 use super::routes::{RegistrySettings, Route};
 use crate::api::types::registry::LoginBody;
@@ -120,11 +120,15 @@ impl Session<'_> {
         let client = self.client_for(&url)?;
         let request = || client.head(&url).header("accept", ACCEPT);
         let mut answer = request().call().map_err(|error| self.unreachable(&error))?;
-        if answer.status() == StatusCode::UNAUTHORIZED
-            && let Some(authorization) = self.authorize(header(&answer, "www-authenticate").unwrap_or_default())?
-        {
-            answer =
-                request().header("authorization", authorization).call().map_err(|error| self.unreachable(&error))?;
+        if answer.status() == StatusCode::UNAUTHORIZED {
+            // A challenge says where the login goes, so only the registry itself may send one.
+            if !url.parse::<Uri>().is_ok_and(|asked| asked.authority() == answer.get_uri().authority()) {
+                return Err(self.unreachable(&"it redirects to another host that wants a login"));
+            }
+            if let Some(authorization) = self.authorize(header(&answer, "www-authenticate").unwrap_or_default())? {
+                let authorized = request().header("authorization", authorization);
+                answer = authorized.call().map_err(|error| self.unreachable(&error))?;
+            }
         }
         self.check_status(&answer)?;
         Found::new(header(&answer, "docker-content-digest"), header(&answer, "content-type"))
@@ -140,7 +144,7 @@ impl Session<'_> {
             return Ok(self.login.map(basic));
         }
         let Some(realm) = parameter(parameters, "realm") else { return Ok(None) };
-        if self.route.base.starts_with("https:") && !self.route.is_insecure && !realm.starts_with("https:") {
+        if self.route.requires_tls() && !realm.starts_with("https:") {
             return Err(self.unreachable(&"its token server does not use TLS"));
         }
         let scope = format!("repository:{}:pull", self.route.repository);
@@ -181,6 +185,7 @@ impl Session<'_> {
         let config = Agent::config_builder()
             .tls_config(tls.build())
             .proxy(proxy.map(Proxy::new).transpose().map_err(|error| self.unreachable(&error))?)
+            .https_only(self.route.requires_tls())
             .http_status_as_error(false)
             .max_idle_connections(0)
             .user_agent(concat!("dunlin/", env!("CARGO_PKG_VERSION")))

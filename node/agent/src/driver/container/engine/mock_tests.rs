@@ -162,6 +162,21 @@ async fn login_goes_to_its_registry_and_not_to_a_mirror() {
     assert!(matches!(fixture.resolve("private:1", LocalImage::Ignored).await, Resolved::Failed { .. }));
 }
 
+#[test]
+fn login_does_not_follow_a_redirect_to_another_host() {
+    let (other, other_log) = serve_registry();
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let registry = listener.local_addr().unwrap().to_string();
+    let location = format!("location: http://{other}/v2/private/manifests/1\r\n");
+    serve(move || Ok(listener.accept()?.0), move |_| (307, location.clone(), Value::Null));
+    let info = json!({"RegistryConfig": {"InsecureRegistryCIDRs": ["127.0.0.0/8"]}});
+    let image = format!("{registry}/private:1");
+    let login = LoginBody { registry, username: "ann".to_owned(), password: Password("secret".to_owned()) };
+    let found = head::look_up(&routes::RegistrySettings::read(&info), &image, Some(&login), CALL_TIMEOUT);
+    assert_eq!(count(&other_log, "GET", "/token"), 0);
+    assert!(found.unwrap_err().to_string().contains("redirects to another host"));
+}
+
 #[tokio::test]
 async fn refusal_has_the_registry_s_reason_in_one_line() {
     let fixture = Fixture::new(Product::Docker, Value::Null).await;

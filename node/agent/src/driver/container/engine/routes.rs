@@ -44,6 +44,13 @@ pub(super) struct Route {
     pub(super) is_mirror: bool,
 }
 
+impl Route {
+    /// True if no request of a lookup may go without TLS, not even after a redirect.
+    pub(super) fn requires_tls(&self) -> bool {
+        self.base.starts_with("https:") && !self.is_insecure
+    }
+}
+
 impl RegistrySettings {
     pub(super) fn read(info: &Value) -> Self {
         let text = |key: &str| info[key].as_str().unwrap_or_default().to_owned();
