@@ -63,6 +63,12 @@ impl ServiceNetwork {
         answer.map_or(Outcome::Other { may_forward }, Outcome::Answer)
     }
 
+    /// True if a container's resolver may have made the name from a service's name and a search domain, as `db.lan`.
+    pub(crate) fn begins_with_service(&self, client: Client, name: &Fqdn) -> bool {
+        let asker = self.container_address(client).and_then(|address| self.names.container(address));
+        asker.zip(name.labels().first()).is_some_and(|(asker, first)| self.names.resolve(asker, first).is_some())
+    }
+
     fn host_members(&self, labels: &[String]) -> Option<&Asker> {
         self.names.host_members(labels.last()?)
     }

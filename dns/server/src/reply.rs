@@ -243,6 +243,13 @@ fn sections(shared: &Shared, incoming: &ClientQuery, client: Client, rng: &mut R
     if !shared.may_answer(is_negative, Instant::now()) && fqdn.within(zone.origin()).is_some() {
         return Some(Sections::error(ResponseCode::ServFail));
     }
+    // glibc tries the next search domain after that SERVFAIL, and would take a host of the LAN for the service.
+    if matches!(answer, Answer::NotOurs)
+        && !shared.may_answer(false, Instant::now())
+        && shared.network.load().as_ref().is_some_and(|network| network.begins_with_service(client, &fqdn))
+    {
+        return Some(Sections::error(ResponseCode::ServFail));
+    }
     Some(match answer {
         Answer::Found { answers, additional } => {
             let mut answers: Vec<Record> = answers.iter().filter_map(records::record).collect();

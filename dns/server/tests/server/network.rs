@@ -3,7 +3,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
-use dunlin_dns::DnsServer;
+use dunlin_dns::{DnsConfig, DnsServer};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, NetworkName, NodeName, ServiceKey, ServiceName, Slot};
 use dunlin_network::{Host, Location, Membership, NetworkMap, NetworkNames, Pools, Readiness, Replica, Service};
@@ -41,7 +41,7 @@ fn member(name: &str, location: Location, is_internal: bool) -> (ServiceKey, Ser
     (ServiceKey { service: ServiceName::new(name).unwrap(), ..service() }, member)
 }
 
-async fn server_in_network() -> (DnsServer, SocketAddr) {
+fn join_network(server: &DnsServer) {
     let host = Host {
         name: NodeName::new("n1").unwrap(),
         service_address: [10, 0, 0, 1].into(),
@@ -60,8 +60,12 @@ async fn server_in_network() -> (DnsServer, SocketAddr) {
     ];
     let pools = Pools { containers: "127.16.0.0/16".parse().unwrap(), services: "10.191.0.0/16".parse().unwrap() };
     let map = NetworkMap { pools, hosts: [(NODE, host)].into(), services: services.into() };
-    let (server, at) = server().await;
     server.set_network(NetworkNames::new(Arc::new(map), NODE), Some(HOST_LISTENER.into()));
+}
+
+async fn server_in_network() -> (DnsServer, SocketAddr) {
+    let (server, at) = server().await;
+    join_network(&server);
     (server, at)
 }
 
@@ -117,6 +121,18 @@ async fn process_gets_the_virtual_address_at_the_listener_for_processes() {
 async fn unknown_container_gets_servfail() {
     let (_server, at) = server_in_network().await;
     assert_eq!(ask(at, Ipv4Addr::new(127, 16, 2, 2), WEB, A).await.code(), SERVFAIL);
+}
+
+#[tokio::test]
+async fn service_s_name_in_another_search_domain_is_not_forwarded_until_the_zone_is_ready() {
+    let server = DnsServer::start(DnsConfig { knows_zone: false, ..config() }).unwrap();
+    let at = server.addresses()[0];
+    join_network(&server);
+    assert_eq!(ask(at, CLIENT, WEB, A).await.code(), SERVFAIL);
+    assert_eq!(ask(at, CLIENT, "web.lan", A).await.code(), SERVFAIL);
+    assert_eq!(ask(at, CLIENT, "nas.lan", A).await.code(), REFUSED, "this server has no upstream");
+    server.mark_zone_ready();
+    assert_eq!(ask(at, CLIENT, "web.lan", A).await.code(), REFUSED, "this server has no upstream");
 }
 
 #[tokio::test]

@@ -285,8 +285,11 @@ impl Resolvers {
             (found.here, elsewhere)
         };
         let mut conf = self.conf(here?, elsewhere, stack);
+        // Outside the service network a service has no address until it is ready, and glibc would go on to `db.lan`.
+        let is_member = found.pool.attached.contains(&alloc)
+            || (options.contains(&ContainerOption::HostNetwork) && found.pool.here.and(found.for_processes).is_some());
         // As in Docker, `dns_search` replaces the host's domains.
-        if !options.iter().any(|option| matches!(option, ContainerOption::DnsSearch(_))) {
+        if is_member && !options.iter().any(|option| matches!(option, ContainerOption::DnsSearch(_))) {
             for domain in &found.host_domains {
                 if format!("search {} {domain}", conf.search.join(" ")).len() <= MAX_LINE {
                     conf.search.push(domain.clone());
@@ -532,11 +535,26 @@ mod tests {
     fn container_gets_the_host_s_search_domains_unless_it_has_dns_search() {
         let resolvers = Resolvers::new("dunlin.internal");
         resolvers.set_container_server("172.17.0.1".parse().unwrap());
+        resolvers.found().pool.attached.insert(AllocId(1));
         resolvers.read_host(&[], &format!("search lan. . blog.dunlin.internal {} corp.example", "long.".repeat(50)));
         let search =
             |options: &[ContainerOption]| resolvers.conf_for_container(AllocId(1), &shop(), options).unwrap().search;
         assert_eq!(search(&[]), ["shop.dunlin.internal", "lan", "corp.example"]);
         assert_eq!(search(&[ContainerOption::DnsSearch(vec![".".to_owned()])]), ["shop.dunlin.internal"]);
+    }
+
+    #[test]
+    fn container_outside_the_service_network_gets_none_of_the_host_s_search_domains() {
+        let resolvers = Resolvers::new("dunlin.internal");
+        resolvers.set_container_server("172.17.0.1".parse().unwrap());
+        resolvers.set_process_server("127.74.5.3".parse().unwrap());
+        resolvers.read_host(&[], "search lan");
+        let search =
+            |options: &[ContainerOption]| resolvers.conf_for_container(AllocId(1), &shop(), options).unwrap().search;
+        assert_eq!(search(&[ContainerOption::HostNetwork]), ["shop.dunlin.internal"]);
+        resolvers.found().pool.here = Some("10.99.1.1".parse().unwrap());
+        assert_eq!(search(&[ContainerOption::HostNetwork]), ["shop.dunlin.internal", "lan"]);
+        assert_eq!(search(&[]), ["shop.dunlin.internal"]);
     }
 
     #[test]
