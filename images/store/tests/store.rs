@@ -163,6 +163,8 @@ fn layer_in_zstd_frames_is_read() {
     assert_eq!(read(&[first, second]).as_deref(), Ok(CONFIG));
     assert_eq!(read(&[skippable, first, skippable, second, skippable]).as_deref(), Ok(CONFIG));
     assert!(read(&[first, &second[..9]]).unwrap_err().contains("cannot decompress"));
+    let wants_a_gibibyte = b"\x28\xb5\x2f\xfd\x00\xa0\x29\x00\x00layer".as_slice();
+    assert!(read(&[wants_a_gibibyte]).unwrap_err().contains("cannot decompress"));
 }
 
 #[test]
