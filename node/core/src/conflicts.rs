@@ -87,6 +87,11 @@ pub(crate) fn row(cluster: Snapshot<'_>, winner: &Record, siblings: &[Record]) -
     if winner.id().kind == Kind::REGISTRY_LOGIN {
         return None;
     }
+    // Kept revisions, failures and finishes are equivalent whichever node writes or removes them. The newest voter list
+    // wins and must not be replaced by an older one. For an origin record, either value is acceptable.
+    if matches!(winner.id().kind, Kind::REVISION | Kind::FAILURE | Kind::FINISH | Kind::VOTERS | Kind::ORIGIN) {
+        return None;
+    }
     let merged = match winner.id().kind {
         Kind::NODE_ORDERS => merged_orders(siblings).map(order_fields),
         Kind::ROLLOUT => {
@@ -143,9 +148,6 @@ fn restart_time_ms(record: &Record) -> u64 {
 fn comparison_key(record: &Record, restarted: u64) -> Option<Vec<u8>> {
     let payload = record.payload()?;
     match record.id().kind {
-        // Kept revisions, failures and finishes are equivalent whichever node writes them. The newest voter list wins
-        // and must not be replaced by an older one. For an origin record, either value is acceptable.
-        Kind::REVISION | Kind::FAILURE | Kind::FINISH | Kind::VOTERS | Kind::ORIGIN => return Some(Vec::new()),
         // Two deploys of a service conflict in the service's register. Only the rollout's settings count here.
         Kind::ROLLOUT => {
             let settings =

@@ -150,6 +150,20 @@ fn agreed_conflicts(cluster: &Cluster) -> Vec<ConflictRow> {
     rows
 }
 
+#[test]
+fn revision_that_one_side_keeps_and_the_other_removes_is_no_conflict() {
+    let mut cluster = partitioned();
+    cluster.deploy(1, &[("web", versioned(1, "2")), ("db", service(1))]);
+    remove(&mut cluster, 1);
+    cluster.run(Duration::from_millis(10));
+    cluster.deploy(0, &[("web", versioned(1, "3")), ("db", service(1))]);
+    heal(&mut cluster);
+    let state = cluster.hosts[0].node.as_ref().expect("it runs").gossip().state();
+    assert!(state.conflicts().any(|(winner, _)| winner.id().kind == Kind::REVISION));
+    let rows = agreed_conflicts(&cluster);
+    assert!(rows.iter().all(|row| row.kind != "other"), "{rows:?}");
+}
+
 /// Builds the request that resolves the conflict named `what` in favour of `version`.
 fn choice(cluster: &Cluster, n: usize, what: &str, version: &str) -> Request {
     let named = query::conflict_named(cluster.hosts[n].node.as_ref().expect("it runs"), what);
