@@ -1,6 +1,7 @@
 //! Tests the harness's own network: each fault must take effect, and its counter must show that.
 
-use std::net::UdpSocket;
+use std::io::{self, ErrorKind};
+use std::net::{SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
 
 use dunlin_sim::Conditions;
@@ -14,6 +15,16 @@ fn socket(network: &Network, n: usize) -> UdpSocket {
     let socket = socket.expect("a socket in the namespace");
     socket.set_read_timeout(Some(Duration::from_secs(5))).expect("a timeout");
     socket
+}
+
+/// Receives a packet. Linux does not resume a read with a timeout after a signal, such as another test's SIGCHLD.
+fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)> {
+    loop {
+        match socket.recv_from(buffer) {
+            Err(error) if error.kind() == ErrorKind::Interrupted => {}
+            outcome => return outcome,
+        }
+    }
 }
 
 #[test]
@@ -30,9 +41,9 @@ fn relay_delays_packets_and_loss_and_rate_limit_take_effect() {
     for n in 0..20_u8 {
         let sent = Instant::now();
         here.send_to(&[0x40, n], to).expect("sent");
-        let (_, from) = there.recv_from(&mut buffer).expect("it arrives");
+        let (_, from) = receive(&there, &mut buffer).expect("it arrives");
         there.send_to(&buffer[..2], from).expect("sent back");
-        here.recv_from(&mut buffer).expect("it comes back");
+        receive(&here, &mut buffer).expect("it comes back");
         assert!(sent.elapsed() >= Duration::from_millis(40), "each direction takes at least the minimum latency");
     }
     let relayed = network.relay();
@@ -45,7 +56,7 @@ fn relay_delays_packets_and_loss_and_rate_limit_take_effect() {
     (0..200).for_each(|_| drop(here.send_to(b"lost?", to)));
     let mut arrived = 0;
     until("each packet has arrived or was counted as lost", Duration::from_secs(10), || {
-        arrived += std::iter::from_fn(|| there.recv_from(&mut buffer).ok()).count() as u64;
+        arrived += std::iter::from_fn(|| receive(&there, &mut buffer).ok()).count() as u64;
         let total = arrived + network.loss_counters().lost;
         (total == 200).then_some(()).ok_or_else(|| format!("{total} of 200"))
     });
@@ -70,7 +81,7 @@ fn muted_host_still_receives_and_silenced_host_does_not() {
     let sends = |from: &UdpSocket, to: &UdpSocket, n: usize, timeout: Duration| {
         to.set_read_timeout(Some(timeout)).expect("a timeout");
         let _refused = from.send_to(b"x", (network.address(n), 7400));
-        to.recv_from(&mut [0; 4]).is_ok()
+        receive(to, &mut [0; 4]).is_ok()
     };
     // Delivery may be slow on a busy machine, but a dropped packet is gone before `send_to` returns.
     let reaches = |from: &UdpSocket, to: &UdpSocket, n: usize| sends(from, to, n, Duration::from_secs(10));
