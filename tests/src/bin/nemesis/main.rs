@@ -99,6 +99,7 @@ impl Nemesis {
     }
 
     fn play(&mut self, round: &Round, rng: &mut Rng) -> Result<(), Vec<Finding>> {
+        self.writes.begin_round(round);
         for fault in &round.faults {
             self.write_for(Duration::from_secs(rng.range(2..8)), rng);
             if fault.kind == Kind::Prune {

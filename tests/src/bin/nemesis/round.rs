@@ -188,6 +188,11 @@ impl Round {
         Some(Self { faults, is_long: words != text })
     }
 
+    /// True if a fault can keep two running agents from hearing of each other's writes.
+    pub(crate) fn can_partition(&self) -> bool {
+        self.faults.iter().any(|fault| matches!(fault.kind, Kind::Isolate | Kind::Split | Kind::Mute | Kind::Deafen))
+    }
+
     /// The time after the last fault at which the cluster has reacted to all of them.
     pub(crate) fn reaction_time(&self) -> Duration {
         Duration::from_secs(self.faults.iter().map(|fault| fault.kind.reaction_seconds()).max().unwrap_or(0))

@@ -10,6 +10,7 @@ use dunlin_tests::site::{Machine, Site};
 use dunlin_tests::wait::until;
 
 use crate::damage::Damage;
+use crate::round::Round;
 use crate::truth::{Replica, list_replicas};
 use crate::workload::{self, FIRST_VERSION, STACKS, STORES};
 use crate::{HOSTS, report};
@@ -30,14 +31,23 @@ pub(crate) struct Writes {
     is_enabled: bool,
     last_version: u64,
     pending: BTreeMap<&'static str, Pending>,
-    /// The version of each stack's last acknowledged deploy, and of later ones that failed and may have taken effect.
+    /// The first version of the current round, if that round can separate the hosts that accept its deploys.
+    first_concurrent: Option<u64>,
+    /// The version of each stack's last acknowledged deploy, of deploys that may be concurrent with it, and of later
+    /// ones that failed and may have taken effect.
     pub(crate) possible_versions: BTreeMap<&'static str, BTreeSet<u64>>,
 }
 
 impl Writes {
     pub(crate) fn new(is_enabled: bool) -> Self {
         let possible_versions = STACKS.map(|stack| (stack, BTreeSet::from([FIRST_VERSION]))).into();
-        Self { is_enabled, last_version: FIRST_VERSION, pending: BTreeMap::new(), possible_versions }
+        let pending = BTreeMap::new();
+        Self { is_enabled, last_version: FIRST_VERSION, pending, first_concurrent: None, possible_versions }
+    }
+
+    /// Deploys on two sides of a partition are concurrent. The side that writes a service last wins, even by a restart.
+    pub(crate) fn begin_round(&mut self, round: &Round) {
+        self.first_concurrent = round.can_partition().then_some(self.last_version + 1);
     }
 
     /// Starts a command every few seconds, for this time. The last ones may still run afterwards.
@@ -100,7 +110,7 @@ impl Writes {
         if let Some(version) = pending.version {
             let possible = self.possible_versions.entry(stack).or_default();
             if output.status.success() {
-                possible.clear();
+                possible.retain(|earlier| self.first_concurrent.is_some_and(|first| *earlier >= first));
             }
             possible.insert(version);
         }

@@ -105,16 +105,23 @@ impl<'a> Checker<'a> {
         findings
     }
 
-    /// In a sound cluster, each stack runs one version, which its deploys allow.
+    /// In a sound cluster, each service runs one version, which its stack's deploys allow.
     fn check_versions(&self) -> Vec<Finding> {
+        if !self.nemesis.damage.is_none() {
+            return Vec::new();
+        }
+        let mut running: BTreeMap<(&str, &str), BTreeSet<u64>> = BTreeMap::new();
+        for replica in &self.replicas {
+            if let Some(version) = replica.version {
+                running.entry((replica.stack(), &replica.service)).or_default().insert(version);
+            }
+        }
         let mut findings = Vec::new();
-        for (stack, possible) in &self.nemesis.writes.possible_versions {
-            let of_stack = self.replicas.iter().filter(|replica| replica.stack() == *stack);
-            let running: BTreeSet<u64> = of_stack.clone().filter_map(|replica| replica.version).collect();
-            if self.nemesis.damage.is_none() && !(running.len() == 1 && running.is_subset(possible)) {
-                let versions: Vec<String> =
-                    of_stack.filter_map(|replica| Some(format!("{replica}: {}", replica.version?))).collect();
-                findings.push(Check::Version.fail(format!("one of {possible:?} should run, but: {versions:?}")));
+        for ((stack, service), versions) in running {
+            let Some(possible) = self.nemesis.writes.possible_versions.get(stack) else { continue };
+            if versions.len() > 1 || !versions.is_subset(possible) {
+                let text = format!("{service} should run one version of {possible:?}, but runs {versions:?}");
+                findings.push(Check::Version.fail(text));
             }
         }
         findings

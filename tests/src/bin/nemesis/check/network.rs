@@ -83,6 +83,17 @@ impl Checker<'_> {
         }
     }
 
+    /// False if the server's agent went away while it started or stopped the server. No node then knows it as ready.
+    fn is_announced(&self, server: &Replica) -> bool {
+        if self.nemesis.damage.has_agent(server.host) {
+            return true;
+        }
+        let host = &self.nemesis.site.hosts[server.host];
+        let subject = format!(r#"kind="allocation" node="{}" about="{}.{}""#, host.name, server.service, server.slot);
+        let log = host.log("agent");
+        log.lines().rfind(|line| line.ends_with(&subject)).is_none_or(|line| line.contains(": running"))
+    }
+
     /// A client reaches one service of its stack, which runs as `servers`: by its name, and each replica by address.
     fn check_service(&self, client: &Replica, servers: &[&Replica]) -> Vec<Finding> {
         let damage = &self.nemesis.damage;
@@ -108,7 +119,7 @@ impl Checker<'_> {
                 .push(Check::Dns.fail(format!("{client} resolves tasks.{name} to {listed:?}; there are {running:?}")));
         }
 
-        if reachable.is_empty() {
+        if !reachable.iter().any(|server| self.is_announced(server)) {
             return findings;
         }
         let [address] = client.container.resolve(name)[..] else {
