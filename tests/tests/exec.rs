@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, Read as _, Seek as _, SeekFrom, Write as _};
 use std::path::Path;
-use std::process::{Child, ExitStatus, Output, Stdio};
+use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::sync::{Arc, Mutex};
 
 use dunlin_tests::cluster::{Cluster, Node, TIMEOUT, text};
@@ -112,6 +112,28 @@ fn exec_gets_all_of_a_redirected_file_or_fails() {
     assert_eq!(dump.stream_position().expect("its position"), 7, "a shell loop over the file would end early");
     let unreadable = cat(File::open("/").expect("a folder"));
     assert_eq!(unreadable.status.code(), Some(1), "{}", text(&unreadable.stderr));
+}
+
+#[test]
+fn exec_leaves_a_short_pipe_to_the_shell_and_passes_on_all_of_a_long_one() {
+    let (cluster, owner) = start_cluster();
+    let dunlin = cluster.nodes[1 - owner].dunlin(&[]);
+    let sh = |script: &str| {
+        let mut shell = Command::new("sh");
+        shell.args(["-ec", script]).arg(dunlin.get_program()).args(dunlin.get_args());
+        let ran = shell.output().expect("it starts");
+        assert!(ran.status.success(), "{script}: {}", text(&ran.stderr));
+        text(&ran.stdout)
+    };
+
+    assert_eq!(sh(r#"seq 3 | while read n; do "$0" "$@" exec web echo $n; done"#), "1\n2\n3\n");
+    assert_eq!(sh(r#"seq 3 | { "$0" "$@" exec -i web cat; echo rest; cat; }"#), "1\n2\n3\nrest\n");
+    assert_eq!(sh(r#"{ echo 1; sleep 0.3; echo 2; } | "$0" "$@" exec web cat"#), "1\n2\n");
+    for source in ["true", "head -c 65536 /dev/zero", "seq 500000", "for n in $(seq 20000); do echo $n; done"] {
+        assert_eq!(sh(&format!(r#"{source} | "$0" "$@" exec web cksum"#)), sh(&format!("{source} | cksum")));
+    }
+    assert_eq!(sh(r#"yes | "$0" "$@" exec web echo unread"#), "unread\n");
+    assert_eq!(sh(r#""$0" "$@" exec web cat <&-; "$0" "$@" exec web cat 0>/dev/null"#), "", "closed, and nohup's");
 }
 
 #[test]

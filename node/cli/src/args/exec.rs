@@ -12,7 +12,8 @@ pub(crate) struct Exec {
     /// Pass standard input to the command
     ///
     /// This is the default, unless input is a terminal and output is not. Without this option or --no-tty, the command
-    /// gets a copy of a redirected file, and a shell loop that reads the same file keeps its position.
+    /// gets a copy of a file, or of a pipe with less than about 60 KiB. So a shell loop that reads the same input
+    /// still sees every line.
     #[arg(short, long)]
     pub(crate) interactive: bool,
     /// Allocate a terminal for the command

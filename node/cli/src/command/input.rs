@@ -1,11 +1,15 @@
 //! Standard input that is meant for a remote command.
 
+mod pipe;
+
 use std::fs::File;
 use std::io::{self, ErrorKind, Read as _, Seek as _, stdin};
 use std::os::fd::AsFd as _;
 use std::os::unix::fs::{FileExt as _, FileTypeExt as _};
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+
+use pipe::PipeCopy;
 
 /// A reader of standard input.
 pub(super) enum Input {
@@ -14,13 +18,19 @@ pub(super) enum Input {
     /// Reads a regular file from this position on, and leaves the position that it shares with the shell alone. So
     /// `while read ...; do dunlin exec ...; done <list` sees every line.
     Copy(File, u64),
+    /// Leaves the bytes of a pipe in it for as long as it has room for them.
+    Pipe(PipeCopy),
 }
 
 impl Input {
-    /// Opens standard input. With `may_consume`, even a regular file is consumed.
+    /// Opens standard input. Without `may_consume`, a file or a short pipe keeps its content for the next reader.
     pub(super) fn open(may_consume: bool) -> Self {
-        let file = duplicate().filter(|file| !may_consume && file.metadata().is_ok_and(|about| about.is_file()));
-        file.and_then(|mut file| file.stream_position().ok().map(|at| Self::Copy(file, at))).unwrap_or(Self::Stream)
+        let Some(mut file) = duplicate().filter(|_| !may_consume) else { return Self::Stream };
+        match file.metadata() {
+            Ok(about) if about.is_file() => file.stream_position().map_or(Self::Stream, |at| Self::Copy(file, at)),
+            Ok(about) if about.file_type().is_fifo() => Self::Pipe(PipeCopy::new(file)),
+            Ok(_) | Err(_) => Self::Stream,
+        }
     }
 
     /// Reads the next bytes, and waits for them if necessary. Returns 0 only at the end.
@@ -29,10 +39,11 @@ impl Input {
             let result = match self {
                 Self::Stream => stdin().read(buffer),
                 Self::Copy(file, at) => file.read_at(buffer, *at).inspect(|count| *at += *count as u64),
+                Self::Pipe(pipe) => pipe.read(buffer),
             };
             match result {
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                // Another program has made the pipe non-blocking.
+                // A pipe is empty, and is being copied or was made non-blocking by another program.
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {
                     is_readable(PollTimeout::NONE);
                 }
