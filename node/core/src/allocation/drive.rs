@@ -22,6 +22,7 @@ use crate::contract::{
     StartSpec,
 };
 use crate::engine::Node;
+use crate::nodes::health::MOVE_AFTER;
 use crate::snapshot::snapshot;
 use crate::storage::{homes, implicit};
 use crate::view::{held, offered};
@@ -130,6 +131,7 @@ impl Node {
         wall: Wall,
         out: &mut Outputs,
     ) {
+        let must_keep_claim = self.owned.map.get(&id).is_some_and(|own| self.has_unpublished_home(own));
         let Some(own) = self.owned.map.get_mut(&id) else {
             self.on_stray_exited(id);
             out.push(Output::Driver(DriverCommand::Forget { alloc: id }));
@@ -150,7 +152,10 @@ impl Node {
         let (ran, well) = (now.since(own.started), own.well);
         let policy = own.service.as_ref().map(|s| s.spec.restart.clone());
         let verdict = policy.map_or(Verdict::Exhausted, |policy| own.restarts.on_exit(&policy, exit, ran, well));
-        let verdict = own.job_verdict(verdict, exit);
+        let verdict = match own.job_verdict(verdict, exit) {
+            Verdict::Exhausted if must_keep_claim => Verdict::Restart(MOVE_AFTER),
+            verdict => verdict,
+        };
         // The rollout counted the failed health check when it happened, perhaps in an earlier attempt. Do not count the
         // restart too.
         let is_restarted = own.killing && matches!(verdict, Verdict::Restart(_));

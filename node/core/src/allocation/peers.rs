@@ -4,7 +4,8 @@
 //! peer is gone, the node gives the claim up, and placement puts the replica next to the peer again, on any node. The
 //! restart policy does not apply, and no rollout counts a failure: the allocation itself did nothing wrong.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
 
 use dunlin_gossip::model::{AllocId, Phase, ReplicaKey, ServiceKey, ServiceName, SharedPart};
 
@@ -65,6 +66,19 @@ impl OwnAllocations {
             own.peers().any(|(name, _)| *name == peer.service) && own.record.replica.service.stack == peer.stack
         };
         self.map.values().filter(is_user).map(|own| &own.record.replica)
+    }
+
+    /// Finds the allocations that these use as peers, directly or through other peers.
+    pub(crate) fn find_peers<'a>(&'a self, mut users: Vec<&'a OwnAllocation>) -> BTreeSet<AllocId> {
+        let mut found = BTreeSet::new();
+        while let Some(user) = users.pop() {
+            for (id, peer) in user.peers().flat_map(|(name, _)| self.of_peer(user, name)) {
+                if found.insert(id) {
+                    users.push(peer);
+                }
+            }
+        }
+        found
     }
 
     /// Selects the runs that an allocation joins if it starts now. None while one of its peers cannot be joined.

@@ -4,7 +4,7 @@
 //! `must_move` on each affected allocation that can safely run elsewhere. These then move as in a drain: each stops
 //! only once it has a successor. A replica that writes data is never marked, so it never gets a second writer.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::ToString;
 use alloc::vec::Vec;
 
@@ -12,11 +12,13 @@ use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::contract::DiskStall;
 use dunlin_gossip::engine::Gossip;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{AllocId, DriverKind, HostFault, HostFaults, NodeHeader, Phase, VolumeName};
+use dunlin_gossip::model::{
+    AllocId, DriverKind, HostFault, HostFaults, NodeHeader, Phase, RestartCondition, VolumeName,
+};
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Record, RecordId};
 
-use crate::allocation::{Durability, OwnAllocation};
+use crate::allocation::{Durability, OwnAllocation, OwnAllocations};
 use crate::contract::{HostReport, NodeEvent, Outputs};
 use crate::engine::Node;
 use crate::snapshot::snapshot;
@@ -79,16 +81,30 @@ impl HostHealth {
         faults
     }
 
-    /// True if an allocation has to leave. One that an earlier boot has marked does not wait again.
-    fn must_move(&self, view: &View, own: &OwnAllocation) -> bool {
+    /// Selects the allocations that have to leave.
+    fn select_leaving(&self, view: &View, owned: &OwnAllocations) -> BTreeSet<AllocId> {
+        if self.moves_at.is_empty() || planted(Bug::FaultedHostKeeps) {
+            return BTreeSet::new();
+        }
+        let live = owned.map.iter().filter(|(_, own)| own.record.phase.is_live());
+        let (movable, staying): (Vec<_>, Vec<_>) = live.partition(|(_, own)| may_leave(view, own));
+        // A replica stops with its peer, so the peers of those that stay must stay too.
+        let needed = owned.find_peers(staying.into_iter().map(|(_, own)| own).collect());
+        movable.into_iter().filter(|(id, own)| self.is_due(own) && !needed.contains(id)).map(|(id, _)| *id).collect()
+    }
+
+    /// True if a fault has affected an allocation for long enough. One that an earlier boot marked does not wait again.
+    fn is_due(&self, own: &OwnAllocation) -> bool {
         let Some(spec) = own.spec() else { return false };
         let mut affecting = self.moves_at.iter().filter(|(fault, _)| fault.affects(&spec.workload));
         affecting.any(|(_, at)| at.is_none() || own.record.must_move)
-            && own.record.phase.is_live()
-            && own.is_movable()
-            && written_volumes(view, own).is_empty()
-            && !planted(Bug::FaultedHostKeeps)
     }
+}
+
+/// True if a successor may start beside an allocation: it has no data here, and its policy allows a second run.
+fn may_leave(view: &View, own: &OwnAllocation) -> bool {
+    let may_restart = own.spec().is_some_and(|spec| spec.restart.condition != RestartCondition::None);
+    may_restart && own.is_movable() && written_volumes(view, own).is_empty()
 }
 
 /// The unnamed volumes and shipped files on this node that an allocation mounts, and that containers have written to.
@@ -110,8 +126,9 @@ impl Node {
             self.republish_header();
             self.on_faults_changed(self.me, &before, now, out);
         }
-        let is_outdated = |own: &OwnAllocation| own.record.must_move != self.health.must_move(&self.view, own);
-        for id in self.select_own(|own| own.record.phase.is_live() && is_outdated(own)) {
+        let leaving = self.health.select_leaving(&self.view, &self.owned);
+        for id in self.select_own(|id, own| own.record.phase.is_live() && own.record.must_move != leaving.contains(&id))
+        {
             if let Some(own) = self.owned.map.get_mut(&id) {
                 own.record.must_move = !own.record.must_move;
             }
@@ -148,7 +165,7 @@ impl Node {
         let mut faults = self.config.header.faults.keys();
         let Some(why) = faults.find(|fault| fault.affects_state()).map(ToString::to_string) else { return };
         let waits = |own: &OwnAllocation| own.record.phase == Phase::Pending && own.durability != Durability::Durable;
-        for id in self.select_own(|own| waits(own) && !own.is_bound() && !self.has_unpublished_home(own)) {
+        for id in self.select_own(|_, own| waits(own) && !own.is_bound() && !self.has_unpublished_home(own)) {
             self.stop(id, &why, now, out);
         }
     }
@@ -160,8 +177,8 @@ impl Node {
         self.gossip.disk_stall().is_some() && written_volumes(&self.view, own).into_iter().any(is_unpublished)
     }
 
-    fn select_own(&self, is_selected: impl Fn(&OwnAllocation) -> bool) -> Vec<AllocId> {
-        self.owned.map.iter().filter(|(_, own)| is_selected(own)).map(|(id, _)| *id).collect()
+    fn select_own(&self, is_selected: impl Fn(AllocId, &OwnAllocation) -> bool) -> Vec<AllocId> {
+        self.owned.map.iter().filter(|(id, own)| is_selected(**id, own)).map(|(id, _)| *id).collect()
     }
 
     /// The fault of this host that affects an own allocation.

@@ -2,7 +2,9 @@
 
 use dunlin_core::contract::{DataOrigin, DriverEvent, HostReport, ProbeOutcome, WrittenData};
 use dunlin_core::query;
-use dunlin_gossip::model::{DataOwner, DriverKind, Probe, Service, VolumeName};
+use dunlin_gossip::model::{
+    Affinity, ContainerOption, DataOwner, DriverKind, Peer, Probe, RestartCondition, Service, VolumeName, Workload,
+};
 
 use super::failures::{container, with_engines};
 use super::*;
@@ -202,9 +204,9 @@ fn hung_disk_is_reported_and_its_claims_go_to_other_nodes() {
     cluster.until("it has recovered", 5, |f| all_list(f, &[]));
 }
 
-/// Reports that the first container of a host has written to an unnamed volume.
+/// Reports that the last container of a host has written to an unnamed volume.
 fn write_volume(cluster: &mut Cluster, n: usize) {
-    let start = &cluster.hosts[n].starts[0];
+    let start = cluster.hosts[n].starts.last().expect("a start");
     let origin = DataOrigin::Owner(DataOwner::Volume { replica: start.replica.clone(), target: "/data".into() });
     let written = WrittenData { volume: VolumeName("first".into()), origin, alloc: Some(start.alloc), since: None };
     report(cluster, n, DriverEvent::Written(Box::new(written)));
@@ -232,4 +234,48 @@ fn running_replica_with_a_written_volume_stays_on_a_dead_engine() {
     set_engine(&mut cluster, n, false);
     cluster.run(Duration::from_secs(100));
     assert!(cluster.hosts[n].running.contains_key(&cluster.hosts[n].starts[0].alloc));
+}
+
+#[test]
+fn data_whose_home_waits_for_a_full_disk_keeps_its_replica_beyond_max_attempts() {
+    let mut web = container();
+    web.spec.restart.max_attempts = Some(1);
+    let (mut cluster, n) = running(web);
+    fill_disk(&mut cluster, n);
+    write_volume(&mut cluster, n);
+    for _ in 0..2 {
+        cluster.run(Duration::from_secs(2));
+        cluster.exit(n, cluster.hosts[n].starts[0].alloc, Exit::Code(1));
+    }
+    cluster.run(Duration::from_secs(100));
+    assert!((0..3).all(|other| other == n || cluster.hosts[other].starts.is_empty()), "{}", cluster.describe());
+}
+
+#[test]
+fn running_service_that_never_restarts_does_not_start_again_elsewhere() {
+    let mut import = container();
+    import.spec.restart.condition = RestartCondition::None;
+    let (mut cluster, n) = running(import);
+    set_engine(&mut cluster, n, false);
+    cluster.run(Duration::from_secs(100));
+    assert_eq!(cluster.hosts.iter().map(|host| host.starts.len()).sum::<usize>(), 1, "{}", cluster.describe());
+}
+
+#[test]
+fn peer_stays_on_a_full_disk_with_the_data_of_its_user() {
+    let vpn = key("vpn").service;
+    let mut client = container();
+    client.spec.ports.clear();
+    client.spec.placing.affinities =
+        vec![Affinity { stack: None, service: vpn.clone(), label: None, anti: false, weight: None }];
+    let Workload::Docker(image) = &mut client.spec.workload else { panic!("a container") };
+    image.options.push(ContainerOption::NetworkOf(Peer::Service(vpn)));
+    let mut cluster = with_engines(3);
+    cluster.deploy(0, &[("vpn", container()), ("client", client)]);
+    cluster.until("both are up", 20, |f| f.is_up("client", 1));
+    let (_, n) = cluster.placed("client")[0];
+    fill_disk(&mut cluster, n);
+    write_volume(&mut cluster, n);
+    cluster.run(Duration::from_secs(100));
+    assert!((0..3).all(|other| other == n || cluster.hosts[other].starts.is_empty()), "{}", cluster.describe());
 }
