@@ -3,14 +3,18 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
+use std::sync::mpsc;
 
+use dunlin_store::{Descriptor, Digest, Manifest};
 use dunlin_tests::cluster::{TIMEOUT, text};
 use dunlin_tests::env::{has_program, skip_test};
 use dunlin_tests::hosts::{Host, Hosts, can_run, write_random};
 use dunlin_tests::wait::until;
 use nix::mount::{MntFlags, MsFlags};
-use serde_json::Value;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 
 const MIB: u64 = 1 << 20;
@@ -269,4 +273,74 @@ fn old_builds_make_room_for_new_ones() {
     }
     let listed = host.json(&["image", "ls"]).expect("images").to_string();
     assert!(digests[4..].iter().all(|digest| listed.contains(digest)), "the last two builds stay: {listed}");
+    upload_outlasts_the_other_uploads_of_its_deploy(host, project.path());
+}
+
+/// Pushes as a deploy does whose first image has changed, and whose second is another tag of that repository.
+fn upload_outlasts_the_other_uploads_of_its_deploy(host: &Host, project: &Path) {
+    for name in ["web:worker", "tool:1"] {
+        write_random(&project.join("assets"), 1_000);
+        host.docker(&["import", &pack(host, project, &["assets"]), name]).expect("docker import");
+    }
+    for name in ["web:worker", "web:1", "tool:1"] {
+        run(host, &["image", "push", name]).expect("the store has room");
+    }
+    find_image(host, "web:worker").expect("the first upload is still there");
+}
+
+/// Serves an image whose layer stalls after its headers. Returns the registry's address, and the layer's connections.
+fn serve_stalled_image(host: &Host) -> (SocketAddr, mpsc::Receiver<TcpStream>) {
+    let describe = |content: &[u8]| Descriptor { digest: Digest::of(content), size: content.len() as u64 };
+    let layer = describe(&vec![0; 1_000_000]);
+    let config = json!({"os": "linux", "rootfs": {"type": "layers", "diff_ids": [layer.digest]}}).to_string();
+    let manifest = Manifest::write(&describe(config.as_bytes()), std::slice::from_ref(&layer));
+    let kind = Manifest::parse(&manifest).expect("a manifest").media_type().to_owned();
+    let listener = host.within(|| TcpListener::bind("127.0.0.1:0")).expect("a socket");
+    let address = listener.local_addr().expect("an address");
+    let (sender, stalled) = mpsc::channel();
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            let mut reader = BufReader::new(&stream);
+            // A TLS handshake gets no answer.
+            if !reader.fill_buf().is_ok_and(|start| start.first().is_some_and(u8::is_ascii_uppercase)) {
+                continue;
+            }
+            let request: String = reader.lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
+            if request.contains(layer.digest.as_str()) {
+                let _client_left = stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 1000000\r\n\r\n");
+                let _test_has_ended = sender.send(stream);
+                continue;
+            }
+            let body = if request.contains("/manifests/") { manifest.as_slice() } else { config.as_bytes() };
+            let Descriptor { digest, size } = describe(body);
+            let head = format!(
+                "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-type: {kind}\r\ncontent-length: {size}\r\n\
+                 docker-content-digest: {digest}\r\n\r\n"
+            );
+            let body = if request.starts_with("HEAD") { &[] } else { body };
+            let _client_left = stream.write_all(&[head.as_bytes(), body].concat());
+        }
+    });
+    (address, stalled)
+}
+
+#[test]
+fn stalled_pull_ends_when_its_stack_is_removed() {
+    if !can_run("stalled_pull_ends_when_its_stack_is_removed") {
+        return;
+    }
+    let mut hosts = Hosts::new(1);
+    hosts.form_cluster(&[], &NO_NETWORK);
+    let host = &hosts.all[0];
+    let (registry, stalled) = serve_stalled_image(host);
+    let file = hosts.write_file("shop", &format!("services: {{web: {{image: '{registry}/web:1'}}}}"));
+    run(host, &["deploy", "--stack", "shop", "-f", &file.display().to_string()]).expect("a deploy");
+    let mut download = stalled.recv_timeout(TIMEOUT).expect("the engine asks for the layer");
+
+    run(host, &["rm", "shop"]).expect("the stack is removed");
+    // Docker closes the connection of a cancelled download only when the next byte arrives.
+    until("the engine to hang up", TIMEOUT, || match download.write_all(&[0]) {
+        Ok(()) => Err("it still downloads".to_owned()),
+        Err(_) => Ok(()),
+    });
 }

@@ -41,6 +41,7 @@ impl ImageStore {
         is_by_hand: bool,
     ) -> Result<Option<Result<String, String>>, Problem> {
         let facts = self.facts().await?;
+        self.deployed.record(&self.disk.entries(), &facts.in_use);
         let inventories = self.inventories(facts.members.keys().copied().collect()).await;
         // The clock of the node that pushed last may be ahead of this one.
         let last = current(inventories.values().flat_map(|inventory| &inventory.images)).get(name).map(|e| e.pushed_ms);
@@ -148,6 +149,7 @@ pub(super) async fn maintain(store: Arc<ImageStore>) {
             continue;
         }
         let Ok(facts) = store.facts().await else { return };
+        store.deployed.record(&store.disk.entries(), &facts.in_use);
         if is_sweep_due {
             store.sweep(&facts).await;
             next_sweep = Instant::now() + SWEEP_EVERY;

@@ -1,5 +1,6 @@
 //! Makes room on the disks of the store and of the engine. [`dunlin_core::images::eviction`] decides which images go.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use dunlin_store::{Digest, Entry};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
-use super::store::ImageStore;
+use super::store::{ImageStore, lock};
 use crate::driver::Drivers;
 use crate::host::clock;
 
@@ -28,6 +29,25 @@ pub(super) struct EngineRelief {
     drivers: OnceLock<Weak<Drivers>>,
     /// When the engine last did so. The lock is held while it does.
     last: Mutex<Option<Instant>>,
+}
+
+/// The uploads that a revision has named since they were pushed, each with the time of that push.
+///
+/// Any other recent upload may belong to a deploy that is still uploading, and then exists nowhere else.
+#[derive(Debug, Default)]
+pub(super) struct DeployedUploads(std::sync::Mutex<BTreeSet<(StoredImage, u64)>>);
+
+impl DeployedUploads {
+    /// Records the entries that are in use, and forgets those that have left the store.
+    pub(super) fn record(&self, entries: &[Entry], in_use: &BTreeSet<StoredImage>) {
+        let mut deployed = lock(&self.0);
+        let uploads = entries.iter().map(|entry| (identify(entry), entry.pushed_ms));
+        *deployed = uploads.filter(|upload| in_use.contains(&upload.0) || deployed.contains(upload)).collect();
+    }
+
+    fn contains(&self, held: &HeldImage) -> bool {
+        lock(&self.0).contains(&(held.image.clone(), held.pushed_ms))
+    }
 }
 
 fn identify(entry: &Entry) -> StoredImage {
@@ -59,8 +79,12 @@ impl ImageStore {
             pushed_ms: entry.pushed_ms,
             idle: Duration::from_millis(now_ms.saturating_sub(entry.used_ms)),
         };
-        let held: Vec<HeldImage> = self.disk.entries().iter().map(describe).collect();
+        let mut held: Vec<HeldImage> = self.disk.entries().iter().map(describe).collect();
         let needs = self.handle.image_needs().await?;
+        let awaits_deploy = |held: &HeldImage| {
+            held.idle < GRACE && !needs.contains_key(&held.image.to_string()) && !self.deployed.contains(held)
+        };
+        held.retain(|held| !awaits_deploy(held));
         let (early, late): (Vec<_>, Vec<_>) =
             order_evictions(&held, &needs).into_iter().partition(|(least, _)| *least == Pressure::Low);
         self.evict_in_order(early, bytes).await?;
@@ -145,5 +169,32 @@ pub(super) async fn maintain(store: Arc<ImageStore>, drivers: Arc<Drivers>) {
             store.release_images(&drivers, Pressure::None).await;
             next_release = Instant::now() + RELEASE_EVERY;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn upload_counts_as_deployed_from_its_first_use_until_its_next_push() {
+        let entry = |pushed_ms| Entry {
+            name: "web:1".to_owned(),
+            digest: Digest::of(b""),
+            bytes: 0,
+            architecture: None,
+            pushed_ms,
+            by_hand_ms: 0,
+            used_ms: 0,
+        };
+        let (image, deployed) = (identify(&entry(1)), DeployedUploads::default());
+        let is_deployed_after = |pushed_ms, is_in_use: bool| {
+            deployed.record(&[entry(pushed_ms)], &is_in_use.then(|| image.clone()).into_iter().collect());
+            deployed.contains(&HeldImage { image: image.clone(), pushed_ms, idle: Duration::ZERO })
+        };
+        assert!(!is_deployed_after(1, false));
+        assert!(is_deployed_after(1, true));
+        assert!(is_deployed_after(1, false), "its revision has left the history");
+        assert!(!is_deployed_after(2, false), "it was pushed again");
     }
 }

@@ -20,7 +20,7 @@ use hyper::body::Body;
 use tokio::sync::OnceCell;
 use tokio::time::timeout;
 
-use super::eviction::EngineRelief;
+use super::eviction::{DeployedUploads, EngineRelief};
 use super::fetch::Transfers;
 use super::registry::Endpoint;
 use crate::api::call::LoopHandle;
@@ -42,6 +42,7 @@ pub(crate) struct ImageStore {
     pub(super) net: Net,
     pub(super) transfers: Transfers,
     pub(super) relief: EngineRelief,
+    pub(super) deployed: DeployedUploads,
     pub(super) endpoint: OnceCell<Endpoint>,
     pub(super) handle: LoopHandle,
     /// True if the node shares the images that it pulls from registries, and uses those of its peers.
@@ -57,6 +58,7 @@ impl ImageStore {
             net,
             transfers: Transfers::default(),
             relief: EngineRelief::default(),
+            deployed: DeployedUploads::default(),
             endpoint: OnceCell::new(),
             handle,
             is_cache_on,
