@@ -137,6 +137,10 @@ fn stacks_with_one_image_name_keep_their_own_builds(first: &Host, second: &Host)
 
     deploy(first, "blog", 1);
     assert_eq!(run_in(second, "blog/app", "echo $CODE"), "blog", "a new stack does not take the engine's image");
+
+    first.docker(&["tag", "shop-web", "app"]).expect("docker tag");
+    let printed = deploy(first, "blog", 1);
+    assert!(printed.contains("this host's app may be a build of stack"), "{printed}");
 }
 
 /// Debian's `docker-registry` with a password, on the loopback address of one host. Engines use no TLS there.

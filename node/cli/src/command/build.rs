@@ -106,7 +106,14 @@ pub(super) fn build_images(
         let Some(image) = project.builds.get(name).map(|build| build.image.clone()) else { continue };
         let reference = match (source, find_stored(&stored, &image)) {
             _ if containers_of(project, &image).next().is_none() => continue,
-            (Source::NewBuild | Source::LocalImage, _) => image::push(client, &image)?,
+            (Source::NewBuild, _) => image::push(client, &image)?,
+            (Source::LocalImage, _) => {
+                // An image does not say from which project it was built by hand.
+                if let Some(other) = find_stacks_running(&stored, &image).find(|other| *other != stack) {
+                    eprintln!("warning: this host's {image} may be a build of stack {other}; --build makes a new one");
+                }
+                image::push(client, &image)?
+            }
             (Source::Store, Some(found)) => {
                 reused.extend(containers_of(project, &image).map(|(service, _)| service.clone()));
                 found.to_string()
@@ -125,11 +132,11 @@ pub(super) fn build_images(
     Ok(reused)
 }
 
-/// True if a service of the stack runs a stored image of this name.
-fn is_run_by(stack: &str, stored: &[ImageRow], image: &str) -> bool {
-    let Ok(name) = store_name(image) else { return false };
-    let mut services = stored.iter().filter(|row| !row.cached && row.name == name).flat_map(|row| &row.services);
-    services.any(|service| service.split_once('/').is_some_and(|(of, _)| of == stack))
+/// The stacks that run a stored image of this name, once for each of their services.
+fn find_stacks_running<'a>(stored: &'a [ImageRow], image: &str) -> impl Iterator<Item = &'a str> + use<'a> {
+    let name = store_name(image).ok();
+    let rows = stored.iter().filter(move |row| !row.cached && Some(&row.name) == name.as_ref());
+    rows.flat_map(|row| &row.services).filter_map(|service| Some(service.split_once('/')?.0))
 }
 
 /// The image that was pushed last under this name.
@@ -208,7 +215,7 @@ impl<'a> Run<'a> {
             let may_pull = matches!(&service.spec.workload, Workload::Docker(container) if container.may_pull());
             let (policy, local) = (project.pulls.get(name).copied(), image::classify(client, &build.image));
             let is_stored = find_stored(stored, &build.image).is_some();
-            let is_running = is_run_by(stack, stored, &build.image);
+            let is_running = find_stacks_running(stored, &build.image).any(|running| running == stack);
             let facts = Facts { build, flags, policy, may_pull, local, is_stored, is_running };
             let source = facts.source(|| is_in_registry(client, &build.image));
             match source {
