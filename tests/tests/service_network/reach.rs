@@ -129,7 +129,7 @@ fn service_at_a_fixed_address_is_a_name_server(hosts: &Hosts, Stacks { db, .. }:
     expect_page(&mail, "http://web/", "web");
 }
 
-fn deploy_warns_of_a_network_that_exists_in_docker(hosts: &Hosts, Stacks { web, .. }: &Stacks) {
+fn deploy_warns_of_a_network_that_exists_in_docker(hosts: &Hosts, Stacks { client, web, .. }: &Stacks) {
     let [h1, h2] = &hosts.all[..] else { unreachable!() };
     let plan = || {
         let file = hosts.write_file(
@@ -141,13 +141,19 @@ fn deploy_warns_of_a_network_that_exists_in_docker(hosts: &Hosts, Stacks { web, 
     };
     h2.docker(&["network", "create", "proxy"]).expect("a network");
     assert!(!plan().contains("is not joined"), "nothing is in that network");
-    h2.docker(&["run", "-d", "--name", "ingress", "--network", "proxy", "busybox", "sleep", "1000"]).expect("a proxy");
+    let script = "echo ingress >/index.html; exec httpd -f -h /";
+    let proxy =
+        ["run", "-d", "--name", "ingress", "--network", "proxy", "-p", "8088:80", "busybox", "sh", "-c", script];
+    h2.docker(&proxy).expect("a proxy");
     until("the warning", TIMEOUT, || match plan() {
         warnings if warnings.contains("network proxy on h2 is not joined") && warnings.contains("ingress") => Ok(()),
         warnings => Err(warnings),
     });
 
-    // The warning's remedy.
+    // The warning's remedy, in both directions.
+    for service in [web, client] {
+        expect_page(service, &format!("http://{}:8088/", h2.address), "ingress");
+    }
     let published = format!("http://{}:8080/", h2.address);
     assert_eq!(
         h2.docker(&["exec", "ingress", "/bin/busybox", "wget", "-qO-", &published]),

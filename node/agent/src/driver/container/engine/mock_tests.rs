@@ -5,6 +5,7 @@ use std::net::TcpListener;
 use std::os::unix::net::UnixListener;
 
 use dunlin_core::images::{LocalImage, Lookup, Resolved};
+use futures_util::FutureExt as _;
 use rustls::pki_types::PrivateKeyDer;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 use serde_json::{Value, json};
@@ -108,6 +109,10 @@ impl Fixture {
                 _ if request.contains("/_ping") => (200, Value::Null),
                 _ if request.contains("/info") => (200, info.clone()),
                 _ if request.contains("/containers/json") => (200, json!([])),
+                _ if request.contains("/containers/0f/json") => (200, json!({"Id": "0f"})),
+                _ if request.contains("/containers/create") => {
+                    (201, json!({"Id": "0f", "Warnings": ["Limitation discarded."]}))
+                }
                 _ if request.contains("/images/") && !image.is_null() => (200, image.clone()),
                 _ if request.contains("/distribution/") && request.contains("limited") => {
                     (429, json!({"message": "toomanyrequests: \u{1b}[31myour\nlimit is reached"}))
@@ -252,6 +257,14 @@ async fn doctor_warns_of_an_engine_without_memory_limits() {
     let fixture = Fixture::new(Product::Docker, Value::Null).await;
     let row = crate::engines::check_limits(&fixture.drivers).await.unwrap();
     assert!(row.seen.starts_with("memory limits are not enforced"), "{row:?}");
+}
+
+#[tokio::test]
+async fn warning_about_a_new_container_becomes_an_event() {
+    let fixture = Fixture::new(Product::Docker, json!({"Id": digest('c')})).await;
+    fixture.drivers.shared.engine.create_container(&container_spec(AllocId(1))).await.unwrap();
+    let event = fixture.drivers.next_engine_warning().now_or_never().unwrap();
+    assert_eq!(event.to_string(), "the container engine warns about t/sum: Limitation discarded.");
 }
 
 /// Each caller's future contains this one, and an unoptimised build copies them all on the stack.
