@@ -244,6 +244,9 @@ impl Scheduler {
         let view = cluster.view;
         match view.ownership(replica, force.revision) {
             Ownership::Unowned => view.stopping_on(replica, &force.service.spec).is_none(),
+            Ownership::Draining | Ownership::Owned if view.may_have_unpublished_home(replica, &force.service.spec) => {
+                false
+            }
             // A job finishes on the drained node instead of starting again elsewhere.
             Ownership::Draining => {
                 let is_current = || view.of_replica(replica).any(|(_, _, alloc)| alloc.revision == force.revision);

@@ -19,6 +19,11 @@ use crate::storage::mounts::mounts_implicitly;
 /// The volumes and files of each owner.
 pub(super) type Index = BTreeMap<DataOwner, BTreeSet<VolumeName>>;
 
+/// True if a replica gets a home once its container writes to an unnamed volume or a shipped file.
+const fn may_get_home(replica: &ReplicaKey, spec: &ServiceSpec) -> bool {
+    matches!((&spec.workload, replica.slot), (Workload::Docker(_), Slot::Number(_)))
+}
+
 impl View {
     /// Updates the index after a volume's home has changed from `before`.
     pub(super) fn index_implicit(&mut self, volume: &VolumeName, before: Option<&Home>) {
@@ -97,9 +102,20 @@ impl View {
     /// The working node on which a replica's previous container is still stopping. That container may write its first
     /// data as it stops, so the replica cannot be placed yet.
     pub(crate) fn stopping_on(&self, replica: &ReplicaKey, spec: &ServiceSpec) -> Option<NodeId> {
-        let may_get_home = matches!((&spec.workload, replica.slot), (Workload::Docker(_), Slot::Number(_)));
+        let may_get_home = may_get_home(replica, spec);
         let stopping = self.of_replica(replica).filter(|(_, _, alloc)| may_get_home && alloc.phase == Phase::Stopping);
         stopping.map(|(node, ..)| node).find(|node| self.is_up(*node) && self.faults_of(*node).next().is_none())
+    }
+
+    /// True if a replica's container runs on a node that cannot write its state, and that node has not asked for a
+    /// successor. The container may have data whose home is not published yet.
+    pub(crate) fn may_have_unpublished_home(&self, replica: &ReplicaKey, spec: &ServiceSpec) -> bool {
+        may_get_home(replica, spec)
+            && self.of_replica(replica).any(|(node, _, alloc)| {
+                alloc.phase.is_live()
+                    && !alloc.must_move
+                    && self.faults_of(node).any(|(fault, _)| fault.affects_state())
+            })
     }
 
     /// The implicit data that ties all replicas of a service to a node.

@@ -3,7 +3,8 @@
 use dunlin_core::contract::{DataOrigin, DriverEvent, HostReport, ProbeOutcome, WrittenData};
 use dunlin_core::query;
 use dunlin_gossip::model::{
-    Affinity, ContainerOption, DataOwner, DriverKind, Peer, Probe, RestartCondition, Service, VolumeName, Workload,
+    Affinity, ContainerOption, DataOwner, DriverKind, Peer, Probe, RestartCondition, RolloutPolicy, Service,
+    UpdateOrder, UpdatePolicy, VolumeName, Workload,
 };
 
 use super::failures::{container, with_engines};
@@ -220,6 +221,39 @@ fn data_whose_home_waits_for_a_full_disk_keeps_its_replica_on_that_host() {
     cluster.run(Duration::from_secs(100));
     cluster.hosts[n].fails_starts = true;
     cluster.exit(n, cluster.hosts[n].starts[0].alloc, Exit::Code(1));
+    cluster.run(Duration::from_secs(100));
+    assert!((0..3).all(|other| other == n || cluster.hosts[other].starts.is_empty()), "{}", cluster.describe());
+}
+
+#[test]
+fn drain_of_a_full_disk_moves_only_replicas_without_data() {
+    for has_data in [true, false] {
+        let (mut cluster, n) = running(container());
+        fill_disk(&mut cluster, n);
+        if has_data {
+            write_volume(&mut cluster, n);
+        }
+        cluster.run(Duration::from_secs(1));
+        let edit = OrderEdit::Drain { deadline: None };
+        let drain = Request::Order { node: id(n), edit, ack: Ack::Default, timeout: Duration::from_secs(5) };
+        let request = cluster.request((n + 1) % 3, drain);
+        written(&cluster.reply(request));
+        cluster.run(Duration::from_secs(100));
+        let has_moved = (0..3).any(|other| other != n && !cluster.hosts[other].starts.is_empty());
+        assert_eq!(has_moved, !has_data, "{}", cluster.describe());
+    }
+}
+
+#[test]
+fn start_first_update_waits_for_data_whose_home_waits_for_a_full_disk() {
+    let (mut cluster, n) = running(container());
+    fill_disk(&mut cluster, n);
+    write_volume(&mut cluster, n);
+    cluster.run(Duration::from_secs(1));
+    let mut next = container();
+    next.spec.environment.insert("VERSION".into(), "2".into());
+    let update = UpdatePolicy { order: UpdateOrder::StartFirst, ..UpdatePolicy::default() };
+    cluster.deploy_with((n + 1) % 3, &[("web", next)], RolloutPolicy { update, ..RolloutPolicy::default() });
     cluster.run(Duration::from_secs(100));
     assert!((0..3).all(|other| other == n || cluster.hosts[other].starts.is_empty()), "{}", cluster.describe());
 }
