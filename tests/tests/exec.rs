@@ -147,7 +147,10 @@ fn run_refuses_the_name_of_a_service_and_warns_of_unread_input() {
         command.current_dir(project.path()).stdin(input).output().expect("it starts")
     };
 
-    for service in ["echo", "web"] {
+    let deployed = cluster.nodes[0].run(&["run", "--detach", "--stack", "shop", "--name", "db", "--", "true"]);
+    assert!(deployed.status.success(), "{}", text(&deployed.stderr));
+
+    for service in ["echo", "web", "shop/db", "shop/db.1"] {
         let refused = run(&[service, "hello"], Stdio::null());
         let message = text(&refused.stderr);
         assert_eq!(refused.status.code(), Some(2), "{message}");

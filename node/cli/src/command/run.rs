@@ -22,7 +22,7 @@ use crate::client::{Client, percent_encode};
 use crate::failure::Failure;
 use crate::render;
 use crate::render::table::cell;
-use crate::rows::AllocationRow;
+use crate::rows::{AllocationRow, ServiceRow};
 
 /// How often the job's row is checked. If that takes a request to an older agent, the interval doubles up to the maximum
 /// while nothing changes. The end of the output cuts it short.
@@ -38,7 +38,7 @@ pub(super) fn run(client: &Client, args: &Run) -> CommandResult {
     if let Some((option, remedy)) = args.unsupported.first_given() {
         return Err(Failure::usage(format!("dunlin run does not support {option}"), remedy));
     }
-    reject_service_name(args)?;
+    reject_service_name(client, args)?;
     let name = args.name.clone().unwrap_or_else(unused_name);
     if input::is_pending() {
         eprintln!("warning: the job does not get standard input; `dunlin exec SERVICE CMD` passes it on");
@@ -84,16 +84,25 @@ pub(super) fn run(client: &Client, args: &Run) -> CommandResult {
 }
 
 /// Refuses `dunlin run SERVICE`. Docker Compose runs that service, and dunlin would run the host's program of that name.
-fn reject_service_name(args: &Run) -> Result<(), Failure> {
+fn reject_service_name(client: &Client, args: &Run) -> Result<(), Failure> {
     let Some(first) = args.command.first().filter(|_| args.image.is_none()) else { return Ok(()) };
     let follows_dashes = std::env::args_os().rev().nth(args.command.len()).is_some_and(|word| word == "--");
-    if follows_dashes || !project::has_service(first) {
+    if follows_dashes || !(project::has_service(first) || is_deployed(client, first)?) {
         return Ok(());
     }
     Err(Failure::usage(
-        format!("{first} is a service of this project, but `dunlin run` would start the host's program {first}"),
+        format!("{first} names a service, but `dunlin run` would start the host's program {first}"),
         format!("for the service, use `dunlin exec {first} CMD`; for the host's program, `dunlin run -- {first}`"),
     ))
+}
+
+/// True if `name` is a deployed service or its replica, as `dunlin ps` prints it: `shop/db` or `shop/db.1`.
+fn is_deployed(client: &Client, name: &str) -> Result<bool, Failure> {
+    if name.starts_with(['/', '.']) || !name.contains('/') {
+        return Ok(false);
+    }
+    let service = name.split_once('.').map_or(name, |(service, _)| service);
+    Ok(client.get::<Vec<ServiceRow>>("services")?.iter().any(|row| row.service == service))
 }
 
 /// Generates a name that is very likely unused. The cluster rejects a duplicate.
