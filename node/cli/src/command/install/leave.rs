@@ -55,10 +55,22 @@ pub(super) fn leave(
         Err(_) => Ok(has_exited()? && has_peers(data_dir).is_ok_and(|has_peers| !has_peers)),
     };
     if !wait_until(REMOVAL_TIMEOUT, is_removed)? {
-        return Err(stays_drained("no other node has removed it; they may run an older version"));
+        let nodes: Vec<NodeRow> = client.get("nodes").unwrap_or_default();
+        return Err(stays_drained(explain_missing_removal(&nodes)));
     }
     wait_until(EXIT_TIMEOUT, has_exited)?;
     render::print_line(&format!("node {} has left the cluster", me.name))
+}
+
+/// Says why no peer has removed this node. `nodes` is empty if the agent does not answer.
+fn explain_missing_removal(nodes: &[NodeRow]) -> &'static str {
+    if nodes.is_empty() {
+        "its agent does not answer"
+    } else if nodes.iter().any(|node| !node.me && node.state == "alive") {
+        "no other node has removed it; they may be out of reach, or run an older version"
+    } else {
+        "no other node answers; check this host's network"
+    }
 }
 
 /// True for another node that is not known to be down. A suspect node is usually only slow.
@@ -112,4 +124,20 @@ fn wait_until(timeout: Duration, condition: impl Fn() -> Result<bool, Failure>) 
         std::thread::sleep(POLL_INTERVAL);
     }
     Ok(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn version_is_suspected_only_if_a_peer_is_alive() {
+        let explain = |peer: &str| {
+            let me = NodeRow { me: true, state: "alive".to_owned(), ..NodeRow::default() };
+            explain_missing_removal(&[me, NodeRow { state: peer.to_owned(), ..NodeRow::default() }])
+        };
+        assert!(explain("alive").contains("older version"));
+        assert_eq!(explain("suspect"), "no other node answers; check this host's network");
+        assert_eq!(explain("down"), "no other node answers; check this host's network");
+    }
 }

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use dunlin_agent::network::RemovalError;
 use dunlin_agent::uninstall::{UninstallError, delete_state, has_peers, remove_workloads_and_network};
 use dunlin_net::{Credentials, NodeKeys};
 
@@ -58,7 +59,30 @@ pub(crate) fn run(args: &Uninstall, data_dir: &Path) -> CommandResult {
 }
 
 fn failure(error: &UninstallError) -> Failure {
-    Failure::new(Kind::Failed, error.to_string(), "fix that, then repeat the command")
+    Failure::new(Kind::Failed, error.to_string(), choose_remedy(error))
+}
+
+/// The action that lets a repeated uninstall continue. Some errors name theirs already.
+const fn choose_remedy(error: &UninstallError) -> &'static str {
+    match error {
+        UninstallError::AgentRuns(_)
+        | UninstallError::NoEngine
+        | UninstallError::StillRunning(_)
+        | UninstallError::Network(RemovalError::AgentRuns(_)) => "then repeat the command",
+        // After a full disk, Docker keeps the endpoints of removed containers until it restarts.
+        UninstallError::Network(RemovalError::Engine(_)) => {
+            "make room if the disk is full, restart Docker or Podman, then repeat the command"
+        }
+        UninstallError::Network(RemovalError::Firewall(_) | RemovalError::Tunnel(_)) => {
+            "run `dunlin node remove-network` as root, then repeat the command"
+        }
+        UninstallError::Setup(_)
+        | UninstallError::Disk(_)
+        | UninstallError::System { .. }
+        | UninstallError::Network(RemovalError::Lock(_) | RemovalError::System(_)) => {
+            "check the data directory's permissions and free space, then repeat the command"
+        }
+    }
 }
 
 fn confirm(args: &Uninstall) -> Result<(), Failure> {
@@ -157,4 +181,15 @@ fn remove_state(layout: &Layout) -> Result<(), Failure> {
         }
     }
     if layout.is_this_host() { system::remove_group(&data_dir) } else { Ok(()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn remedy_for_a_network_that_the_engine_keeps_is_a_restart() {
+        let error = UninstallError::Network(RemovalError::Engine("endpoint ep-1 not found".to_owned()));
+        assert!(choose_remedy(&error).contains("restart Docker"));
+    }
 }
