@@ -77,7 +77,7 @@ impl Node {
         own.start_job_timer(now, Duration::ZERO);
         (own.resend, own.resends) = (None, 0);
         if own.engine_lost_at.take().is_some() {
-            own.record.detail = "the container engine was away".to_string();
+            own.record.detail = super::outage::ENGINE_WAS_AWAY.to_string();
         }
         own.set_endpoint(instance, &self.config.header, now);
         if own.spec().is_some_and(|s| s.health.is_some()) {

@@ -12,7 +12,7 @@ mod fetch;
 pub(crate) mod learn;
 mod linger;
 mod loser;
-mod outage;
+pub(crate) mod outage;
 pub(crate) mod past;
 mod peers;
 mod port;

@@ -89,6 +89,25 @@ fn container_stays_on_its_node_when_the_engine_restarts() {
 }
 
 #[test]
+fn problem_does_not_wait_for_an_engine_that_is_back() {
+    let (mut cluster, n) = after_engine_stop();
+    cluster.hosts[1 - n].node.as_mut().expect("an agent").keep_journal();
+    // The peer learns of the exit and of the wait in one record.
+    cluster.cut.insert((0, 1));
+    cluster.run(Duration::from_secs(2));
+    cluster.cut.clear();
+    cluster.run(Duration::from_secs(10));
+    cluster.hosts[n].engine_down = false;
+    let drivers = vec![DriverKind::Exec, DriverKind::Docker];
+    cluster.enqueue(n, Duration::ZERO, Input::Driver(DriverEvent::Drivers(drivers)));
+    cluster.until("it is up again", 10, |f| f.is_up("web", 1));
+    cluster.run(Duration::from_secs(14));
+    let rows = query::problems(cluster.hosts[1 - n].node.as_ref().expect("an agent"), cluster.wall());
+    let crash = rows.iter().find(|row| row.replica.is_some()).expect("the crash");
+    assert_eq!(crash.text, "1 replica has crashed: the container engine was away");
+}
+
+#[test]
 fn container_moves_when_the_engine_stays_down() {
     let (mut cluster, n) = after_engine_stop();
     cluster.until("it is up again", 35, |f| f.is_up("web", 1));

@@ -12,6 +12,7 @@ use dunlin_gossip::wire::RecordId;
 
 use super::{ProblemRow, count_of};
 use crate::allocation::ending::exit_code_in;
+use crate::allocation::outage::describe_past_wait;
 use crate::contract::{Fault, WaitReason};
 use crate::engine::Node;
 use crate::query::allocations::Waiting;
@@ -172,6 +173,7 @@ fn row(node: &Node, example: &Case<'_>, count: usize, wanted: usize) -> ProblemR
     let (view, replica) = (node.view(), replica_text(node.view(), example.replica));
     let (at, log, why, exit_code, restarts) = match example.source {
         Source::Allocation(at, id, alloc, why) => {
+            let why = if why == alloc.detail { why } else { describe_past_wait(why) };
             let text = if why.is_empty() { format!("its phase is {}", alloc.phase.as_str()) } else { why.to_string() };
             (Some(at), Some(Log { id, is_gone: false }), text, exit_code_in(why), alloc.restarts)
         }
