@@ -110,7 +110,7 @@ fn hosts_that_are_cut_apart_avoid_each_other_and_then_relay() {
         assert!(has_problem(third, "hosts-unreachable"));
         assert!(prints(third, "ps", "cut off from the containers on h1"));
     });
-    assert!(prints(third, "doctor", "do not reach each other's containers"));
+    assert!(prints(third, "doctor", "is cut off from the containers on"));
 
     third.sh("nft delete table ip own");
     expect_page(&client, "http://db/", "db");

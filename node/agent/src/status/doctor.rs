@@ -103,9 +103,10 @@ impl Agent {
         checks.push(records(&snapshot, &self.node.view().damaged().map(register_text).collect::<Vec<_>>()));
         checks.extend([replicas(&query::allocations(&self.node)), writers(&snapshot), queues(&snapshot)]);
         checks.extend(self.node.view().nodes().get(&self.me).and_then(|own| own.stated()).map(hosts::check_engine));
-        checks.push(hosts::check_faults(&query::host_problems(&self.node)));
+        let own_name = nodes.iter().find(|row| row.me).map_or("", |row| row.name.as_str());
+        checks.push(hosts::check_faults(&query::host_problems(&self.node), own_name));
         checks.push(network::check_participation(&self.network));
-        checks.push(network::check_hosts(&query::network_problems(&self.node)));
+        checks.push(network::check_hosts(&query::network_problems(&self.node), own_name));
         checks.extend(network::check_engine_rules(&self.network));
         let bound = self.net.local_addr();
         let header = self.node.view().nodes().get(&self.me).and_then(|own| own.stated());

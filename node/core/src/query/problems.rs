@@ -113,6 +113,11 @@ pub fn problems(node: &Node, wall: Wall) -> Vec<ProblemRow> {
     rows
 }
 
+/// The remedy of a host's problem. `dunlin doctor` checks the host that it runs on, so a shell comment names the host.
+fn suggest_doctor(host: &str) -> String {
+    format!("dunlin doctor # on {host}")
+}
+
 /// The problem of a node that is down or suspect.
 pub(super) fn of_node(node: &Node, id: NodeId) -> Option<ProblemRow> {
     let known = node.view().nodes().get(&id)?;
@@ -133,7 +138,7 @@ pub(super) fn of_node(node: &Node, id: NodeId) -> Option<ProblemRow> {
         // Two nodes can have one name.
         key: format!("{}:{name}:{id}", fault.code()),
         node: Some(name.clone()),
-        remedy: "dunlin doctor".to_string(),
+        remedy: suggest_doctor(&name),
         since_ms: node.journal.absent_since(id).map(|since| since.0),
         ..ProblemRow::new(&fault, "node", name, text)
     })

@@ -1,5 +1,7 @@
 //! Checks this host's container engine, and repeats the faults that other hosts report.
 
+use std::collections::BTreeSet;
+
 use dunlin_core::query::ProblemRow;
 use dunlin_gossip::model::{DriverKind, HostFault, NodeHeader};
 
@@ -22,10 +24,20 @@ pub(super) fn check_engine(header: &NodeHeader) -> CheckRow {
 }
 
 /// Lists the hosts whose engine or disk has failed.
-pub(super) fn check_faults(problems: &[ProblemRow]) -> CheckRow {
+pub(super) fn check_faults(problems: &[ProblemRow], own_name: &str) -> CheckRow {
     if problems.is_empty() {
         return check("hosts", Verdict::Ok, "no host reports a fault of its engine or disk", "");
     }
     let texts: Vec<String> = problems.iter().map(|problem| format!("{} {}", problem.subject, problem.text)).collect();
-    check("hosts", Verdict::Warn, texts.join("; "), "run `dunlin doctor` on those hosts")
+    check("hosts", Verdict::Warn, texts.join("; "), &suggest_hosts(problems, own_name))
+}
+
+/// The remedy for problems of hosts: names the other hosts on which `dunlin doctor` tells more.
+pub(super) fn suggest_hosts(problems: &[ProblemRow], own_name: &str) -> String {
+    let subjects = problems.iter().map(|problem| problem.subject.as_str());
+    let others: BTreeSet<&str> = subjects.filter(|name| *name != own_name).collect();
+    if others.is_empty() {
+        return "you are on that host: see the other checks".to_owned();
+    }
+    format!("run `dunlin doctor` on {}", Vec::from_iter(others).join(", "))
 }

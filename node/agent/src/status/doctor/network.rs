@@ -40,12 +40,12 @@ pub(super) fn check_engine_rules(network: &Network) -> Option<CheckRow> {
 }
 
 /// Repeats the problems that any node reports about the paths between hosts, or about its own host's network.
-pub(super) fn check_hosts(problems: &[ProblemRow]) -> CheckRow {
+pub(super) fn check_hosts(problems: &[ProblemRow], own_name: &str) -> CheckRow {
     if problems.is_empty() {
         return check(PATHS, Verdict::Ok, "no host reports a broken path or missing rules", "");
     }
     let texts: Vec<String> = problems.iter().map(|problem| format!("{} {}", problem.subject, problem.text)).collect();
-    check(PATHS, Verdict::Warn, texts.join("; "), "run `dunlin doctor` on those hosts")
+    check(PATHS, Verdict::Warn, texts.join("; "), &super::hosts::suggest_hosts(problems, own_name))
 }
 
 /// Checks the firewall, the routes and the tunnel. It waits for programs and pings, so it runs outside the loop.

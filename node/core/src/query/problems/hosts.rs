@@ -1,13 +1,12 @@
 //! Turns the faults that nodes report about their engines and disks into problems.
 
 use alloc::format;
-use alloc::string::ToString;
 use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::HostFault;
 
-use super::{ProblemRow, count_of};
+use super::{ProblemRow, count_of, suggest_doctor};
 use crate::contract::Fault;
 use crate::engine::Node;
 use crate::text::node_name;
@@ -41,7 +40,7 @@ pub(in crate::query) fn of_host(node: &Node, id: NodeId) -> Vec<ProblemRow> {
             // Two nodes can have one name.
             key: format!("{}:{name}:{id}", fault.code()),
             node: Some(name.clone()),
-            remedy: "dunlin doctor".to_string(),
+            remedy: suggest_doctor(&name),
             since_ms: Some(since.0),
             ..ProblemRow::new(&fault, "node", name.clone(), text)
         });

@@ -8,7 +8,7 @@ use core::cmp::Reverse;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Allocation, NetworkFaults};
 
-use super::ProblemRow;
+use super::{ProblemRow, suggest_doctor};
 use crate::contract::Fault;
 use crate::engine::Node;
 use crate::text::{listed, node_name};
@@ -33,7 +33,7 @@ fn of_host(view: &View, node: NodeId) -> Vec<ProblemRow> {
         found.push((Fault::NetworkFailed, format!("cannot update its service network: {failure}")));
     }
     if let Some(peers) = name_own_peers(view, node, |faults| &faults.unreachable) {
-        found.push((Fault::HostsUnreachable, format!("and {peers} do not reach each other's containers")));
+        found.push((Fault::HostsUnreachable, format!("is cut off from the containers on {peers}")));
     }
     if let Some(peers) = name_own_peers(view, node, |faults| &faults.relayed) {
         found.push((Fault::HostsRelayed, format!("reaches {peers} only through another host")));
@@ -48,7 +48,7 @@ fn of_host(view: &View, node: NodeId) -> Vec<ProblemRow> {
             // Two nodes can have one name.
             key: format!("{}:{name}:{node}", fault.code()),
             node: Some(name.clone()),
-            remedy: "dunlin doctor".to_string(),
+            remedy: suggest_doctor(&name),
             ..ProblemRow::new(&fault, "node", name, text)
         }
     });

@@ -74,7 +74,7 @@ fn cut_between_two_hosts_is_one_problem_on_every_node_until_it_heals() {
     report(&mut cluster, 1, unreachable(&[0]));
     cluster.run(Duration::from_secs(600));
     for n in 0..3 {
-        assert_eq!(problems(&cluster, n), ["hosts-unreachable: n0 and n1 do not reach each other's containers"]);
+        assert_eq!(problems(&cluster, n), ["hosts-unreachable: n0 is cut off from the containers on n1"]);
         assert_eq!(detail(&cluster, n, "n1"), "cut off from the containers on n0");
         assert_eq!(detail(&cluster, n, "n2"), "");
         assert!(cluster.hosts[n].node.as_ref().expect("an agent").has_broken_path());
@@ -90,7 +90,9 @@ fn host_that_nobody_reaches_is_the_subject_of_the_only_problem() {
     report(&mut cluster, 0, unreachable(&[2]));
     report(&mut cluster, 1, unreachable(&[2]));
     report(&mut cluster, 2, unreachable(&[0, 1]));
-    assert_eq!(problems(&cluster, 0), ["hosts-unreachable: n2 and n0, n1 do not reach each other's containers"]);
+    assert_eq!(problems(&cluster, 0), ["hosts-unreachable: n2 is cut off from the containers on n0, n1"]);
+    let rows = query::problems(cluster.hosts[0].node.as_ref().expect("an agent"), cluster.wall());
+    assert_eq!(rows[0].remedy, "dunlin doctor # on n2");
 }
 
 #[test]
