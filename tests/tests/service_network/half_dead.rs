@@ -137,7 +137,14 @@ fn container_that_ends_under_a_dead_engine_is_not_shown_as_ready() {
     host.stop("engine", Signal::SIGKILL);
     expect("the problem", &true, || problems(host).contains(&"engine-down h1".to_owned()));
     assert!(text(&host.dunlin("/", &["doctor"]).stdout).contains("fail  engine"));
+    assert!(text(&host.dunlin("/", &["doctor"]).stdout).contains("you are on that host"));
     assert_eq!(rows(host).expect("rows")[0]["ready"], true);
+    for command in [&["logs", "shop/web"][..], &["exec", "shop/web.1", "--", "true"]] {
+        let refused = host.dunlin("/", command);
+        let message = text(&refused.stderr);
+        assert_eq!(refused.status.code(), Some(1), "{message}");
+        assert!(message.contains("the host's container engine does not answer"), "{message}");
+    }
 
     kill(host, &web);
     expect("the exit", &Ok(Value::Bool(false)), || rows(host).map(|rows| rows[0]["ready"].clone()));

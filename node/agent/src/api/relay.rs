@@ -105,6 +105,7 @@ pub(crate) async fn logs(
     part: OutputRange,
 ) -> Result<Output, Problem> {
     if at.node == me {
+        drivers.check_logs(at.alloc).map_err(|fault| unavailable(fault.to_string()))?;
         return Ok(pieces(drivers.logs(at.alloc, part.follow, part.tail)).map(Ok).boxed());
     }
     let request = Request::Logs { alloc: at.alloc.0, follow: part.follow, tail: part.tail };
@@ -351,13 +352,16 @@ pub(crate) fn serve(
     tokio::spawn(async move {
         let sent = async {
             match request {
-                Ok(Request::Logs { alloc, follow, tail }) => {
-                    send.write_u8(ACCEPTED).await?;
-                    let output = drivers.logs(AllocId(alloc), follow, tail);
-                    // Do not hold the drivers while a follower waits: the agent must be able to exit.
-                    drop(drivers);
-                    copy(output, &mut send, &mut recv).await?;
-                }
+                Ok(Request::Logs { alloc, follow, tail }) => match drivers.check_logs(AllocId(alloc)) {
+                    Ok(()) => {
+                        send.write_u8(ACCEPTED).await?;
+                        let output = drivers.logs(AllocId(alloc), follow, tail);
+                        // Do not hold the drivers while a follower waits: the agent must be able to exit.
+                        drop(drivers);
+                        copy(output, &mut send, &mut recv).await?;
+                    }
+                    Err(fault) => refuse(&mut send, &fault.to_string()).await?,
+                },
                 Ok(Request::RoundTrips | Request::Usage) => {
                     send.write_u8(ACCEPTED).await?;
                     send.write_all(&document).await?;

@@ -33,7 +33,7 @@ use bytes::Bytes;
 use dunlin_core::contract::{Adopted, DriverCommand, DriverEvent, ProbeOutcome, ProbeRequest, StartSpec};
 use dunlin_core::lease::terms::LEASE;
 use dunlin_gossip::id::{ClusterId, NodeId};
-use dunlin_gossip::model::{AllocId, DriverKind, Probe, StopPolicy};
+use dunlin_gossip::model::{AllocId, DriverKind, HostFault, Probe, StopPolicy};
 use futures_util::StreamExt;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc, watch};
@@ -250,6 +250,15 @@ impl Drivers {
     /// The engine's reason for refusing, for example that a container uses the volume.
     pub async fn remove_volume(&self, name: &str) -> Result<(), String> {
         self.shared.engine.remove_volume(name).await
+    }
+
+    /// Checks that the output of an allocation can be read now. [`Self::logs`] cannot report an error.
+    ///
+    /// # Errors
+    /// The allocation is a container, and the engine that has its output does not answer.
+    pub fn check_logs(&self, alloc: AllocId) -> Result<(), HostFault> {
+        let is_container = self.shared.table().kind(alloc) == Some(DriverKind::Docker);
+        if is_container && self.shared.engine.client().is_err() { Err(HostFault::EngineDown) } else { Ok(()) }
     }
 
     /// Streams the retained output of all runs of an allocation, or its last `tail` lines, with standard error

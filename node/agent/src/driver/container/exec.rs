@@ -11,8 +11,8 @@ use bollard::errors::Error;
 use bollard::exec::{ResizeExecOptions, StartExecOptions, StartExecResults};
 use bollard::models::ExecConfig;
 use bollard::query_parameters::StatsOptionsBuilder;
-use dunlin_core::contract::EXEC_START_PATIENCE;
-use dunlin_gossip::model::AllocId;
+use dunlin_core::contract::{EXEC_START_PATIENCE, StartFailure};
+use dunlin_gossip::model::{AllocId, HostFault};
 use futures_util::{Stream, StreamExt};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -92,7 +92,10 @@ impl Engine {
 
     /// The id of an allocation's running container.
     async fn running_container(&self, alloc: AllocId) -> Result<Option<String>, String> {
-        let found = self.list(Some(alloc)).await.map_err(|failure| format!("{failure:?}"))?;
+        let found = self.list(Some(alloc)).await.map_err(|failure| match failure {
+            StartFailure::Other(text) => text,
+            StartFailure::NoDriver | StartFailure::PortTaken(..) => HostFault::EngineDown.to_string(),
+        })?;
         Ok(found.last().filter(|found| found.state == State::Running).map(|found| found.id.clone()))
     }
 
