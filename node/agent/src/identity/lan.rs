@@ -12,7 +12,7 @@ use dunlin_net::Net;
 use ipnet::IpNet;
 use nix::net::if_::{InterfaceFlags, if_nametoindex};
 use nix::sys::socket::SockaddrStorage;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::seeds::seed_search;
 use crate::api::call::LoopHandle;
@@ -43,26 +43,44 @@ fn list_lans() -> impl Iterator<Item = Lan> {
     })
 }
 
+/// The rounds since a member was lost. The live members take turns, so each round has about one beacon.
+#[derive(Default)]
+struct Rounds {
+    count: usize,
+    /// The pause before the next round, and the part of it that has passed.
+    pause: Duration,
+    waited: Duration,
+}
+
+impl Rounds {
+    /// Lets [`CHECK_INTERVAL`] pass. Returns true if a round begins in which the member of this rank sends.
+    fn advance(&mut self, rank: usize, alive: usize) -> bool {
+        self.waited += CHECK_INTERVAL;
+        if self.waited < self.pause {
+            return false;
+        }
+        let is_own_turn = self.count.checked_rem(alive).is_none_or(|turn| turn == rank);
+        self.count += 1;
+        self.pause = (self.pause * 2).clamp(CHECK_INTERVAL, LONGEST_PAUSE);
+        self.waited = Duration::ZERO;
+        is_own_turn
+    }
+}
+
 /// Sends beacons from the node's address `own` while a member is lost, until the agent stops.
 pub(crate) async fn announce(own: IpAddr, handle: LoopHandle, net: Net) {
-    let mut pause = CHECK_INTERVAL;
-    let mut last_sent: Option<Instant> = None;
+    let mut rounds = Rounds::default();
     loop {
         sleep(CHECK_INTERVAL).await;
         let Ok(search) = handle.seed_search(Vec::new()).await else { return };
         let Some(search) = search else {
-            pause = CHECK_INTERVAL;
-            last_sent = None;
+            rounds = Rounds::default();
             continue;
         };
-        // All live members send beacons. Together they send as many as one node alone.
-        let own_pause = pause.saturating_mul(u32::try_from(search.alive).unwrap_or(u32::MAX));
-        if last_sent.get_or_insert_with(Instant::now).elapsed() >= own_pause {
-            if let Err(error) = broadcast(&net.beacon(), own, net.local_addr().port()) {
-                tracing::debug!(%error, "cannot send a beacon");
-            }
-            pause = (pause * 2).min(LONGEST_PAUSE);
-            last_sent = Some(Instant::now());
+        if rounds.advance(search.rank, search.alive)
+            && let Err(error) = broadcast(&net.beacon(), own, net.local_addr().port())
+        {
+            tracing::debug!(%error, "cannot send a beacon");
         }
     }
 }
@@ -88,5 +106,28 @@ pub(crate) fn follow_beacon(at: SocketAddr, gossip: &Gossip, net: &Net) {
     if is_lead && list_lans().any(|lan| lan.subnet.contains(&at.ip())) {
         let net = net.clone();
         tokio::spawn(async move { net.locate_peer(at).await });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The seconds at which any of the live members sends a beacon, in the first two minutes.
+    fn list_beacons(alive: usize) -> Vec<u32> {
+        let mut seconds = Vec::new();
+        for rank in 0..alive {
+            let mut rounds = Rounds::default();
+            seconds.extend((0..120).filter(|_| rounds.advance(rank, alive)));
+        }
+        seconds.sort_unstable();
+        seconds
+    }
+
+    #[test]
+    fn group_of_any_size_sends_beacons_as_often_as_one_node() {
+        for alive in [1, 5, 1_000] {
+            assert_eq!(list_beacons(alive), [0, 1, 3, 7, 15, 31, 61, 91], "{alive} members");
+        }
     }
 }

@@ -38,6 +38,8 @@ const ADDRESSES: usize = 8;
 pub(crate) struct SeedSearch {
     /// The number of live members, including this node.
     pub(super) alive: usize,
+    /// The number of live members with a lower id than this node's.
+    pub(super) rank: usize,
     /// The addresses worth dialling: a lost member may answer there, or a node that knows of one.
     pub(super) leads: Vec<SocketAddr>,
 }
@@ -47,7 +49,8 @@ pub(crate) fn seed_search(gossip: &Gossip, at: Vec<SocketAddr>) -> Option<SeedSe
     let alive = gossip.members().filter(|(_, state)| *state == MemberState::Alive);
     let alive: Vec<NodeId> = alive.map(|(node, _)| node).collect();
     let is_lost = alive.len() < gossip.roster_size();
-    is_lost.then(|| SeedSearch { alive: alive.len(), leads: leads(gossip.state(), &alive, at) })
+    let rank = alive.iter().filter(|node| **node < gossip.state().me().node).count();
+    is_lost.then(|| SeedSearch { alive: alive.len(), rank, leads: leads(gossip.state(), &alive, at) })
 }
 
 /// Returns the addresses that no live member publishes. Behind NAT, a live member may still be at one of them.
@@ -210,7 +213,7 @@ mod tests {
             while let Some(call) = calls.next().await {
                 if let Call::SeedSearch(mut leads, back) = call {
                     leads.retain(|at| *at != living.local_addr());
-                    back.send(Some(SeedSearch { alive: 2, leads })).expect("the caller is waiting");
+                    back.send(Some(SeedSearch { alive: 2, rank: 0, leads })).expect("the caller is waiting");
                 }
             }
         };
