@@ -1,4 +1,4 @@
-//! Runs the files in `examples/monitoring` with a real nginx and Prometheus against real agents.
+//! Runs the files in `docs/examples/monitoring` with a real nginx and Prometheus against real agents.
 
 use std::fs;
 use std::io::{Read as _, Write as _};
@@ -12,7 +12,7 @@ use dunlin_tests::wait::until;
 use serde_json::Value;
 
 fn example(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples/monitoring").join(name)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/examples/monitoring").join(name)
 }
 
 fn read_example(name: &str) -> String {
@@ -105,7 +105,7 @@ fn dashboard_expressions() -> Vec<String> {
 #[test]
 fn every_expression_finds_its_metrics_and_faults_fire_their_alerts() {
     if !["prometheus", "promtool", "nginx", "dig"].into_iter().all(has_program) {
-        return skip_test("the files in examples/monitoring", "they need Prometheus, nginx and dig");
+        return skip_test("the files in docs/examples/monitoring", "they need Prometheus, nginx and dig");
     }
     let checked = Command::new("promtool").args(["check", "config"]).arg(example("prometheus.yml")).output();
     let checked = checked.expect("promtool starts");

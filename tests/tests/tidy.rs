@@ -17,7 +17,7 @@ const MAX_FUNCTION: usize = 90;
 const LONGER: &[(&str, &str, usize)] = &[];
 
 /// Packages that may do no I/O, by folder.
-const PURE: [&str; 5] = ["gossip/core", "dns/names", "network/core", "node/core", "node/compose"];
+const PURE: [&str; 5] = ["gossip/core", "dns/names", "node/network/plan", "node/core", "node/compose"];
 
 /// Crates that must not be in a pure package's dependency tree: runtimes, sockets, entropy.
 const FORBIDDEN: [&str; 6] = ["tokio", "mio", "socket2", "quinn", "getrandom", "hickory-proto"];
@@ -28,10 +28,8 @@ fn root() -> PathBuf {
 
 /// Every Rust file of the workspace.
 fn sources() -> Vec<PathBuf> {
-    let mut open: Vec<PathBuf> = ["gossip", "dns", "network", "images", "node", "sim", "tests"]
-        .iter()
-        .map(|folder| root().join(folder))
-        .collect();
+    let mut open: Vec<PathBuf> =
+        ["gossip", "dns", "node", "sim", "tests"].iter().map(|folder| root().join(folder)).collect();
     let mut files = Vec::new();
     while let Some(path) = open.pop() {
         for entry in fs::read_dir(&path).expect("a readable folder") {
@@ -258,7 +256,7 @@ fn page_on_common_changes_names_only_places_that_exist() {
 }
 
 fn read_unit(name: &str) -> String {
-    fs::read_to_string(root().join("packaging/systemd").join(name)).expect("a unit")
+    fs::read_to_string(root().join("node/packaging/systemd").join(name)).expect("a unit")
 }
 
 /// A unit's own mount namespace would hide the host's files from workloads, and the binary from upgrades.
@@ -271,9 +269,9 @@ fn systemd_unit_has_no_mount_namespace() {
 
 #[test]
 fn package_purge_deletes_the_same_files_as_uninstall() {
-    let script = fs::read_to_string(root().join("packaging/debian/postrm")).expect("postrm");
+    let script = fs::read_to_string(root().join("node/packaging/debian/postrm")).expect("postrm");
     let line = format!("for name in {}; do", dunlin_agent::uninstall::STATE_FILES.join(" "));
-    assert!(script.contains(&line), "packaging/debian/postrm lacks: {line}");
+    assert!(script.contains(&line), "node/packaging/debian/postrm lacks: {line}");
 }
 
 /// Peers wait one second before they take over a dead agent's replicas. The agent needs up to half of that to start.

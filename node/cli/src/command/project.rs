@@ -375,7 +375,7 @@ mod tests {
 
     #[test]
     fn example_file_parses_without_warnings() {
-        let text = include_str!("../../../../examples/web.compose.yaml");
+        let text = include_str!("../../../../docs/examples/web.compose.yaml");
         let project = parse("web", text, &|_| None).expect("the example parses");
         assert_eq!(project.services.len(), 1);
         assert_eq!(project.warnings.len(), 0);

@@ -27,7 +27,7 @@ use cluster::{Cluster, POLL_INTERVAL, wait};
 use guard::Guard;
 
 /// The Compose file that the demo deploys.
-const COMPOSE: &str = include_str!("../../../../examples/web.compose.yaml");
+const COMPOSE: &str = include_str!("../../../../docs/examples/web.compose.yaml");
 /// The DNS name of its service.
 const NAME: &str = "web.shop.dunlin.internal";
 /// The number of replicas of its service.
@@ -170,7 +170,7 @@ fn kill_and_recover(
 fn deploy_web(cluster: &Cluster, exe: &Path) -> Result<f64, Failure> {
     let binary = exe.display().to_string();
     let variables = |key: &str| (key == "DUNLIN").then(|| binary.clone());
-    let project = project::parse("examples/web.compose.yaml", COMPOSE, &variables)?;
+    let project = project::parse("docs/examples/web.compose.yaml", COMPOSE, &variables)?;
     let body = DeployBody {
         paths: BTreeMap::new(),
         stack: "shop".to_owned(),

@@ -23,8 +23,8 @@ const BINARY: &str = "bin/dunlin";
 const OWN_BINARY: &str = "/proc/self/exe";
 
 const UNITS: [(&str, &str); 2] = [
-    (AGENT_UNIT, include_str!("../../../../../packaging/systemd/dunlin.service")),
-    (PROCESSES_UNIT, include_str!("../../../../../packaging/systemd/dunlin-processes.service")),
+    (AGENT_UNIT, include_str!("../../../../packaging/systemd/dunlin.service")),
+    (PROCESSES_UNIT, include_str!("../../../../packaging/systemd/dunlin-processes.service")),
 ];
 
 /// The units, manual pages and completions for a prefix, each with its path below that prefix.

@@ -15,7 +15,7 @@ use crate::failure::Failure;
 pub(super) const GROUP: &str = "dunlin";
 /// The user of an unprivileged agent.
 pub(super) const USER: &str = "dunlin";
-/// The full name of a user that `dunlin install` has created. `packaging/debian/postrm` repeats it.
+/// The full name of a user that `dunlin install` has created. `node/packaging/debian/postrm` repeats it.
 const USER_COMMENT: &str = "dunlin agent";
 /// The group that may use Docker's socket.
 const ENGINE_GROUP: &str = "docker";

@@ -13,7 +13,7 @@ use super::layout::{AGENT_UNIT, Layout, PROCESSES_UNIT};
 use super::system;
 use crate::failure::Failure;
 
-const DROP_IN: &str = include_str!("../../../../../packaging/systemd/dunlin-user.conf");
+const DROP_IN: &str = include_str!("../../../../packaging/systemd/dunlin-user.conf");
 
 /// Fails if an agent has run here as root. An unprivileged agent could neither adopt nor stop its workloads.
 pub(super) fn reject_root_node(layout: &Layout) -> Result<(), Failure> {

@@ -1,6 +1,6 @@
-# The agent as a container image. After packaging/build:
+# The agent as a container image. After node/packaging/build:
 #
-#   docker build -f packaging/Dockerfile -t dunlin target/dist
+#   docker build -f node/packaging/Dockerfile -t dunlin target/dist
 #
 # docs/src/howto/install.md shows how to run it.
 ARG BASE=debian:12-slim
