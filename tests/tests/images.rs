@@ -8,7 +8,7 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 
-use dunlin_store::{Descriptor, Digest, Manifest};
+use dunlin_images::{Descriptor, Digest, Manifest};
 use dunlin_tests::cluster::{TIMEOUT, text};
 use dunlin_tests::env::{has_program, skip_test};
 use dunlin_tests::hosts::{Host, Hosts, can_run, write_random};

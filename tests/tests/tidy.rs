@@ -295,7 +295,7 @@ fn systemd_units_stop_processes_before_the_network_and_keep_their_hard_limit() {
 /// The rows of the limits page, each with the constant that it documents: (file, definition, row).
 const LIMITS: [(&str, &str, &str); 39] = [
     (
-        "gossip/net/src/join.rs",
+        "gossip/transport/src/join.rs",
         "MAX_ANSWER: usize = 64 * 1024 * 1024;",
         "| admissions and removals sent to a joining node | 64 MiB |",
     ),
@@ -327,18 +327,22 @@ const LIMITS: [(&str, &str, &str); 39] = [
         "forget: Duration::from_secs(30 * 24 * 3_600),",
         "| 30 days of their running time |",
     ),
-    ("gossip/net/src/authority.rs", "AUTHORITY_YEARS: u64 = 10;", "| CA certificate | 10 years |"),
+    ("gossip/transport/src/authority.rs", "AUTHORITY_YEARS: u64 = 10;", "| CA certificate | 10 years |"),
     (
-        "gossip/net/src/authority.rs",
+        "gossip/transport/src/authority.rs",
         "CERTIFICATE_LIFETIME: Duration = Duration::from_secs(90 * 24 * 3_600);",
         "lifetime`) | 90 days;",
     ),
     (
-        "gossip/net/src/endpoint.rs",
+        "gossip/transport/src/endpoint.rs",
         "MAX_JOINS: (usize, usize) = (8, 2);",
         "| concurrent joins | 8; 2 from one address |",
     ),
-    ("gossip/net/src/limits.rs", "MAX_WAITING: usize = 1_024;", "| joining nodes that wait for their turn | 1,024 |"),
+    (
+        "gossip/transport/src/limits.rs",
+        "MAX_WAITING: usize = 1_024;",
+        "| joining nodes that wait for their turn | 1,024 |",
+    ),
     ("node/compose/src/fields/ports.rs", "MAX_SPAN: u16 = 256;", "| ports in one entry of `ports` | 256 |"),
     ("node/core/src/requests/ack.rs", "MAX_PENDING: usize = 1_024;", "| pending requests on one node | 1,024 |"),
     ("node/core/src/lease/voter.rs", "MAX_GRANTS: usize = 16_384;", "| leases that one voter grants | 16,384 |"),

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use dunlin_dns::DnsError;
-use dunlin_net::NetError;
+use dunlin_transport::NetError;
 
 use crate::api::ApiError;
 use crate::disk::DiskError;

@@ -10,7 +10,7 @@ use dunlin_core::registries::logins;
 use dunlin_gossip::model::RegistryLogin;
 use dunlin_gossip::time::{Instant, Wall};
 use dunlin_gossip::wire::{Class, Kind, codec};
-use dunlin_net::{Authority, VaultKey};
+use dunlin_transport::{Authority, VaultKey};
 
 use crate::api::types::registry::{LoginBody, Password, RegistryRow};
 use crate::host::clock;

@@ -20,7 +20,7 @@ use dunlin_core::{Node, query};
 use dunlin_gossip::contract::{GossipEvent, GossipInput, GossipOutput, PersistSeq};
 use dunlin_gossip::id::{Generation, NodeId};
 use dunlin_gossip::model::Requester;
-use dunlin_net::{Net, NetEvent};
+use dunlin_transport::{Net, NetEvent};
 use tokio::sync::oneshot;
 
 use sources::Wake;

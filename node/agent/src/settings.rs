@@ -120,7 +120,7 @@ impl Settings {
             supply: ExtraCapacity::default(),
             second_address: None,
             gpus: Vec::new(),
-            certificate_lifetime: dunlin_net::CERTIFICATE_LIFETIME,
+            certificate_lifetime: dunlin_transport::CERTIFICATE_LIFETIME,
             ports: 20_000..=20_100,
             publish_on: PublishOn::Auto,
             network: NetworkSettings { mode: crate::network::NetworkMode::Off, port: crate::network::TUNNEL_PORT },

@@ -6,7 +6,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use dunlin_net::{Credentials, NodeKeys};
+use dunlin_transport::{Credentials, NodeKeys};
 
 use crate::driver::quit;
 use crate::host::open_files;

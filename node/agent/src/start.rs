@@ -19,7 +19,7 @@ use dunlin_gossip::id::{ClusterId, NodeId};
 use dunlin_gossip::model::{NodeHeader, NodeName, RosterEntry};
 use dunlin_gossip::rng::Seed;
 use dunlin_gossip::wire::{Record, RecordId, WireVersion};
-use dunlin_net::{AgentPhase, Net, NetConfig};
+use dunlin_transport::{AgentPhase, Net, NetConfig};
 use tokio::sync::mpsc;
 
 use crate::api::Api;

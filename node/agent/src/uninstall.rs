@@ -8,7 +8,7 @@ use std::{fs, io};
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::wire::RecordId;
-use dunlin_net::{Credentials, NodeKeys};
+use dunlin_transport::{Credentials, NodeKeys};
 
 use crate::disk::{self, DiskError};
 use crate::driver::removal::{self, REPLICAS};

@@ -5,8 +5,8 @@ use std::fs;
 use std::io::Read as _;
 use std::time::{Duration, UNIX_EPOCH};
 
-use dunlin_store::files::{self, Packed};
-use dunlin_store::{Digest, KEEP_LOOSE_BLOBS, KEEP_UNUSED_IMAGES, Manifest, Password, Store, StoreError, archive};
+use dunlin_images::files::{self, Packed};
+use dunlin_images::{Digest, KEEP_LOOSE_BLOBS, KEEP_UNUSED_IMAGES, Manifest, Password, Store, StoreError, archive};
 use tempfile::TempDir;
 
 const CONFIG: &[u8] = br#"{"architecture":"arm64"}"#;
@@ -80,7 +80,7 @@ fn blob_larger_than_the_free_space_is_refused_before_its_first_byte() {
 #[test]
 fn image_with_a_missing_layer_is_not_added() {
     let (_dir, store) = open();
-    let absent = dunlin_store::Descriptor { digest: Digest::of(b"absent"), size: 6 };
+    let absent = dunlin_images::Descriptor { digest: Digest::of(b"absent"), size: 6 };
     let manifest = store.put(&Manifest::write(&store.put(CONFIG).unwrap(), &[absent])).unwrap();
     assert!(matches!(store.add_image("a:1", &manifest.digest, 0, 0, 0), Err(StoreError::MissingBlob(_))));
     assert_eq!(store.entries(), []);

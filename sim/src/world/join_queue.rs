@@ -1,4 +1,4 @@
-//! Simulates joins. As in real agents (`gossip/net/src/limits.rs` and `join.rs`), a seed serves a few newcomers at a
+//! Simulates joins. As in real agents (`gossip/transport/src/limits.rs` and `join.rs`), a seed serves a few newcomers at a
 //! time while the others wait, and its reply takes longer the more members there are.
 //!
 //! The core decides who is admitted. Real agents reject a newcomer after the join timeout. This module does not,

@@ -11,7 +11,7 @@ use dunlin_core::contract::{ImageProblem, Problem};
 use dunlin_core::images::stored::{Presence, StoreFacts, StoredImage, store_name};
 use dunlin_core::images::{Reference, cache};
 use dunlin_gossip::id::NodeId;
-use dunlin_store::{Digest, Entry, Manifest, Password, Store, StoreError};
+use dunlin_images::{Digest, Entry, Manifest, Password, Store, StoreError};
 use futures_util::future::try_join_all;
 use hyper::StatusCode;
 use hyper::body::Body;

@@ -40,7 +40,7 @@ use std::time::Duration;
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::Requester;
-use dunlin_net::Net;
+use dunlin_transport::Net;
 use hyper::body::Body as _;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use dunlin_core::contract::{Problem, RegistryProblem, Request};
 use dunlin_core::registries::{MAX_NAME, MAX_PASSWORD, parse_host};
 use dunlin_gossip::model::Requester;
-use dunlin_net::VaultKey;
+use dunlin_transport::VaultKey;
 use hyper::StatusCode;
 
 use super::Context;

@@ -15,7 +15,7 @@ use dunlin_core::engines;
 use dunlin_core::images::{Lookup, Resolved};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, Requester, VolumeName};
-use dunlin_net::{Net, RecvHalf, SendHalf};
+use dunlin_transport::{Net, RecvHalf, SendHalf};
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream, Stream};
 use serde::de::DeserializeOwned;

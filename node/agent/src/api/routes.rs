@@ -14,7 +14,7 @@ use dunlin_core::requests::contradictions::stack_name_error;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, Requester, StackName, Token, TokenId};
-use dunlin_net::JoinToken;
+use dunlin_transport::JoinToken;
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, Stream};
 use http_body_util::combinators::UnsyncBoxBody;

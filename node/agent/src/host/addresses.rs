@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use dunlin_core::contract::AddressReport;
 use dunlin_gossip::model::HostAddresses;
-use dunlin_net::Net;
+use dunlin_transport::Net;
 use tokio::time::sleep;
 
 use crate::api::types::{CheckRow, Verdict};

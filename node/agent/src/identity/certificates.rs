@@ -17,7 +17,7 @@ use dunlin_gossip::model::{CertificateInfo, NodeHeader};
 use dunlin_gossip::renewal::{self, OwnCertificate, Step};
 use dunlin_gossip::time::{Instant, Wall};
 use dunlin_gossip::wire::{Class, Kind, Record};
-use dunlin_net::{Authority, Credentials, HandoverReply, HandoverRequest, KeyError, Net, NetError, NodeKeys};
+use dunlin_transport::{Authority, Credentials, HandoverReply, HandoverRequest, KeyError, Net, NetError, NodeKeys};
 use tokio::sync::mpsc;
 
 use crate::api::call::StartedRotation;

@@ -25,7 +25,7 @@ use dunlin_gossip::model::{NodeHeader, RosterEntry};
 use dunlin_gossip::state::State;
 use dunlin_gossip::time::Instant;
 use dunlin_gossip::wire::{Class, Kind, RecordId};
-use dunlin_net::{AgentPhase, Credentials, DuplicateCheck, Net, NodeKeys};
+use dunlin_transport::{AgentPhase, Credentials, DuplicateCheck, Net, NodeKeys};
 
 use crate::dns::resolvers::Resolvers;
 use crate::driver::quit;

@@ -9,7 +9,7 @@ use dunlin_core::contract::{Problem, Reply, Request, TokenProblem};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{NodeName, RosterEntry};
 use dunlin_gossip::time::Wall;
-use dunlin_net::{Authority, JoinAttempt, JoinRefusal};
+use dunlin_transport::{Authority, JoinAttempt, JoinRefusal};
 
 /// The CA and the lifetime with which this node issues certificates to joining nodes.
 #[derive(Debug)]

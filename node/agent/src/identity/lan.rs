@@ -8,7 +8,7 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr, SocketAddrV6, UdpSocket};
 use std::time::Duration;
 
 use dunlin_gossip::engine::Gossip;
-use dunlin_net::Net;
+use dunlin_transport::Net;
 use ipnet::IpNet;
 use nix::net::if_::{InterfaceFlags, if_nametoindex};
 use nix::sys::socket::SockaddrStorage;

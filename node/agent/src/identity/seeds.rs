@@ -16,7 +16,7 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::rng::{Rng, Seed};
 use dunlin_gossip::state::State;
 use dunlin_gossip::wire::{Record, RecordId};
-use dunlin_net::Net;
+use dunlin_transport::Net;
 use tokio::net::lookup_host;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -129,7 +129,7 @@ mod tests {
     use dunlin_gossip::model::{NodeName, RosterEntry};
     use dunlin_gossip::time::Wall;
     use dunlin_gossip::wire::{Stamp, codec};
-    use dunlin_net::{CERTIFICATE_LIFETIME, Credentials, NetConfig, NetEvent, NodeKeys};
+    use dunlin_transport::{CERTIFICATE_LIFETIME, Credentials, NetConfig, NetEvent, NodeKeys};
     use tokio::sync::mpsc;
 
     use super::*;

@@ -15,7 +15,7 @@ use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::{Actor, ClusterId, NodeId};
 use dunlin_gossip::model::{NodeName, Requester, RosterEntry, Token};
 use dunlin_gossip::wire::{Context, Record, RecordId, Stamp, codec};
-use dunlin_net::{Credentials, JoinError, JoinToken, KeyError, NodeKeys, TokenError};
+use dunlin_transport::{Credentials, JoinError, JoinToken, KeyError, NodeKeys, TokenError};
 use tokio::time::{Instant, timeout};
 
 use crate::disk::{self, DiskError};
@@ -232,13 +232,13 @@ async fn join_with_retry(
     settings: &Settings,
     token: &JoinToken,
     keys: &NodeKeys,
-) -> Result<dunlin_net::Joined, SetupError> {
+) -> Result<dunlin_transport::Joined, SetupError> {
     let until = Instant::now() + JOIN_TIMEOUT;
     let mut has_warned = false;
     loop {
         let address = reached_at(settings, settings.bind, resolve(&settings.join)).await;
         let name = settings.name.clone().unwrap_or_else(host::name);
-        match dunlin_net::join(&settings.join, token, keys, name.as_str(), &[address]).await {
+        match dunlin_transport::join(&settings.join, token, keys, name.as_str(), &[address]).await {
             Ok(joined) => return Ok(joined),
             Err(error @ JoinError::Unreachable(_)) if Instant::now() < until => {
                 if !has_warned {

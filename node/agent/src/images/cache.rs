@@ -13,7 +13,7 @@ use dunlin_core::contract::{ImageProblem, Problem};
 use dunlin_core::images::cache::split;
 use dunlin_core::images::uploads::PushTimes;
 use dunlin_gossip::id::NodeId;
-use dunlin_store::{Digest, Entry, archive};
+use dunlin_images::{Digest, Entry, archive};
 use futures_util::{Stream, StreamExt as _};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;

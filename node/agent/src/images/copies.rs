@@ -8,7 +8,7 @@ use dunlin_core::contract::{ImageProblem, Problem};
 use dunlin_core::images::stored::{StoreFacts, StoredImage};
 use dunlin_core::images::uploads::{PushTimes, Uploads};
 use dunlin_gossip::id::NodeId;
-use dunlin_store::{Digest, Entry};
+use dunlin_images::{Digest, Entry};
 use tokio::time::{Instant, sleep};
 
 use super::peers::Request;

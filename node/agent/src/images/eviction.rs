@@ -7,7 +7,7 @@ use std::time::Duration;
 use dunlin_core::contract::Problem;
 use dunlin_core::images::eviction::{GRACE, HeldImage, Need, Pressure, order_evictions};
 use dunlin_core::images::stored::StoredImage;
-use dunlin_store::{Digest, Entry};
+use dunlin_images::{Digest, Entry};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 

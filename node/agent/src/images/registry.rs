@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use dunlin_core::contract::{ImageProblem, Problem, ProblemKind};
 use dunlin_core::images::stored::store_name;
-use dunlin_store::{BlobWriter, Digest, MAX_MANIFEST, Manifest, Password};
+use dunlin_images::{BlobWriter, Digest, MAX_MANIFEST, Manifest, Password};
 use futures_util::TryStreamExt as _;
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt as _, Full, Limited, StreamBody};

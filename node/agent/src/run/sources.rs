@@ -4,7 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use dunlin_core::contract::DriverEvent;
-use dunlin_net::{HandoverReply, NetEvent};
+use dunlin_transport::{HandoverReply, NetEvent};
 use futures_util::FutureExt as _;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, watch};

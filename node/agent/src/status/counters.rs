@@ -9,7 +9,7 @@ use dunlin_gossip::contract::{FrameClass, LinkId, MemberState};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::time::{Instant, Wall};
 use dunlin_gossip::wire::frame_class;
-use dunlin_net::NetEvent;
+use dunlin_transport::NetEvent;
 use schemars::JsonSchema;
 use serde::Serialize;
 

@@ -7,7 +7,7 @@ use dunlin_core::query::{self, StatusRow};
 use dunlin_dns::DnsAnswers;
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::model::Phase;
-use dunlin_net::{NetStats, Traffic};
+use dunlin_transport::{NetStats, Traffic};
 use schemars::JsonSchema;
 use serde::Serialize;
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use dunlin_core::storage::{Inquiry, Report, Survey};
 use dunlin_gossip::id::NodeId;
-use dunlin_net::{Net, RecvHalf, SendHalf};
+use dunlin_transport::{Net, RecvHalf, SendHalf};
 use futures_util::{StreamExt as _, stream};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::time::{Instant, timeout, timeout_at};

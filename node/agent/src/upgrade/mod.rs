@@ -17,8 +17,8 @@ use std::time::Duration;
 use std::{fs, io};
 
 use dunlin_gossip::id::NodeId;
-use dunlin_net::Net;
-use dunlin_store::Digest;
+use dunlin_images::Digest;
+use dunlin_transport::Net;
 use serde::de::DeserializeOwned;
 use tokio::io::AsyncRead;
 use tokio::sync::{Mutex, OnceCell, Semaphore, SemaphorePermit, watch};

@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_gossip::id::NodeId;
-use dunlin_net::{Net, RecvHalf, SendHalf};
-use dunlin_store::Digest;
+use dunlin_images::Digest;
+use dunlin_transport::{Net, RecvHalf, SendHalf};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader};

@@ -332,7 +332,7 @@ fn offered_amount(
 
 /// Parses a certificate lifetime such as `90d`, `12h`, `30m` or `20s`.
 fn lifetime(text: Option<&str>) -> Result<Duration, Failure> {
-    let Some(text) = text else { return Ok(dunlin_net::CERTIFICATE_LIFETIME) };
+    let Some(text) = text else { return Ok(dunlin_transport::CERTIFICATE_LIFETIME) };
     match parse_duration(text, Dialect::Dunlin).map(|lifetime| lifetime.as_secs()) {
         Some(seconds) if LIFETIMES.contains(&seconds) => Ok(Duration::from_secs(seconds)),
         Some(_) => Err(Failure::usage(

@@ -18,7 +18,7 @@ use dunlin_core::images::origin::Origin;
 use dunlin_core::images::stored::name_to_look_up;
 use dunlin_core::images::{PullPolicy, Reference};
 use dunlin_gossip::model::Workload;
-use dunlin_store::{Digest, StoreError, archive};
+use dunlin_images::{Digest, StoreError, archive};
 
 pub(super) use files::store_path;
 

@@ -14,7 +14,7 @@ use std::time::Duration;
 use dunlin_agent::api::types::upgrade::NodeBinary;
 use dunlin_agent::upgrade::UpgradeError;
 use dunlin_agent::upgrade::files::{self, Processor};
-use dunlin_store::Digest;
+use dunlin_images::Digest;
 
 use super::CommandResult;
 use crate::args::Upgrade;

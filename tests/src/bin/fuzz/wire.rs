@@ -25,7 +25,7 @@ use dunlin_gossip::state::hours::{Hours, Settled};
 use dunlin_gossip::state::walk::Walk;
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{DeclaredVersion, Record, RecordId, Stamp, WireVersion, codec, frame_class};
-use dunlin_net::{JoinToken, is_join_message};
+use dunlin_transport::{JoinToken, is_join_message};
 
 use crate::mutate::mutate;
 

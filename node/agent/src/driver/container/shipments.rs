@@ -15,8 +15,8 @@ use dunlin_core::storage::{is_cache, normalize};
 use dunlin_gossip::model::{
     DataOwner, EntryKind, FileTree, HostPath, Mount, MountSource, Purpose, Shipment, TreeEntry,
 };
-use dunlin_store::files::{self, PackedEntry, PackedKind};
-use dunlin_store::{Digest, Store};
+use dunlin_images::files::{self, PackedEntry, PackedKind};
+use dunlin_images::{Digest, Store};
 
 use super::engine::Engine;
 use super::implicit::{Watchlist, provide_copy};

@@ -5,8 +5,8 @@ use std::path::Path;
 use dunlin_agent::api::types::image::{LocalImageBody, MissingParts, PushBody, PushedImage, StoredLayer};
 use dunlin_core::images::stored::{MAX_STORED_FILES, StoredImage, files_name};
 use dunlin_gossip::model::FileTree;
-use dunlin_store::Digest;
-use dunlin_store::files::Packed;
+use dunlin_images::Digest;
+use dunlin_images::files::Packed;
 
 use super::{COPY_TIMEOUT, QUERY_TIMEOUT, scratch_folder};
 use crate::client::Client;

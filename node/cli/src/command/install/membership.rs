@@ -11,7 +11,7 @@ use dunlin_agent::identity::lock::DataLock;
 use dunlin_agent::identity::setup::{self, SetupError};
 use dunlin_agent::settings::Settings;
 use dunlin_gossip::id::ClusterId;
-use dunlin_net::{Credentials, JoinToken};
+use dunlin_transport::{Credentials, JoinToken};
 
 use super::config;
 use super::layout::Layout;

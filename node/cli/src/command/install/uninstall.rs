@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use dunlin_agent::network::RemovalError;
 use dunlin_agent::uninstall::{UninstallError, delete_state, has_peers, remove_workloads_and_network};
-use dunlin_net::{Credentials, NodeKeys};
+use dunlin_transport::{Credentials, NodeKeys};
 
 use super::layout::{AGENT_UNIT, Layout, PROCESSES_UNIT};
 use super::unprivileged::as_agent_user;

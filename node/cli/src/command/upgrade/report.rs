@@ -1,7 +1,7 @@
 //! The progress lines and the result of an upgrade.
 
 use dunlin_agent::upgrade::health::Adoption;
-use dunlin_store::Digest;
+use dunlin_images::Digest;
 use serde::Serialize;
 
 use crate::failure::{Failure, Kind};

@@ -11,7 +11,7 @@ use std::{io, thread};
 use dunlin_agent::upgrade::UpgradeError;
 use dunlin_agent::upgrade::files::{self, UpgradeFiles};
 use dunlin_agent::upgrade::health::{Adoption, Baseline, POLL, Probation, Status};
-use dunlin_store::Digest;
+use dunlin_images::Digest;
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 

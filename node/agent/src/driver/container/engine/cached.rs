@@ -12,7 +12,7 @@ use bollard::Docker;
 use bollard::errors::Error;
 use dunlin_core::contract::Problem;
 use dunlin_core::images::cache::split;
-use dunlin_store::Digest;
+use dunlin_images::Digest;
 use futures_util::stream;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use tokio::time::timeout;

@@ -12,7 +12,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use dunlin_core::images::Reference;
 use dunlin_core::registries::TOKEN_USER;
-use dunlin_store::Digest;
+use dunlin_images::Digest;
 use serde_json::Value;
 use ureq::http::{Response, StatusCode, Uri};
 use ureq::tls::{Certificate, PemItem, RootCerts, TlsConfig, parse_pem};

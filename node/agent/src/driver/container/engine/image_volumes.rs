@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bollard::Docker;
 use bollard::errors::Error;
 use dunlin_core::images::stored::StoredImage;
-use dunlin_store::Digest;
+use dunlin_images::Digest;
 use hyper::Method;
 use serde_json::Value;
 

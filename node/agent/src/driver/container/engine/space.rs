@@ -3,7 +3,7 @@
 use bollard::query_parameters::PruneImagesOptionsBuilder;
 use dunlin_core::images::BUILT_LABEL;
 use dunlin_core::images::eviction::Pressure;
-use dunlin_store::Space;
+use dunlin_images::Space;
 
 use super::call;
 use crate::driver::Drivers;

@@ -17,7 +17,7 @@ use dunlin_core::contract::{ImageProblem, Problem};
 use dunlin_core::images::Reference;
 use dunlin_core::images::stored::StoredImage;
 use dunlin_core::images::uploads::PushTimes;
-use dunlin_store::{Digest, Entry, Password, archive};
+use dunlin_images::{Digest, Entry, Password, archive};
 use futures_util::{Stream, StreamExt as _};
 use tokio::time::timeout;
 

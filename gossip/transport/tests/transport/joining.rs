@@ -8,7 +8,7 @@ use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::{Actor, Generation};
 use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{Record, RecordId, Stamp, codec};
-use dunlin_net::{
+use dunlin_transport::{
     CERTIFICATE_LIFETIME, Credentials, JoinAttempt, JoinError, JoinRefusal, JoinToken, NetEvent, NodeKeys, join,
 };
 use tokio::task::JoinSet;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use dunlin_net::{Credentials, NetEvent, certificate_expiry};
 use dunlin_test_host::wait::until_true;
+use dunlin_transport::{Credentials, NetEvent, certificate_expiry};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::cluster::{Node, start_cluster};

@@ -7,7 +7,7 @@ use dunlin_gossip::contract::{FrameClass, LinkId, PeerChange};
 use dunlin_gossip::id::{Generation, NodeId};
 use dunlin_gossip::model::{NodeName, RosterEntry};
 use dunlin_gossip::time::Wall;
-use dunlin_net::{CERTIFICATE_LIFETIME, Credentials, Net, NetConfig, NetEvent, NodeKeys};
+use dunlin_transport::{CERTIFICATE_LIFETIME, Credentials, Net, NetConfig, NetEvent, NodeKeys};
 use tokio::sync::mpsc;
 
 /// The timeout of every wait. Only a failing test reaches it.

@@ -6,8 +6,8 @@ use std::time::Instant;
 use crate::cluster::{DEADLINE, admitted, enrol, founder, loopback, start, start_cluster, two};
 use dunlin_gossip::contract::{FrameClass, PeerChange};
 use dunlin_gossip::limits::{MAX_FRAME, MAX_PACKET};
-use dunlin_net::{AgentPhase, DuplicateCheck, NetError, NetEvent, NodeKeys};
 use dunlin_test_host::wait::until_true;
+use dunlin_transport::{AgentPhase, DuplicateCheck, NetError, NetEvent, NodeKeys};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 #[tokio::test]
@@ -333,8 +333,8 @@ async fn bind_error_names_the_address_in_use() {
     let (keys, credentials) = founder();
     let (sender, _events) = tokio::sync::mpsc::channel(1);
     let (bind, generation) = (nodes[0].net.local_addr(), dunlin_gossip::id::Generation(1));
-    let config = dunlin_net::NetConfig { bind, keys, credentials, generation, since: Instant::now() };
-    let error = dunlin_net::Net::start(config, sender).await.unwrap_err();
+    let config = dunlin_transport::NetConfig { bind, keys, credentials, generation, since: Instant::now() };
+    let error = dunlin_transport::Net::start(config, sender).await.unwrap_err();
     assert!(matches!(error, NetError::AddressInUse(at) if at == bind), "{error}");
 }
 

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use dunlin_net::NetEvent;
+use dunlin_transport::NetEvent;
 use rustls::crypto::ring::cipher_suite::TLS13_AES_128_GCM_SHA256;
 use rustls::quic::Version;
 use rustls::{Side, Tls13CipherSuite};
