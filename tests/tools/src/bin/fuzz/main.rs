@@ -1,6 +1,6 @@
 //! A fuzzer for the stable toolchain. Its targets are wire input, DNS queries, state files and operation sequences.
 //!
-//! `cargo run --release -p dunlin-tests --bin fuzz -- wire|dns|disk|ops [--seconds S | --cases N] [--from CASE]`
+//! `cargo run --release -p dunlin-tools --bin fuzz -- wire|dns|disk|ops [--seconds S | --cases N] [--from CASE]`
 //!
 //! A case is fully determined by its number. If a case fails, the fuzzer prints the command that repeats it and exits
 //! with 1. It also fails if its memory has grown since the warm-up. It has no coverage guidance. Instead it mutates

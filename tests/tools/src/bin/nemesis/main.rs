@@ -1,6 +1,6 @@
 //! Breaks four hosts at random under a stream of writes, and checks dunlin's promises against ground truth.
 //!
-//! `cargo run --release -p dunlin-tests --bin nemesis -- [--seed N] [--rounds FIRST..LAST] [--no-writes] [ROUND...]`
+//! `cargo run --release -p dunlin-tools --bin nemesis -- [--seed N] [--rounds FIRST..LAST] [--no-writes] [ROUND...]`
 //!
 //! A round injects up to three faults, waits, and repairs them. The cluster is checked after the repair, and in a long
 //! round before it too. The seed and a round's number fix its faults and writes, but not timing or placement. Rounds

@@ -1,6 +1,6 @@
 //! Benchmarks real clusters on this machine: how fast they heal, deploy and restart, and what an idle agent costs.
 //!
-//! `cargo run --release -p dunlin-tests --bin figures [RUNS] [--only NAME]... [--json]`
+//! `cargo run --release -p dunlin-tools --bin figures [RUNS] [--only NAME]... [--json]`
 //!
 //! It prints a table, or one JSON document. Timings depend on the machine and its load, so a missed goal is only
 //! reported and is no failure.

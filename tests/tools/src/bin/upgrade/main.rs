@@ -2,7 +2,7 @@
 //! other deploys. Every host is upgraded and downgraded without restarting a workload. [`command`] does that with
 //! `dunlin upgrade`, under HTTP load.
 //!
-//! `cargo run --release -p dunlin-tests --bin upgrade -- PREVIOUS [CURRENT]`
+//! `cargo run --release -p dunlin-tools --bin upgrade -- PREVIOUS [CURRENT]`
 //!
 //! The arguments are the two binaries; CURRENT defaults to this build. The program fails at the first check that does
 //! not hold. `.ci/previous` builds the released binary from git, and `.ci/nightly` runs both.

@@ -1,6 +1,6 @@
 //! Compares simulated and real clusters, scenario by scenario.
 //!
-//! `cargo run --release -p dunlin-tests --bin parity -- [SCENARIO...] [--nodes 5|20] [--runs N] [--seeds N] [--json]`
+//! `cargo run --release -p dunlin-tools --bin parity -- [SCENARIO...] [--nodes 5|20] [--runs N] [--seeds N] [--json]`
 //!
 //! A scenario is a built-in name or a file. Each one first runs timed, on real agents in network namespaces. Then it
 //! runs in the simulator, with workloads as fast as the real ones were. The program prints one table per scenario and
